@@ -23,8 +23,10 @@ pub fn shared(protocol: &'static dyn Protocol) -> Arc<dyn Protocol> {
 pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol> {
     protocols.iter().copied().find(|p| p.name() == name).ok_or_else(|| {
         let all: Vec<&str> = protocols.iter().map(|p| p.name()).collect();
-        let help =
-            if all.is_empty() { "it has none".to_string() } else { format!("it has {}", all.join(", ")) };
+        let help = match all.is_empty() {
+            true => "protocols of a crate of your own are known to `cargo anabranch` there".to_string(),
+            false => format!("it has {}; in a crate of your own, write `cargo anabranch`", all.join(", ")),
+        };
         CommandError::usage(format!("this program has no protocol `{name}`\n  help: {help}"))
     })
 }

@@ -20,23 +20,34 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
                 format!("{:?} names no role and number\n  help: --partitions ender=3", args.partitions);
             CommandError::usage(message)
         })?;
+    // The file must say so before anything starts again: whether it can is known before rows move.
+    let path = &args.deployment;
+    let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
+    let edited = crate::deployment::read(path).ok().and_then(|text| edit(&text, role, n));
+    let edited = edited.filter(|text| Deployment::parse(path, text, protocol).is_ok_and(|d| says(&d)));
+    if edited.is_none() && !says(&deployment) && protocol.roles().contains(&role) {
+        return Err(CommandError::usage(format!(
+            "{} cannot be changed, since addresses or the like depend on it; no row was moved\n  help: set `partitions = {n}` under `[roles.{role}]`, \
+             with an address for each, and run this again",
+            path.display()
+        )));
+    }
     let done = rescale(protocol, &deployment, role, n).map_err(|error| match error {
         RescaleError::Impossible(_) => CommandError::usage(error.to_string()),
         error => CommandError::failure(error.to_string()),
     })?;
-    // The file must say so before anything starts again.
-    let path = &args.deployment;
-    let edited = crate::deployment::read(path).ok().and_then(|text| {
-        let text = edit(&text, role, n)?;
-        Deployment::parse(path, &text, protocol).ok()?;
-        std::fs::write(path, text).ok()
-    });
+    if let Some(text) = edited {
+        std::fs::write(path, text).map_err(|error| {
+            let help = format!("set `partitions = {n}` under `[roles.{role}]`");
+            CommandError::failure(format!("{} cannot be written: {error}\n  help: {help}", path.display()))
+        })?;
+    }
     match args.format {
         Format::Json => println!(
             "{}",
             json!({
                 "role": done.role, "from": done.partitions.0, "to": done.partitions.1, "moved": done.moved,
-                "rows": done.rows, "kept": done.before, "file_changed": edited.is_some(),
+                "rows": done.rows, "kept": done.before,
             })
         ),
         Format::Text => {
@@ -50,14 +61,6 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
             }
             println!("the folders as they were: {}", done.before.display());
         }
-    }
-    if edited.is_none() {
-        let message = format!(
-            "{} could not be changed\n  help: set `partitions = {n}` under `[roles.{role}]`, and its addresses if \
-             it has some, before anything starts",
-            path.display()
-        );
-        return Err(CommandError::failure(message));
     }
     Ok(Exit::Ok)
 }

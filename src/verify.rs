@@ -143,6 +143,15 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
             layout.roles[role].partitions = partitions.get(protocol.roles()[role]).copied().unwrap_or(2);
         }
     }
+    // A protocol may insist on one partition of some role.
+    let problems = |layout: &Layout| protocol.check(layout, &BTreeMap::new()).len();
+    for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles()[*role])) {
+        let mut one = layout.clone();
+        one.roles[role].partitions = 1;
+        if problems(&one) < problems(&layout) {
+            layout = one;
+        }
+    }
     Ok((layout, BTreeMap::new()))
 }
 
@@ -343,7 +352,9 @@ fn tell(report: &Report, saved: Option<&Path>) {
     }
     if let (Some(failure), Some(path)) = (&report.failure, saved) {
         println!("\nviolated: {failure}");
-        println!("\nsaved; look at it with\n  anabranch replay {}", path.display());
+        // In a crate of one's own, the installed command does not know the protocol.
+        let command = if cfg!(feature = "protocols") { "anabranch" } else { "cargo anabranch" };
+        println!("\nsaved; look at it with\n  {command} replay {}", path.display());
     } else if report.pass() {
         println!("no violation found");
     }

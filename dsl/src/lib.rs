@@ -7,6 +7,7 @@ pub mod expand;
 pub mod fmt;
 pub mod fresh;
 pub mod graph;
+mod instances;
 pub mod ir;
 pub mod keys;
 pub mod plan;

@@ -268,6 +268,8 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
 pub struct Outlook {
     /// The role.
     pub role: String,
+    /// It is partitioned already.
+    pub partitioned: bool,
     /// All ways, as [`ways`] gives them.
     pub ways: Vec<Way>,
     /// The key by which the role could be partitioned, were it not for the rules that the first obstacles name.
@@ -315,7 +317,8 @@ impl Obstacle {
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     let ways = ways(p, role);
     let (mut obstacles, mut nearly) = (Vec::new(), None);
-    if !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
+    let partitioned = p.role(role).partitioned;
+    if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
         let near = cohash::near(p, role);
         nearly = near.key;
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal).whole = true);
@@ -329,7 +332,7 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
         }
     }
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
-    Outlook { role: p.role(role).name.clone(), ways, nearly, obstacles }
+    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, obstacles }
 }
 
 /// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so.

@@ -31,7 +31,7 @@ use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{
     AggregateFn, Atom, Column, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
-    RelationKind, RoleId, Rule, RuleId, Var, Version,
+    RelationKind, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
 use anabranch_dsl::print::body_text;
 use anabranch_dsl::strata::head_exprs;

@@ -21,11 +21,10 @@ use crate::analysis::{Against, Crossing, Fate, Side, Sides, Way, local_head, sid
 use crate::cut::Cut;
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{
-    Atom, Column, Delivery, Expr, Head, LeafId, Literal, Pattern, Place, Protocol, RelId, Relation,
-    RelationKind, Role, RoleId, Rule, RuleId, Tokens, Var, Version,
+    Atom, Column, Delivery, Expr, Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind,
+    Role, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
-use proc_macro2::{Ident, Span};
-use quote::quote;
+use proc_macro2::Ident;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Splits a role as `sides` says. With `once`, what crosses does so once.

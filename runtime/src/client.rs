@@ -61,7 +61,6 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Why a client could not connect.
-#[derive(Debug)]
 pub enum ConnectError {
     /// The deployment does not say where its nodes are: it does not run, or was not launched from here.
     NoAddresses,
@@ -99,6 +98,13 @@ impl fmt::Display for ConnectError {
     }
 }
 impl std::error::Error for ConnectError {}
+
+/// In words, too: a `main` that returns it prints this.
+impl fmt::Debug for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
 
 impl From<TlsError> for ConnectError {
     fn from(error: TlsError) -> ConnectError {

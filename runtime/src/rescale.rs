@@ -12,7 +12,7 @@
 use crate::deploy::{Deployment, Durability};
 use crate::start;
 use crate::storage::{FsDisk, LogError};
-use crate::store::{self, StoreError};
+use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered};
 use anabranch_core::node::{Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, partition_of};
@@ -107,12 +107,20 @@ pub fn rescale(
     partitions: u32,
 ) -> Result<Rescaled, RescaleError> {
     let number = check(protocol, deployment, role, partitions)?;
+    let io = |error: std::io::Error| RescaleError::Write(role.to_string(), error.to_string());
+    let begun = Nodes::of(&deployment.data_dir).map_err(io)?;
+    let mut deployment = deployment.clone();
+    // The file may have the new number already.
+    if let Some(before) = begun.partitions(role) {
+        deployment.roles[usize::from(number)].partitions = before;
+    }
+    let deployment = &deployment;
     let mut after = deployment.clone();
     after.roles[usize::from(number)].partitions = partitions;
     // Addresses are of the old nodes.
     after.roles.iter_mut().for_each(|r| r.addresses.clear());
     let (staging, before) =
-        (deployment.data_dir.join("rescaling"), deployment.data_dir.join("before-rescaling"));
+        (deployment.data_dir.join(store::RESCALING), deployment.data_dir.join("before-rescaling"));
     for folder in [&staging, &before] {
         if folder.exists() {
             return Err(RescaleError::Leftover(folder.clone()));
@@ -182,7 +190,6 @@ pub fn rescale(
     for (seat, _, log) in mine {
         log.close().map_err(|e| write(seat, &e))?;
     }
-    let io = |error: std::io::Error| RescaleError::Write(role.to_string(), error.to_string());
     std::fs::create_dir_all(&before).map_err(io)?;
     for seat in seats {
         let name = deployment.seat_name(seat);
@@ -190,8 +197,15 @@ pub fn rescale(
     }
     for (seat, _) in &plan.records {
         let name = after.seat_name(*seat);
+        // Of a time with as many partitions as there will be.
+        let found = deployment.data_dir.join(&name);
+        if found.exists() {
+            std::fs::rename(found, before.join(format!("{name}.older"))).map_err(io)?;
+        }
         std::fs::rename(staging.join(&name), deployment.data_dir.join(&name)).map_err(io)?;
     }
+    begun.set_size(&after.roles[usize::from(number)]).map_err(io)?;
+    // Until then no node starts.
     std::fs::remove_dir(&staging).map_err(io)?;
     for folder in [&before, &deployment.data_dir] {
         sync(folder).map_err(io)?;

@@ -4,11 +4,14 @@
 //! it and finds its own folder empty has lost its state: what it had promised others, it would break. So it does
 //! not start, unless its role has nothing durable, or somebody has decided so ([`crate::replace`]).
 //!
+//! The file also says how many instances and partitions each role had. With other numbers rows would lie where nobody looks for them,
+//! and two majorities might have no node in common: so a role with anything durable keeps them ([`crate::rescale`] moves its rows).
+//!
 //! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life refuse
 //! it. Nor would it do to try again until its lives have caught up: so the folder notes that it is not the last one
 //! (`superseded`). The same happens to one that was restored from an old copy.
 
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new};
@@ -35,6 +38,19 @@ pub enum StoreError {
         /// The folder.
         folder: PathBuf,
     },
+    /// Rows of a role were on their way from folder to folder.
+    Rescaling(PathBuf),
+    /// The role ran with another number of instances or partitions.
+    Resized {
+        /// Its name.
+        role: String,
+        /// As it ran.
+        before: String,
+        /// What the deployment says.
+        now: String,
+        /// Where that is noted.
+        list: PathBuf,
+    },
     /// Another node knows a life of this one that its folder does not.
     Superseded {
         /// Its name.
@@ -59,6 +75,19 @@ impl fmt::Display for StoreError {
                 "its state is gone: {} is empty, and the node has run before. To start empty may lose acknowledged writes: \
                  mount or restore the folder, or, if it is lost, run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
+            ),
+            StoreError::Rescaling(data) => write!(
+                f,
+                "`anabranch rescale` runs, or was interrupted, in {0}\n  help: if it does not run, put the folders in {0}/before-rescaling back into {0}, \
+                 remove {0}/{RESCALING}, and run it again",
+                data.display()
+            ),
+            StoreError::Resized { role, before, now, list } => write!(
+                f,
+                "`{role}` ran as {before}, and the deployment has {now}: what is stored would be looked for elsewhere, and majorities would not \
+                 be the same\n  help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` then changes the partitions. Where \
+                 the protocol bears other instances, remove the lines of `{role}` from {}",
+                list.display()
             ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
@@ -91,6 +120,9 @@ impl From<DiskError> for StoreError {
     }
 }
 
+/// In the data folder while rows move from folder to folder.
+pub(crate) const RESCALING: &str = "rescaling";
+
 /// In a node's folder: who knows a life of the node that is not in it.
 const SUPERSEDED: &str = "superseded";
 
@@ -113,6 +145,17 @@ pub(crate) fn folder(
     let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
+    let (forgets, role) =
+        (Catalog::of(protocol, seat.role).is_empty(), &deployment.roles[usize::from(seat.role)]);
+    match begun.size(&role.name) {
+        _ if forgets => {}
+        None => begun.set_size(role).map_err(data)?,
+        Some(before) if before == size(role) => {}
+        Some(before) => {
+            let (role, before, now) = (role.name.clone(), before.to_string(), size(role));
+            return Err(StoreError::Resized { role, before, now, list: begun.path });
+        }
+    }
     let mut disk = match &deployment.storage {
         None => storage::open_disk(&folder)?,
         Some(logs) => storage::open_in_log(logs, &format!("disks/{}/{node}", deployment.name), &folder)?,
@@ -125,7 +168,6 @@ pub(crate) fn folder(
         }
         begun.add(&node, 0).map_err(data)?;
     }
-    let forgets = Catalog::of(protocol, seat.role).is_empty();
     match fs::read_to_string(folder.join(SUPERSEDED)) {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
         Ok(by) if !forgets => Err(StoreError::Superseded { node, by, folder }),
@@ -145,6 +187,11 @@ pub(crate) fn fresh_incarnation() -> u64 {
 
 /// What the least incarnation grows by each time that a node begins anew: more than the node starts in between.
 const STARTS: u64 = 1000;
+
+/// How often a role is there, as the list of nodes has it.
+fn size(role: &RoleDeployment) -> String {
+    format!("{} instances with {} partitions each", role.instances, role.partitions)
+}
 
 /// The names of the nodes that have begun in a data folder, one a line. Who began anew has a further line, with the least incarnation
 /// that it had then: minutes alone are too few for one that loses its folder again soon.
@@ -178,6 +225,20 @@ impl Nodes {
         self.names.lines().filter(named).map(|line| line.split_once(' ').map_or("", |(_, least)| least))
     }
 
+    fn size(&self, role: &str) -> Option<&str> {
+        self.names.lines().rev().find_map(|line| line.strip_prefix(role)?.strip_prefix(": "))
+    }
+
+    /// How many partitions each instance of a role had.
+    pub fn partitions(&self, role: &str) -> Option<u32> {
+        self.size(role)?.split(' ').nth(3)?.parse().ok()
+    }
+
+    /// Notes how often a role is there.
+    pub fn set_size(&self, role: &RoleDeployment) -> io::Result<()> {
+        self.add(&format!("{}: {}", role.name, size(role)), 0)
+    }
+
     /// Durable when this returns. Nodes of one machine do so side by side: a line is one write.
     pub fn add(&self, node: &str, least: u64) -> io::Result<()> {
         let data = self.path.parent().expect("a file in a folder");
@@ -208,6 +269,9 @@ impl Store {
         seat: Seat,
         wake: impl Fn() + Send + 'static,
     ) -> Result<Store, StoreError> {
+        if deployment.data_dir.join(RESCALING).exists() {
+            return Err(StoreError::Rescaling(deployment.data_dir.clone()));
+        }
         let (disk, incarnation) = folder(protocol, deployment, seat)?;
         let contested = deployment.storage.is_some();
         let options = WalOptions {

@@ -269,7 +269,12 @@ fn rows_move_when_the_number_of_partitions_changes() {
         assert_eq!(error.to_string(), why);
     }
 
-    let done = rescale(works::protocol(), &before, "worker", 3).expect("rescaled");
+    // Whoever changes the file alone hears why that is not enough, and goes on from there.
+    let after = deployment(2, 3).durable_in(&folder);
+    let error =
+        LocalCluster::start(protocol(), after.clone()).map(drop).expect_err("rows would be elsewhere");
+    assert!(error.to_string().contains("ran as 3 instances with 2 partitions"), "{error}");
+    let done = rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
     assert_eq!(done.partitions, (2, 3));
     let rows = &done.rows["kept"];
     assert_eq!(
@@ -280,7 +285,6 @@ fn rows_move_when_the_number_of_partitions_changes() {
     assert!(rows.iter().all(|n| *n > 0) && done.moved > 0);
     assert!(done.before.join("worker.0.1").is_dir(), "what was before is kept");
 
-    let after = deployment(2, 3).durable_in(&folder);
     let cluster = LocalCluster::start(protocol(), after.clone()).expect("start");
     runtime().block_on(async {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");

@@ -164,6 +164,14 @@ impl Walk<'_, '_> {
         }
     }
 
+    /// A parameter's name in the place of a variable means the parameter.
+    fn as_param(&mut self, before: usize, expr: &Expr) {
+        let name = expr.tokens.0.to_string();
+        if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {
+            self.labelled(before, param.place.0, format!("`{name}` is this parameter, in all rules"));
+        }
+    }
+
     fn labelled(&mut self, before: usize, span: Span, label: String) {
         if let Some(errors) = &mut self.errors
             && errors.len() > before
@@ -256,10 +264,11 @@ impl Walk<'_, '_> {
             Pattern::Wild(_) => {}
             Pattern::Var(v) => self.bind(&v.name, v.place.0, ty),
             Pattern::Value(e) => {
-                let found = self.env.leaf(e);
+                let (found, before) = (self.env.leaf(e), self.count());
                 self.agree(ty, &found, e.place, &|t, f| {
                     format!("{what} is {t}, but it is compared with {f}")
                 });
+                self.as_param(before, e);
             }
             Pattern::Nested(n) => {
                 let Parsed::Pat(pat) = &self.env.parsed[n.leaf.index()] else { return };
@@ -286,6 +295,7 @@ impl Walk<'_, '_> {
         self.agree(&ty, &found, expr.place, &|e, f| {
             format!("column `{name}` of `{}` is {e}, but {f} is given", relation.name)
         });
+        self.as_param(before, expr);
         self.labelled(before, relation.columns[i].place.0, format!("column `{name}` of `{}`", relation.name));
     }
 

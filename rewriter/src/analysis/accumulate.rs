@@ -145,7 +145,7 @@ impl<'s, 'p> Growing<'s, 'p> {
     /// The same of a timer's rows. Whoever reads the timer reads all of its columns.
     pub fn rows(&mut self, timer: RelId, rows: &[Literal]) -> Result<(), Against> {
         let relation = self.s.relation(timer);
-        let args = relation.columns.iter().map(|c| crate::split::variable(&c.name, relation.place)).collect();
+        let args = relation.columns.iter().map(|c| Expr::variable(&c.name, relation.place)).collect();
         let Some(id) = walk::readers(self.s.p, timer).first().copied() else { return Ok(()) };
         let told =
             Rule { head: Head::Now { rel: timer, args }, place: relation.place, ..self.s.rule(id).clone() };

@@ -2,6 +2,7 @@
 
 use super::{Obstacle, Outlook, Way, heads};
 use crate::plan::Rewrite;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// How many splits of a role the table shows: those that relieve it most.
@@ -32,6 +33,7 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         match (key, &role.nearly) {
             (Some(way), _) => row(what(way), gain(way)),
             (None, Some(key)) => row(format!("almost: partition by `{key}`"), why),
+            (None, None) if role.partitioned => row("is partitioned".into(), String::new()),
             (None, None) if role.obstacles.is_empty() => {
                 row("nothing".into(), "no rule to split off, no column to partition by".into())
             }
@@ -40,7 +42,9 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         // Streams of ticks would bind a part to one node.
         let split =
             |way: &&&Way| !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine");
-        can.iter().filter(split).take(SPLITS).for_each(|way| row(what(way), gain(way)));
+        let mut seen = BTreeSet::new();
+        let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
+        splits.take(SPLITS).for_each(|way| row(what(way), gain(way)));
     }
     let mut out = format!("{protocol}\n\n");
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);

@@ -400,7 +400,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             _ => continue,
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(
-            "read the time where nothing is late, or let the sender do so, and pass it on in a column",
+            "let a rule read the clock where the message is sent from, and send the time along in a column",
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };

@@ -13,10 +13,9 @@ use crate::keys::aggregates_of;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
 use anabranch_dsl::ir::{
-    AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, LeafId, Literal, Pattern, Place, Protocol, RelId,
+    AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
     Relation, RelationKind, Role, RoleId, Rule, Tokens, Var, Version,
 };
-use proc_macro2::{Ident, Span};
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -4,11 +4,9 @@
 
 use super::{Derivation, Plan};
 use crate::Assumption;
-use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print_macro;
 use std::collections::BTreeSet;
 use std::fmt::Write;
-use syn::{BinOp, Expr, Lit};
 
 /// The scaled protocol as a module: its derivation, what was taken on trust, what the result was put to (a sentence of whoever
 /// did so), and the rules.
@@ -91,7 +89,7 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         let size = plan.roles.get(&role.name).copied().unwrap_or_default();
         let _ = match role.part_of {
             None => {
-                let instances = permitted(protocol, &role.name, size.instances.unwrap_or(1));
+                let instances = protocol.permitted_instances(&role.name, size.instances.unwrap_or(1));
                 writeln!(out, "\n[roles.{}]\ninstances = {instances}", role.name)
             }
             Some(_) if role.partitioned => writeln!(out, "\n[roles.{}]", role.name),
@@ -109,26 +107,4 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         let _ = writeln!(out, "# {} = ...    ({}; it has no default)", param.name, param.ty.0);
     }
     out
-}
-
-/// As many instances as wanted, or the first number that every `require ROLE.len() == 1;` permits.
-fn permitted(p: &Protocol, role: &str, wanted: u32) -> u32 {
-    let permits = |require: &anabranch_dsl::ir::Expr, n: u32| {
-        let Ok(Expr::Binary(test)) = syn::parse2(require.tokens.0.clone()) else { return true };
-        let (Expr::MethodCall(len), Expr::Lit(number)) = (&*test.left, &*test.right) else { return true };
-        let Lit::Int(number) = &number.lit else { return true };
-        let of = matches!(&*len.receiver, Expr::Path(path) if path.path.is_ident(role));
-        let number = number.base10_parse::<u32>().ok().filter(|_| of && len.method == "len");
-        let Some(number) = number else { return true };
-        match test.op {
-            BinOp::Eq(_) => n == number,
-            BinOp::Ge(_) => n >= number,
-            BinOp::Gt(_) => n > number,
-            BinOp::Le(_) => n <= number,
-            BinOp::Lt(_) => n < number,
-            _ => true,
-        }
-    };
-    let mut numbers = [wanted].into_iter().chain(1..=wanted.max(16));
-    numbers.find(|n| p.requires.iter().all(|require| permits(require, *n))).unwrap_or(wanted)
 }

@@ -67,7 +67,7 @@ pub struct DeployError {
 }
 
 /// All problems with a deployment.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct DeployErrors {
     /// The file.
     pub path: PathBuf,
@@ -93,6 +93,13 @@ impl fmt::Display for DeployErrors {
     }
 }
 impl std::error::Error for DeployErrors {}
+
+/// In words, too: a `main` that returns it prints this.
+impl fmt::Debug for DeployErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
 
 pub(super) fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
     let text = std::fs::read_to_string(path).map_err(|error| {

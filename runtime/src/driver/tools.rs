@@ -76,9 +76,13 @@ impl Driver {
     fn rows(&self, name: &str, skip: usize, shape: &str, brief: bool) -> Vec<u8> {
         let rows = self.host.node().some_rows(name, skip, PORTION);
         let (Some(schema), Some(rows)) = (self.tables.get(name), rows) else {
-            let names: Vec<&str> = self.tables.keys().map(String::as_str).collect();
-            let message =
-                format!("`{}` has no table or view `{name}`; it has {}", self.role, names.join(", "));
+            let kept = |name: &&String| self.host.node().some_rows(name, 0, 0).is_some();
+            let names: Vec<&str> = self.tables.keys().filter(kept).map(String::as_str).collect();
+            let what = match self.tables.contains_key(name) {
+                true => "keeps no rows of",
+                false => "has no table or view",
+            };
+            let message = format!("`{}` {what} `{name}`; it has {}", self.role, names.join(", "));
             return tell(2, message.as_bytes());
         };
         if shape != format!("{:016x}", Schema::fingerprint("", [schema])) {

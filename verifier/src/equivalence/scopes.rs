@@ -40,7 +40,8 @@ pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTre
     let family = |role: usize| p.family(RoleId(role as u32)).index();
     let size = |role: usize| {
         let given = instances.get(&p.roles[role].name).or(instances.get(&p.roles[family(role)].name));
-        given.copied().unwrap_or(if takes(p, family(role)) { 1 } else { 2 })
+        let usual = if takes(p, family(role)) { 1 } else { 2 };
+        given.copied().unwrap_or_else(|| p.permitted_instances(&p.roles[family(role)].name, usual))
     };
     let mut layout = Layout::of(&(0..p.roles.len()).map(size).collect::<Vec<u32>>());
     for (role, size) in p.roles.iter().zip(&mut layout.roles) {
@@ -57,12 +58,14 @@ fn takes(p: &Protocol, whole: usize) -> bool {
     requests.any(|r| r.role.is_some_and(|role| p.family(role).index() == whole))
 }
 
-/// Sizes to try: the usual one, one instance of each role, and two of those that take requests alone. What is asked for stays.
+/// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, and two of those that take requests alone. What is
+/// asked for stays.
 pub fn sizes(wanted: &Wanted, base: &Protocol, derived: &Protocol) -> Vec<BTreeMap<String, u32>> {
     let each = |size: &dyn Fn(bool) -> u32| -> BTreeMap<String, u32> {
         let roles = [base, derived].into_iter().flat_map(|p| p.roles.iter().enumerate().map(move |r| (p, r)));
         let whole = roles.filter(|(_, (_, role))| role.part_of.is_none());
-        let all = whole.map(|(p, (i, role))| (role.name.clone(), size(takes(p, i))));
+        let all = whole
+            .map(|(p, (i, role))| (role.name.clone(), p.permitted_instances(&role.name, size(takes(p, i)))));
         all.chain(wanted.instances.clone()).collect()
     };
     let mut all = vec![each(&|takes| if takes { 1 } else { 2 })];

@@ -375,7 +375,7 @@ pub fn must_pass(
             Counterexample::save(folder.as_ref(), &tester, failure).map_err(|error| error.to_string())
         });
         match saved {
-            Ok(path) => panic!("{failure}\nlook at it with: anabranch replay {}", path.display()),
+            Ok(path) => panic!("{failure}\nlook at it with: cargo anabranch replay {}", path.display()),
             Err(error) => panic!("{failure}\n(it could not be saved: {error})"),
         }
     }

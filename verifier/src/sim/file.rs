@@ -279,7 +279,7 @@ pub fn stays_fixed(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
     match rerun(protocol, &text) {
         Err(error) => panic!("{shown}: {error}"),
         Ok(Outcome { violation: Some(violation), .. }) => {
-            panic!("{violation}\nlook at it with: anabranch replay {shown}")
+            panic!("{violation}\nlook at it with: cargo anabranch replay {shown}")
         }
         Ok(_) => {}
     }
