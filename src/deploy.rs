@@ -152,9 +152,9 @@ pub(crate) struct Report {
     /// The deployment with its nodes' names.
     deployment: Deployment,
     /// Whether other deployments report as well, whose nodes have the same names.
-    pub(crate) among_others: bool,
+    among_others: bool,
     /// The nodes are some of those that are kept here: nothing is said of all.
-    pub(crate) of_some: bool,
+    of_some: bool,
     /// Whether all of them have listened.
     pub(crate) listens: bool,
 }
@@ -173,6 +173,11 @@ impl Report {
         }
     }
 
+    /// Has nothing said of all nodes.
+    pub(crate) fn of_some(self) -> Report {
+        Report { of_some: true, ..self }
+    }
+
     fn say_of_all(&self, event: &str) {
         if !self.of_some {
             self.say(json!({ "event": event }), || event.to_string());
@@ -186,6 +191,11 @@ impl Report {
             let value = json!({ "event": "running", "protocol": protocol });
             self.say(value, || format!("{protocol} is ready; Ctrl-C stops it"));
         }
+    }
+
+    /// Has each line say which deployment it is about.
+    pub(crate) fn among_others(self) -> Report {
+        Report { among_others: true, ..self }
     }
 
     fn event(&mut self, event: Event) {

@@ -123,11 +123,8 @@ impl Crew<'_> {
                 match (place, known.is_absent(node.0)) {
                     _ if together[0] != node => {}
                     (None, false) => {
-                        let report = Report {
-                            of_some: true,
-                            among_others: self.groups.len() > 1,
-                            ..Report::new(self.args.format, group, &together)
-                        };
+                        let report = Report::new(self.args.format, group, &together).of_some();
+                        let report = if self.groups.len() == 1 { report } else { report.among_others() };
                         let program = this_program("kv", self.args.log)?;
                         let nodes = Supervised::some(shared(protocol), group.clone(), program, &together)
                             .map_err(|error| CommandError::usage(error.to_string()))?;
