@@ -116,8 +116,14 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
             } else {
                 format!("; `{unanswered}` was never answered")
             };
+            let order = match checked.contradicts {
+                true => {
+                    "; it answers some request twice, and differently, and which answer comes first was not compared"
+                }
+                false => "",
+            };
             return Ok(format!(
-                "Compared with `{}` when it was written: {}{but}.",
+                "Compared with `{}` when it was written: {}{but}{order}.",
                 base.name,
                 checked.covered()
             ));

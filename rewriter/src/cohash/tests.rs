@@ -519,3 +519,17 @@ fn whoever_calls_stays_whole() {
     let program = node(&format!("{KV} call note(k: u64) -> () at node;"), rules);
     check(&program, "node", "k", Refused("calls", "note(k)"));
 }
+
+/// Behind `routed by`, Rust would read an `i32` here, and greater keys would be looked for in the wrong partition.
+#[test]
+fn a_key_has_a_type_of_its_own() {
+    let program = |parsed: &str| {
+        parse(&format!(
+            "protocol p; role s; request put(k: u64) -> () at s; request get(name: String) -> (found: bool) at s;
+            at s {{ table keys(k: u64); keys(k) <= put(_, k); reply put(r) <~ put(r, _);
+            event e(r: Req, k: u64); e(r, name.{parsed}.unwrap_or(0)) <= get(r, name); reply get(r, true) <~ e(r, k), keys(k); }}"
+        ))
+    };
+    let holds = |p: Protocol| cohash_by(&p, role(&p, "s"), "keys.k").is_ok();
+    assert!(holds(program("parse::<u64>()")) && !holds(program("parse()")));
+}

@@ -44,6 +44,31 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
     }
 }
 
+/// Whether Rust may take the type of an expression, or of a part of it, from the place where it stands. Then its text is no function of its
+/// variables: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` behind `routed by`.
+fn takes_its_type(e: &syn::Expr) -> bool {
+    fn untyped(e: &syn::Expr) -> bool {
+        matches!(bare(e).0, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) if n.suffix().is_empty())
+    }
+    struct Find(bool);
+    impl<'a> syn::visit::Visit<'a> for Find {
+        fn visit_expr(&mut self, e: &'a syn::Expr) {
+            const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
+            self.0 |= match e {
+                syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
+                syn::Expr::MethodCall(m) => m.turbofish.is_none() && OPEN.iter().any(|name| m.method == name),
+                syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),
+                syn::Expr::Cast(c) => matches!(*c.ty, syn::Type::Infer(_)),
+                _ => false,
+            };
+            syn::visit::visit_expr(self, e);
+        }
+    }
+    let mut find = Find(false);
+    syn::visit::Visit::visit_expr(&mut find, e);
+    find.0
+}
+
 impl Closure<'_> {
     pub(super) fn node(&mut self, op: &str, children: &[Term]) -> Term {
         let children = children.iter().map(|t| t.0).collect();
@@ -170,6 +195,8 @@ impl Closure<'_> {
     fn rust(&mut self, e: &syn::Expr, names: &Names) -> Term {
         let (e, ..) = bare(e);
         match e {
+            // The parts of a tuple have their own types.
+            _ if !matches!(e, syn::Expr::Tuple(_)) && takes_its_type(e) => self.fresh("untyped"),
             syn::Expr::Path(p) => {
                 let name = text(p);
                 match names.get(&name) {

@@ -14,6 +14,7 @@
 //! A redirection may come late: a client without `resend` has gone on under another `Req`, if it was answered before, and one that
 //! repeats its request comes back.
 
+use super::deeds::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
 use crate::analysis::{Against, walk};
 use crate::routing::is_input;
@@ -331,7 +332,7 @@ fn forgotten(p: &Protocol, rule: &Rule, atom: &Atom, column: usize, request: Rel
     let var = args.get(column).and_then(|e| e.var.as_ref());
     p.relation(atom.rel).is_table()
         && var.is_some_and(|v| one_row(p, store, v, request, 8))
-        && writers.iter().any(|r| deletes(r, rule, atom))
+        && writers.iter().any(|r| deletes(p, r, rule, atom))
 }
 
 /// Whether a request gives a rule one row: there is nothing but it in the body, or but an event of which that can be said.
@@ -355,7 +356,7 @@ fn one_row(p: &Protocol, rule: &Rule, var: &str, request: RelId, depth: usize) -
 
 /// Whether a deletion takes the row that an atom of a rule matches whenever the rule fires: it reads less than the rule, or
 /// the very event that the rule derives.
-fn deletes(delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
+fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
     let Head::Delete { rel, args, forget: false } = &delete.head else { return false };
     let wanted = |i: usize| match &atom.args[i] {
         Pattern::Var(v) => Some(v.name.as_str()),
@@ -369,7 +370,10 @@ fn deletes(delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
                 Some(e) => e.var.as_deref().and_then(called).is_some_and(|v| Some(v.as_str()) == wanted(i)),
             })
     };
-    if delete.role != rule.role {
+    // A block that may do nothing after all takes the deletion with it.
+    let block = |rule: &Rule| rule.on.map(|(group, _)| group);
+    let unsure = block(delete).is_some_and(|group| block(rule) != Some(group) && all_or_nothing(p, group));
+    if delete.role != rule.role || unsure {
         return false;
     }
     if rule.body.starts_with(&delete.body) {

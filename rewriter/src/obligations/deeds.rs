@@ -130,7 +130,7 @@ fn first_tick(p: &Protocol, tells: &dyn Fn(RelId, Version) -> bool, literal: &Li
 
 /// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
 /// value.
-fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
+pub(super) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
     let rules = || p.rules.iter().filter_map(|r| r.on.filter(|(g, _)| *g == group).map(|(_, n)| (r, n)));
     let fails = |(rule, n): (&Rule, usize)| {
         let bound: BTreeSet<&str> = rule.body[..n].iter().flat_map(walk::literal_vars).collect();

@@ -191,6 +191,10 @@ fn answers() {
     assert!(assumed(&check(&format!("{rest} {gone}"), &["get"])).is_empty());
     let twice = gone.replace("held(r) <- said(r, _)", "held(r) <- said(r, 7)");
     assert_eq!(assumed(&check(&format!("{rest} {twice}"), &["get"])).len(), 1);
+    // Nor is it gone if the block that deletes it may do nothing.
+    let block = "table stats(n: u64); on said(r, v) { held(r) <-; stats(v - 1) <=; }";
+    let unsure = gone.replace("held(r) <- said(r, _);", block);
+    assert_eq!(assumed(&check(&format!("{rest} {unsure}"), &["get"])).len(), 1);
 }
 
 /// A request that is repeated is taken again, and the second answer may come first.
