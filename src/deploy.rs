@@ -36,15 +36,20 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         chosen.extend(find(&deployment, Some(name))?);
     }
     let (protocol, options) = (shared(protocol), this_program("node", args.log)?);
-    if !chosen.is_empty() {
-        let report = Report::new(args.format, &deployment, &chosen);
-        let nodes = Supervised::some(protocol, deployment, options, &chosen);
-        return keep(nodes.map_err(|e| CommandError::usage(e.to_string()))?, report, &mut |_, _| {});
-    }
-    let report = Report::new(args.format, &deployment, &deployment.first_nodes());
-    let nodes =
-        Supervised::new(protocol, deployment, options).map_err(|e| CommandError::usage(e.to_string()))?;
-    // Tools learn from this launcher where all nodes are.
+    let (file, report, nodes) = match chosen.first() {
+        Some(&first) => (
+            Running::of_some(&args.deployment, &deployment.node_name(first)),
+            Report::new(args.format, &deployment, &chosen),
+            Supervised::some(protocol, deployment, options, &chosen),
+        ),
+        None => (
+            args.deployment.clone(),
+            Report::new(args.format, &deployment, &deployment.first_nodes()),
+            Supervised::new(protocol, deployment, options),
+        ),
+    };
+    let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
+    // Tools learn from this launcher where all nodes are, and why some are down.
     let mut written = Running::default();
     let ended = keep(nodes, report, &mut |report, deployment| {
         let Some(addresses) = deployment.addresses() else { return };
@@ -52,8 +57,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         if running == written {
             return;
         }
-        if let Err(error) = running.write(&args.deployment) {
-            let file = Running::path(&args.deployment);
+        if let Err(error) = running.write(&file) {
+            let file = Running::path(&file);
             report.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
                 format!(
                     "{} cannot be written: {error}; `call` and `status` read addresses there",
@@ -63,7 +68,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         }
         written = running;
     });
-    Running::remove(&args.deployment);
+    Running::remove(&file);
     ended
 }
 

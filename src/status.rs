@@ -15,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often nodes are asked, and the screen is drawn.
 const EVERY: Duration = Duration::from_secs(1);
 /// A node that has not answered for so long is told as silent.
 const SILENT: Duration = Duration::from_secs(3);
+/// A clock that is so far from this machine's is told.
+const SKEW: Duration = Duration::from_secs(60);
 
 type Answer = std::result::Result<NodeStats, String>;
 
@@ -65,7 +67,9 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
                 break;
             }
         }
-        let down = Running::read(&args.deployment).unwrap_or_default().down;
+        let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
+        let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
+        let down = launchers.flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect());
         let troubles = troubles(&rows, &down);
         let well = troubles.is_empty() && rows.iter().all(Row::ready);
@@ -219,7 +223,12 @@ impl Row {
 fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     let mut troubles = Vec::new();
     for row in rows {
-        let mut say = |text: String| troubles.push((row.name.clone(), text));
+        let mut peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
+        let awaited = match row.stats().is_none() && peers.any(|peer| peer.node == row.name && peer.awaited) {
+            true => "; answers wait for it",
+            false => "",
+        };
+        let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
             (State::Down(_), Some(how)) => {
                 say(format!(
@@ -236,10 +245,25 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             (State::Up(stats), _) => {
                 let known = |with: &str| rows.iter().any(|row| row.name == with && row.stats().is_none());
                 stats.troubles().into_iter().filter(|t| !known(&t.with)).for_each(|t| say(t.text));
+                skewed(stats.clock_ms).into_iter().for_each(say);
             }
         }
     }
     troubles
+}
+
+/// What there is to say of a node's clock, if it tells it. Machines that keep sessions go by clocks, and so do leases.
+fn skewed(clock_ms: u64) -> Option<String> {
+    let (off, how) = match SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(clock_ms)) {
+        Ok(off) => (off, "behind"),
+        Err(ahead) => (ahead.duration(), "ahead of"),
+    };
+    let time = time(off.as_millis() as u64);
+    (clock_ms > 0 && off > SKEW).then(|| {
+        format!(
+            "its clock is {time} {how} that of this machine: set the wrong one, and restart the nodes there"
+        )
+    })
 }
 
 fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
@@ -321,6 +345,17 @@ mod tests {
         let rows = present(vec![one, up("b.0", &[]), gone]);
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
+    }
+
+    #[test]
+    fn a_wrong_clock_is_told_and_for_whom_answers_wait() {
+        let mut one = up("a.0", &[("b.0", false, 0)]);
+        if let State::Up(stats) = &mut one.state {
+            (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
+        }
+        let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
+        let [(_, clock), (_, waits)] = &troubles(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
+        assert!(clock.contains("days behind") && waits.ends_with("answers wait for it"), "{clock}; {waits}");
     }
 
     #[test]

@@ -89,6 +89,7 @@ impl Control {
             deployment: deployment.id(),
             version: Version::new(protocol, Who::Tool),
             layout: hello::layout_hash(&layout),
+            durability: 0,
             from: Who::Tool,
             to: node.0,
             incarnation: 0,

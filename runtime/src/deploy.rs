@@ -237,6 +237,17 @@ impl Deployment {
         self.roles.iter().enumerate().flat_map(role).collect()
     }
 
+    /// [`Config::durability`](anabranch_core::host::Config::durability) of its nodes.
+    pub(crate) fn durability_hash(&self, protocol: &dyn Protocol) -> u64 {
+        let (nodes, off) = (self.speculates(protocol), self.durability == Durability::Off);
+        if !nodes.contains(&true) {
+            return off.into();
+        }
+        let mut hasher = anabranch_core::data::StableHasher::new(self.syncs.cut_off.is_some().into());
+        nodes.into_iter().for_each(|speculates| hasher.word(speculates.into()));
+        hasher.finish() | 2
+    }
+
     /// Whether votes of a role are counted, or of the one that it is a part of: those of all instances, or of members, of which the
     /// protocol has lists.
     fn counts(&self, protocol: &dyn Protocol, role: u16) -> bool {

@@ -367,7 +367,8 @@ impl Driver {
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
         match self.poll.poll(events, Some(wait)) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            // As after SIGCONT: much may have arrived.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
             other => other?,
         }
         let (now, clock_ms) = self.now();

@@ -94,7 +94,8 @@ pub fn change(
         if told.is_ok() {
             break;
         }
-        told = control.seat(node, address);
+        // It is asked once more: one that cannot keep the change, on a full disk, has ended by then and told nobody.
+        told = control.seat(node, address).and_then(|()| control.directory()).map(drop);
     }
     told.map_err(ChangeError::Unheard)?;
 
@@ -142,9 +143,6 @@ fn allowed(
     }
     let layout = deployment.layout();
     let role = layout.seat(node).expect("a node of the layout").role;
-    if !deployment.asks_majority(protocol, role) {
-        return Ok(());
-    }
     let instances = layout.roles[usize::from(role)].instances;
     let partitions = layout.roles[usize::from(role)].partitions;
     let first = layout.first(role);
@@ -153,11 +151,13 @@ fn allowed(
         nodes.all(|other| other != node.0 && !directory.is_absent(other))
     };
     let rest = (0..instances).filter(whole).count() as u32;
-    match rest > instances / 2 {
-        true => Ok(()),
-        false => Err(format!(
-            "without {name} there would be {rest} of {instances} instances, and the protocol needs a majority of them\n  help: add \
-             another one first, or let this one go on elsewhere: `member move`"
-        )),
-    }
+    let needs = match deployment.asks_majority(protocol, role) {
+        true if rest <= instances / 2 => "a majority of them",
+        false if rest == 0 => "one",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "without {name} there would be {rest} of {instances} instances, and the protocol needs {needs}\n  help: add another one first, or let \
+         this one go on elsewhere: `member move`"
+    ))
 }

@@ -23,6 +23,8 @@ pub struct NodeStats {
     pub ready: bool,
     /// How long it has run.
     pub uptime_ms: u64,
+    /// What its rules take for the time, in milliseconds since 1970.
+    pub clock_ms: u64,
     /// CPU time in user mode, of the process or, where several nodes share one, of the node's thread.
     pub cpu_user_us: u64,
     /// CPU time in the kernel.
@@ -140,7 +142,9 @@ impl NodeStats {
                 let time = time(peer.silent_ms);
                 say(
                     name,
-                    format!("{name} has been out of reach for {time}: see whether it runs{refused}{awaited}"),
+                    format!(
+                        "{name} has been out of reach for {time}: see whether it runs, and whether the network lets the two meet{refused}{awaited}"
+                    ),
                 );
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS {
                 let time = time(self.lag_ms);

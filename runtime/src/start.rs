@@ -211,6 +211,7 @@ pub(crate) fn driver(
     let mut config = Config::new(protocol.as_ref(), &layout, seat, names, incarnation, boot);
     config.limits = deployment.limits;
     config.speculates = speculates;
+    config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
     config.deployment = deployment.id();
     config.guests = room_for_clients(addresses.len());

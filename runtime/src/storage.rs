@@ -25,6 +25,9 @@ pub const SNAPSHOT_BYTES: u64 = 16 << 20;
 /// How long a log that is dropped waits for its disk: one that hangs must not keep the process.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// A log that has nothing to write looks so often whether its folder is still there.
+const CHECK: Duration = Duration::from_secs(1);
+
 /// How a log is run.
 #[derive(Clone, Copy, Default)]
 pub struct WalOptions {
@@ -105,6 +108,7 @@ type Image = Box<dyn FnOnce() -> Vec<u8> + Send>;
 enum News {
     Group { batch: Batch, stable: Result<u64, LogError>, took: Duration },
     Snapshot(Option<u64>),
+    Failed(LogError),
     Closed(Result<(), LogError>),
 }
 
@@ -210,6 +214,7 @@ impl Wal {
                 self.snapshotting = false;
                 self.last_image = image.unwrap_or(self.last_image);
             }
+            News::Failed(error) => self.failed = Some(error),
             News::Closed(_) => {}
         }
     }
@@ -322,7 +327,14 @@ struct Server {
 
 impl Server {
     fn serve(mut self, queue: &Receiver<Job>) {
-        while let Ok(job) = queue.recv() {
+        loop {
+            // It can send to itself, so the queue does not end.
+            let Ok(job) = queue.recv_timeout(CHECK) else {
+                if let Err(error) = self.log.check() {
+                    self.tell(News::Failed(error));
+                }
+                continue;
+            };
             match job {
                 Job::Group(batch) => {
                     let begun = Instant::now();

@@ -38,6 +38,10 @@ pub enum StoreError {
         /// The folder.
         folder: PathBuf,
     },
+    /// The deployment keeps folders in logs, and this one holds state that is in none.
+    Original(PathBuf),
+    /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
+    Copy(PathBuf),
     /// Rows of a role were on their way from folder to folder.
     Rescaling(PathBuf),
     /// The role ran with another number of instances or partitions.
@@ -75,6 +79,19 @@ impl fmt::Display for StoreError {
                 "its state is gone: {} is empty, and the node has run before. To start empty may lose acknowledged writes: \
                  mount or restore the folder, or, if it is lost, run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
+            ),
+            StoreError::Original(folder) => write!(
+                f,
+                "{} has state that is in no log: the node ran without `storage`, and a start with it would lose that\n  help: take `storage` out \
+                 of the deployment file again; only a new deployment can begin with it",
+                folder.display()
+            ),
+            StoreError::Copy(folder) => write!(
+                f,
+                "{} is a copy, which may be old: the node ran with `storage`, and its state is in a log\n  help: put `storage` back into the \
+                 deployment file. If the node last ran here and was stopped in good order, remove {} to go on from the copy",
+                folder.display(),
+                copy_mark(folder).display()
             ),
             StoreError::Rescaling(data) => write!(
                 f,
@@ -126,6 +143,11 @@ pub(crate) const RESCALING: &str = "rescaling";
 /// In a node's folder: who knows a life of the node that is not in it.
 const SUPERSEDED: &str = "superseded";
 
+/// Beside a folder that is a copy of what is in a log, and is made anew at each start.
+fn copy_mark(folder: &Path) -> PathBuf {
+    folder.with_added_extension("copy")
+}
+
 /// Whose a node's folder is.
 pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Identity {
     Identity {
@@ -156,9 +178,18 @@ pub(crate) fn folder(
             return Err(StoreError::Resized { role, before, now, list: begun.path });
         }
     }
-    let mut disk = match &deployment.storage {
-        None => storage::open_disk(&folder)?,
-        Some(logs) => storage::open_in_log(logs, &format!("disks/{}/{node}", deployment.name), &folder)?,
+    let mut disk = match (&deployment.storage, copy_mark(&folder).exists()) {
+        (None, true) => return Err(StoreError::Copy(folder)),
+        (None, false) => storage::open_disk(&folder)?,
+        (Some(logs), copied) => {
+            if !copied {
+                if !is_new(&mut storage::open_disk(&folder)?)? {
+                    return Err(StoreError::Original(folder));
+                }
+                File::create(copy_mark(&folder)).and_then(|mark| mark.sync_all()).map_err(data)?;
+            }
+            storage::open_in_log(logs, &format!("disks/{}/{node}", deployment.name), &folder)?
+        }
     };
     let (begun_before, new) = (begun.has(&node), is_new(&mut disk)?);
     if !begun_before {

@@ -191,6 +191,33 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     assert!(again.len() == 1 && again[0] > told[0], "{again:?} after {told:?}");
 }
 
+/// Its open files would take what it writes, and it would promise what no start finds.
+#[test]
+fn a_node_ends_whose_folder_is_removed_under_it() {
+    let folder = Folder::new("removed");
+    let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let store = deployment.layout().index(deployment.find_seat("store.0").expect("a node"));
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("it starts");
+    std::fs::remove_dir_all(folder.0.join("store.0")).expect("removed");
+    while !cluster.ended(store) {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let why = cluster.crash(store).expect("it ran").to_string();
+    assert!(why.contains("removed or replaced while the node ran"), "{why}");
+}
+
+#[test]
+fn a_folder_is_not_given_up_for_a_log() {
+    let folder = Folder::new("original");
+    let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    drop(LocalCluster::start(protocol.clone(), deployment.clone()).expect("it starts"));
+    deployment.storage = Some(folder.0.join("logs.toml"));
+    let error = LocalCluster::start(protocol, deployment).map(drop).expect_err("its state would be lost");
+    assert!(matches!(error, StartError::Store { error: StoreError::Original(_), .. }), "{error}");
+}
+
 #[test]
 fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     let folder = Folder::new("unnoticed");

@@ -261,6 +261,9 @@ pub fn finish(out: &mut Outbox) {
 
 /// Answers of a tick. Those that are long are encoded one behind the other, so that a tick allocates once for all
 /// of them.
+///
+/// A few bytes of requests can ask for any amount of answers. So once a tick has [`Answers::ROOM`] of them, whoever asks for another long
+/// one gets no more at all ([`Outbox::flooded`]).
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     bytes: Vec<u8>,
@@ -269,30 +272,47 @@ pub struct Answers {
 }
 
 impl Answers {
+    const ROOM: usize = 1 << 30;
+    /// An answer of so many bytes is given all the same.
+    const SHORT: usize = 4 << 10;
+    /// A longer buffer is not kept for the next tick.
+    const KEPT: usize = 1 << 20;
+
     /// Gives a reply.
     #[inline]
     pub fn reply(&mut self, out: &mut Outbox, req: Req, request: u16, encode: impl FnOnce(&mut Vec<u8>)) {
-        let bytes = self.encode(out, encode);
-        out.replies.push(Reply { req, request, answer: Answer::Reply(bytes) });
+        if let Some(bytes) = self.encode(out, req, encode) {
+            out.replies.push(Reply { req, request, answer: Answer::Reply(bytes) });
+        }
     }
     /// Refuses.
     #[inline]
     pub fn refuse(&mut self, out: &mut Outbox, req: Req, request: u16, encode: impl FnOnce(&mut Vec<u8>)) {
-        let bytes = self.encode(out, encode);
-        out.replies.push(Reply { req, request, answer: Answer::Refuse(bytes) });
+        if let Some(bytes) = self.encode(out, req, encode) {
+            out.replies.push(Reply { req, request, answer: Answer::Refuse(bytes) });
+        }
     }
-    /// The bytes of the next answer, if they are there at once.
+    /// The bytes of the next answer, if they are there at once. `None`: there is no room for it.
     #[inline]
-    fn encode(&mut self, out: &Outbox, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    fn encode(&mut self, out: &mut Outbox, req: Req, encode: impl FnOnce(&mut Vec<u8>)) -> Option<Bytes> {
         let start = self.bytes.len();
+        if start > Answers::ROOM && out.flooded.contains(&req.session) {
+            return None;
+        }
         encode(&mut self.bytes);
-        if self.bytes.len() - start <= Bytes::IN_PLACE {
+        let length = self.bytes.len() - start;
+        if length <= Bytes::IN_PLACE {
             let short = Bytes::copy_from_slice(&self.bytes[start..]);
             self.bytes.truncate(start);
-            return short;
+            return Some(short);
+        }
+        if start > Answers::ROOM && length > Answers::SHORT {
+            self.bytes.truncate(start);
+            out.flooded.push(req.session);
+            return None;
         }
         self.open.push((out.replies.len(), start, self.bytes.len()));
-        Bytes::new()
+        Some(Bytes::new())
     }
     /// Gives all answers their bytes.
     #[inline]
@@ -302,7 +322,10 @@ impl Answers {
         }
     }
     fn complete(&mut self, out: &mut Outbox) {
-        let whole = Bytes::copy_from_slice(&self.bytes);
+        let whole = match self.bytes.len() > Answers::KEPT {
+            true => std::mem::take(&mut self.bytes).into(),
+            false => Bytes::copy_from_slice(&self.bytes),
+        };
         for (at, start, end) in self.open.drain(..) {
             match &mut out.replies[at].answer {
                 Answer::Reply(bytes) | Answer::Refuse(bytes) => *bytes = whole.slice_ref(&whole[start..end]),

@@ -37,6 +37,10 @@ pub trait Disk: Send {
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
     /// Makes creations, renames and removals durable.
     fn sync_dir(&mut self) -> Result<(), DiskError>;
+    /// Fails if the next start would not find what is written here: somebody has removed the folder, say.
+    fn check(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
     /// Another handle on the same folder, for another thread.
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError>;
     /// A number that nobody who sends to the node can guess.
@@ -67,6 +71,9 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         (**self).sync_dir()
+    }
+    fn check(&mut self) -> Result<(), DiskError> {
+        (**self).check()
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         (**self).beside()

@@ -155,6 +155,8 @@ pub struct Outbox {
     pub dirty: Vec<NodeIndex>,
     /// Answers to clients.
     pub replies: Vec<Reply>,
+    /// Sessions of clients to which answers were left out, since the tick had no room for them.
+    pub flooded: Vec<u64>,
     /// Durable changes: this tick's log record, empty if there were none.
     pub log: Vec<u8>,
     /// Rows of durable events, for the application: each the relation's tag (its number in the protocol), then its

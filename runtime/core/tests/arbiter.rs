@@ -104,6 +104,19 @@ fn others_go_on_without_who_is_silent_and_it_drops_the_rest() {
     );
 }
 
+/// All stand still, as on a machine that is paused, and the arbiter goes on first.
+#[test]
+fn the_arbiter_does_not_take_its_own_pause_for_silence() {
+    let mut town = town(|_| {});
+    town.still = vec![ARBITER, FRONT, BACK];
+    town.pass(3000);
+    town.still.remove(0);
+    serve(&mut town, 200);
+    town.still.clear();
+    serve(&mut town, 2000);
+    assert_eq!((town.host(ARBITER).counted().cut_off, town.ended.len()), (0, 0));
+}
+
 /// The decision is in the arbiter's log, so that it stands when all have died, too.
 #[test]
 fn who_dies_while_it_is_cut_off_drops_the_rest_too() {

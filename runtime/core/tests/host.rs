@@ -118,6 +118,18 @@ fn a_first_life_is_not_lived_twice() {
     }
 }
 
+/// With another idea of who is the arbiter, or without a log, it would undo what others take for certain.
+#[test]
+fn nodes_that_differ_in_durability_do_not_talk() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
+    town.start(0, 1, 100);
+    town.durability = 1;
+    town.start(1, 1, 101);
+    town.pass(100);
+    assert!(!town.hosts[0].1.peer(NodeIndex(1), town.now).connected);
+    assert_eq!(town.hosts[1].1.counted().refused_reason, Refusal::Durability.to_string());
+}
+
 /// Whoever says that it has what was never sent is not refused for ever: it has to start again, and then it is welcome.
 #[test]
 fn accounts_that_contradict_each_other_end_in_a_restart() {
@@ -128,6 +140,7 @@ fn accounts_that_contradict_each_other_end_in_a_restart() {
         deployment: 0,
         version: Version { fingerprint: town.protocol.fingerprint(), ..Version::default() },
         layout: layout_hash(&town.layout),
+        durability: 0,
         from: Who::Node(1),
         to: 0,
         incarnation: 1,
@@ -187,6 +200,17 @@ fn there_is_room_for_nodes_beside_clients() {
     town.pass(200);
     let next = town.client(20);
     assert!(town.ask(next, b"another", 500).is_some());
+}
+
+#[test]
+fn one_node_that_refuses_keeps_no_client_out() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 1]);
+    (1..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    town.guests = 0;
+    town.start(0, 1, 100);
+    let client = town.client(7);
+    town.pass(50);
+    assert_eq!(town.clients[client].connected(), Ok((true, false)));
 }
 
 /// Sends far more than it was sent, to and fro, and answers with it.

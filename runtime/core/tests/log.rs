@@ -404,6 +404,7 @@ fn a_lost_folder_is_replaced_until_something_is_logged() {
     for life in 71..74 {
         let (recovered, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("opens");
         assert_eq!((recovered.incarnation, recovered.replaced), (life, life < 73));
+        assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::WHOLE));
         if life == 72 {
             let mut batch = log.batch();
             batch.push(1, b"I know what I promised", log.stable());

@@ -7,6 +7,7 @@ use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, instance_of};
 use anabranch_core::session::directory::Directory;
+use anabranch_core::session::points::WHOLE;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -102,6 +103,20 @@ fn messages_leave_at_once_and_answers_when_all_logs_are_stable() {
     assert_eq!(town.host(0).waits_for().collect::<Vec<_>>(), [BACK]);
     town.sync(BACK);
     assert_eq!(answers(&mut town, 0).len(), 1);
+}
+
+/// A front loses its disk. The back has kept what it took in its journal, with what that rested on then, and a client has heard of it.
+#[test]
+fn what_was_answered_outlives_a_lost_disk() {
+    let mut town = relay();
+    note(&mut town, 0);
+    town.sync(0);
+    town.sync(BACK);
+    assert_eq!(answers(&mut town, 0).len(), 1);
+    town.kill(0);
+    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.pass(500);
+    assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![0], 0));
 }
 
 /// The back lives and has taken two numbers. It gives up the one that is lost, keeps the other, and its client notices nothing.

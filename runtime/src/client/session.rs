@@ -72,35 +72,38 @@ impl Client {
         let mut core = Core::new(protocol, deployment)?;
         let layout = deployment.layout();
         core.client.begin_with(layout.roles.iter().map(|role| first % role.instances.max(1)).collect());
-        Client::begin(core, Arc::new(protocol.requests()), TIMEOUT).await
+        let (ready, connected) = oneshot::channel();
+        let client = Client::begin(core, Arc::new(protocol.requests()), TIMEOUT, Some(ready));
+        connected.await.expect("the task answers before it ends")?;
+        Ok(client)
     }
 
-    async fn begin(
+    /// Without `ready` it takes requests at once, which wait until their nodes are reached.
+    fn begin(
         core: Core<Tokio>,
         requests: Arc<Vec<RequestInfo>>,
         timeout: Duration,
-    ) -> Result<Client, ConnectError> {
+        ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
+    ) -> Client {
         let (calls, queue) = mpsc::channel(QUEUE);
-        let (ready, connected) = oneshot::channel();
         let session = core.client.session();
         let task = Task {
             core,
             queue,
-            ready: Some(ready),
+            ready,
             waiting: FxHashMap::default(),
             barriers: FxHashMap::default(),
             token: 0,
             closed: false,
         };
         tokio::spawn(task.run());
-        connected.await.expect("the task answers before it ends")?;
-        Ok(Client { calls, requests, timeout, session })
+        Client { calls, requests, timeout, session }
     }
 
     /// Another client, with a session of its own, which hears answers at once though they may be taken back.
     pub(super) async fn quick(&self) -> Result<Client, ConnectError> {
         let core = self.ask(Ask::Speculate).await??;
-        Client::begin(core, self.requests.clone(), self.timeout).await
+        Ok(Client::begin(core, self.requests.clone(), self.timeout, None))
     }
 
     /// Waits until it is known whether all that it was answered so far stands.

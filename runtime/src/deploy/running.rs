@@ -30,6 +30,11 @@ impl Running {
         deployment_file.with_extension("running.toml")
     }
 
+    /// What stands for the deployment file where a launcher runs some nodes only, of which this is the first. Several may.
+    pub fn of_some(deployment_file: &Path, node: &str) -> PathBuf {
+        deployment_file.with_extension(format!("{node}.toml"))
+    }
+
     /// Reads it; `None` if there is none that can be read.
     pub fn read(deployment_file: &Path) -> Option<Running> {
         toml::from_str(&std::fs::read_to_string(Running::path(deployment_file)).ok()?).ok()

@@ -56,6 +56,7 @@ impl Driver {
             incarnation: self.incarnation,
             ready: self.host.is_ready(),
             uptime_ms: now.as_millis() as u64,
+            clock_ms: self.now().1,
             cpu_user_us,
             cpu_system_us,
             rss_bytes: rss_bytes(),

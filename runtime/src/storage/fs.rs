@@ -4,7 +4,7 @@ use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +16,8 @@ pub struct FsDisk {
     current: Option<(String, File)>,
     /// Held as long as any handle is.
     lock: Arc<File>,
+    /// Its device and number.
+    lock_id: (u64, u64),
 }
 
 impl FsDisk {
@@ -45,7 +47,9 @@ impl FsDisk {
         // For whoever finds it locked; nothing depends on it.
         let _ =
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
-        Ok(FsDisk { folder: folder.to_owned(), current: None, lock: Arc::new(lock) })
+        let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
+        let lock_id = (file.dev(), file.ino());
+        Ok(FsDisk { folder: folder.to_owned(), current: None, lock: Arc::new(lock), lock_id })
     }
 
     fn file(&mut self, op: &'static str, name: &str) -> Result<&mut File, DiskError> {
@@ -102,7 +106,25 @@ impl Disk for FsDisk {
         self.file("write", name)?.write_all_at(bytes, at).map_err(|error| fault("write", name, &error))
     }
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.file("sync", name)?.sync_data().map_err(|error| fault("sync", name, &error))
+        self.file("sync", name)?.sync_data().map_err(|error| fault("sync", name, &error))?;
+        self.check()
+    }
+    /// A file that is open takes writes and syncs, whatever has become of its name.
+    fn check(&mut self) -> Result<(), DiskError> {
+        let there = match &self.current {
+            Some((name, _)) => fs::exists(self.folder.join(name)).unwrap_or(true),
+            None => true,
+        };
+        let lock = fs::metadata(self.folder.join("lock")).map(|lock| (lock.dev(), lock.ino()));
+        let same = match lock {
+            Ok(lock) => lock == self.lock_id,
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        };
+        if there && same {
+            return Ok(());
+        }
+        let why = "it was removed or replaced while the node ran, or a file in it".into();
+        Err(DiskError { op: "use", name: self.folder.display().to_string(), kind: DiskErrorKind::Other(why) })
     }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.current = None;
@@ -120,7 +142,7 @@ impl Disk for FsDisk {
         synced.map_err(|error| fault("sync", "the folder", &error))
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
-        Ok(Box::new(FsDisk { folder: self.folder.clone(), current: None, lock: self.lock.clone() }))
+        Ok(Box::new(FsDisk { folder: self.folder.clone(), current: None, lock: self.lock.clone(), ..*self }))
     }
     fn nonce(&mut self) -> u64 {
         // Each of these hashers has keys from the system's source of random numbers.

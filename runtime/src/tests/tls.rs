@@ -142,6 +142,7 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
         deployment: deployment.id(),
         version: Version::new(protocol, who),
         layout: hello::layout_hash(&deployment.layout()),
+        durability: 0,
         from: who,
         to: 0,
         incarnation: 1,

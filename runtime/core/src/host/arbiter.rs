@@ -29,6 +29,8 @@ pub enum Breach {
     Order,
     /// It takes messages that rest on something lost.
     Void,
+    /// It takes answers to calls that it made in a void state.
+    Answers,
     /// As the arbiter it vouches for reports of lives that it has cut off.
     Stale,
     /// It takes what is said of a node's new life for news of the old one.
@@ -220,7 +222,7 @@ impl<O: Outside> Host<O> {
         for peer in 0..self.peers.len() as u32 {
             let heard_at =
                 self.connection(peer).map_or(self.peers[peer as usize].heard_at, |l| l.conn.last_heard);
-            let silent = now.saturating_sub(heard_at);
+            let silent = now.saturating_sub(heard_at.max(self.awake_at));
             let Some(speculation) = &mut self.speculation else { return };
             let arbiter = &speculation.arbiter;
             if !arbiter.decides {

@@ -356,24 +356,25 @@ impl<S: Sock> Client<S> {
 
     /// Whether every role has a node that agreed to talk, and whether all nodes have.
     ///
-    /// Fails with a node that refuses to talk to this client, and its reason.
+    /// Fails if all nodes of a role refuse to talk to this client, with one of them and its reason. To a client, one that refuses beside others
+    /// is down.
     pub fn connected(&self) -> Result<(bool, bool), (NodeIndex, Refusal)> {
-        let mut roles: Vec<(u16, bool)> = Vec::new();
-        let mut all = true;
-        for (i, remote) in self.remotes.iter().enumerate() {
-            let Some(remote) = remote.as_ref().filter(|remote| !remote.absent) else { continue };
-            if let Some(refusal) = &remote.refusal {
-                return Err((NodeIndex(i as u32), refusal.clone()));
+        let nodes =
+            self.remotes.iter().zip(0..).filter_map(|(remote, i)| Some((NodeIndex(i), remote.as_ref()?)));
+        let nodes: Vec<_> = nodes.filter(|(_, remote)| !remote.absent).collect();
+        let role = |node: NodeIndex| self.layout.seat(node).expect("a known node").role;
+        let up = |(_, remote): &(NodeIndex, &Remote<S>)| remote.phase == Phase::Up;
+        let mut enough = true;
+        for fellows in nodes.chunk_by(|a, b| role(a.0) == role(b.0)) {
+            let (first, remote) = fellows[0];
+            if let Some(refusal) = &remote.refusal
+                && fellows.iter().all(|(_, remote)| remote.refusal.is_some())
+            {
+                return Err((first, refusal.clone()));
             }
-            let role = self.layout.seat(NodeIndex(i as u32)).expect("a known node").role;
-            let up = remote.phase == Phase::Up;
-            all &= up;
-            match roles.last_mut() {
-                Some((last, any)) if *last == role => *any |= up,
-                _ => roles.push((role, up)),
-            }
+            enough &= fellows.iter().any(up);
         }
-        Ok((roles.iter().all(|&(_, any)| any), all))
+        Ok((enough, nodes.iter().all(up)))
     }
 
     /// The first node that is not connected, and why.

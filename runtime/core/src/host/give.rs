@@ -52,6 +52,9 @@ impl<O: Outside> Host<O> {
         }
         self.out.dirty.clear();
 
+        while let Some(session) = self.out.flooded.pop() {
+            self.ban(session);
+        }
         let replies = std::mem::take(&mut self.out.replies);
         for reply in &replies {
             // A client that has not come by yet, or comes back, finds its answer.
@@ -106,6 +109,21 @@ impl<O: Outside> Host<O> {
         }
         if !self.out.calls.ends.is_empty() {
             append(&mut self.out.calls, &mut self.calls);
+        }
+    }
+
+    /// Ends a client's session, since a tick has left out answers to it. It then knows that it does not know.
+    #[cold]
+    fn ban(&mut self, session: u64) {
+        tracing::warn!(
+            node = %self.name(),
+            "a client asks for more answers at once than a node has room for: dropped; it should have fewer requests open"
+        );
+        let slot = self.client(session, self.now);
+        let client = self.clients[slot].as_mut().expect("a session's client is known");
+        client.banned = true;
+        if let Some(link) = client.link {
+            self.close(link, self.now);
         }
     }
 
@@ -231,9 +249,9 @@ impl<O: Outside> Host<O> {
     }
 
     /// Begins the calls that need not wait for the disk: a crash that loses what they rest on ends them, too. Where nodes speculate, a
-    /// node may lose that without a crash.
+    /// node may lose that without a crash, so their answers rest on the same.
     fn call_early(&mut self) {
-        if self.calls.ends.is_empty() || self.config.early.is_empty() || self.speculation.is_some() {
+        if self.calls.ends.is_empty() || self.config.early.is_empty() {
             return;
         }
         let calls = std::mem::take(&mut self.calls);

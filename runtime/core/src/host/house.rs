@@ -84,7 +84,7 @@ impl<O: Outside> Host<O> {
 
     fn beat(&mut self, number: usize, now: Duration) {
         let Some(link) = &mut self.links[number] else { return };
-        let silent = now.saturating_sub(link.conn.last_heard);
+        let silent = now.saturating_sub(link.conn.last_heard.max(self.awake_at));
         let greeting = matches!(link.with, With::Stranger | With::Dialled(_) | With::Greeted(_));
         // A client that is held back, or a tool, may be silent.
         let held_back = link.readable && matches!(link.with, With::Client(_));

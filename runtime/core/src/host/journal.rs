@@ -342,6 +342,7 @@ fn empty(out: &mut Outbox) {
         batch.ends.clear();
     }
     out.replies.clear();
+    out.flooded.clear();
     out.log.clear();
     for batch in [&mut out.events, &mut out.calls] {
         batch.bytes.clear();

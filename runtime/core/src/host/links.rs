@@ -79,6 +79,7 @@ impl<O: Outside> Host<O> {
             deployment: self.config.deployment,
             version: self.config.version.clone(),
             layout: self.config.layout,
+            durability: self.config.durability,
             from: Who::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
@@ -126,6 +127,9 @@ impl<O: Outside> Host<O> {
                 // Of two nodes the higher one dials, so a lower one is no node of this deployment.
                 if from <= config.me || from as usize >= self.peers.len() {
                     return Err(Refusal::Malformed);
+                }
+                if hello.durability != self.config.durability {
+                    return Err(Refusal::Durability);
                 }
                 self.known(from, hello.boot, hello.incarnation, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {

@@ -215,6 +215,9 @@ pub struct Config {
     pub version: Version,
     /// Of the layout that all have.
     pub layout: u64,
+    /// Stands for what makes a change certain in this deployment: whether nodes have logs, which speculate, and whether one is the arbiter.
+    /// Nodes that differ in it do not talk. 0 under group commit.
+    pub durability: u64,
     /// Which start of the node this is.
     pub incarnation: u64,
     /// A number that no other incarnation of any node has.
@@ -266,6 +269,7 @@ impl Config {
             deployment: 0,
             version: Version::new(protocol, Who::Node(me)),
             layout: hello::layout_hash(layout),
+            durability: 0,
             incarnation,
             boot,
             resend,
@@ -352,7 +356,7 @@ struct Client {
     /// request is taken once.
     seen: Vec<u64>,
     seen_for: u64,
-    /// It sent something malformed, or has said good-bye.
+    /// It sent something malformed, asked for too much, or has said good-bye.
     banned: bool,
     lost_at: Duration,
     /// The last frame that it has acknowledged, and when it was last seen to read, or to have nothing to read.
@@ -469,6 +473,8 @@ pub struct Host<O: Outside> {
     now: Duration,
     clock_ms: u64,
     quiet_since: Duration,
+    /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
+    awake_at: Duration,
     ready: bool,
     /// What others have said of the directory and this round takes over.
     news: Directory,
@@ -551,6 +557,7 @@ impl<O: Outside> Host<O> {
             stopping: None,
             leaves: false,
             quiet_since: now,
+            awake_at: now,
             // A single node has nobody to meet.
             ready: alone,
             news: Directory::default(),
@@ -608,6 +615,9 @@ impl<O: Outside> Host<O> {
         clock_ms: u64,
         look: &mut L,
     ) -> Result<(), Exit<O::Error>> {
+        if now.saturating_sub(self.now) > self.config.pace.look + PATIENCE {
+            self.awake_at = now;
+        }
         (self.now, self.clock_ms) = (now, clock_ms);
         self.counters.rounds += 1;
         self.take_all(now, look)?;

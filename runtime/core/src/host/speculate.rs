@@ -252,7 +252,8 @@ impl Speculation {
 
     /// What the answer to a call rests on; `None` if the call is void.
     pub fn answered(&mut self, call: u64) -> Option<Points> {
-        let Some(early) = self.early.remove(&call) else { return Some(Points::default()) };
+        let early = self.early.remove(&call).filter(|_| !self.breaks(Breach::Answers));
+        let Some(early) = early else { return Some(Points::default()) };
         let (_, mut on) = early?;
         on.retain(|point| self.verdict(point) != Verdict::Certain);
         Some(on)
@@ -506,8 +507,10 @@ impl<O: Outside> Host<O> {
         let lost = |point: &Point| speculation.verdict(point) == Verdict::Lost;
         let undone = match speculation.journal.first_lost(lost) {
             Some(cut) => {
+                let peer = speculation.on.iter().find(|point| lost(point)).map(|point| point.node);
+                let peer = peer.filter(|&peer| (peer as usize) < self.peers.len());
                 tracing::warn!(
-                    node = %self.name(),
+                    node = %self.name(), peer = peer.map(|peer| self.peer_name(peer).to_string()),
                     "another node has lost what this one's state rests on: back to the state before that"
                 );
                 self.counters.undone += 1;

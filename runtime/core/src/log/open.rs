@@ -6,7 +6,7 @@ use super::format::{self, Kind, Life, SEGMENT, any_record, number, record, segme
 use super::write::write_node_file;
 use super::{Identity, Log, LogOptions, OpenError};
 use crate::disk::{Disk, DiskError};
-use crate::session::points::push_end;
+use crate::session::points::{WHOLE, push_end};
 
 /// What a restarted node starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,7 +64,8 @@ pub fn claim<D: Disk>(
     incarnation: u64,
     replaced: bool,
 ) -> Result<(), DiskError> {
-    write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends: Vec::new() })
+    let ends = if replaced { vec![(incarnation, WHOLE)] } else { Vec::new() };
+    write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 
 /// The last incarnation in a folder, as far as can be read.

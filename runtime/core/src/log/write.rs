@@ -3,6 +3,7 @@
 use super::format::{self, Kind, Life, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::session::points::WHOLE;
 
 /// Sizes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -256,7 +257,8 @@ impl<D: Disk> Log<D> {
             let mut later: Vec<u64> = names.iter().filter_map(|name| format::number(name, ".log")).collect();
             let stay = later.iter().position(|&first| first > last).unwrap_or(later.len());
             log.life.segment = later[..stay].last().copied().unwrap_or(0);
-            log.life.ends.iter_mut().for_each(|(_, record)| *record = last.min(*record));
+            let own = log.life.ends.iter_mut().filter(|(_, record)| *record != WHOLE);
+            own.for_each(|(_, record)| *record = last.min(*record));
             write_node_file(&mut log.disk, &log.identity, &log.life)?;
             // The last one first, each for certain: recovery misses one between two others.
             for first in later.drain(stay..).rev() {
@@ -267,6 +269,11 @@ impl<D: Disk> Log<D> {
             log.next = last + 1;
             log.rotate(log.batch())
         })
+    }
+
+    /// Whether the folder is still there ([`Disk::check`]).
+    pub fn check(&mut self) -> Result<(), LogError> {
+        self.guard(|log| log.disk.check())
     }
 
     /// Ends the log in good order: says on the disk, for certain, that all its records are stable.

@@ -27,6 +27,8 @@ pub struct Hello {
     pub version: Version,
     /// Hash of the layout.
     pub layout: u64,
+    /// Of a node: [`Config::durability`](crate::host::Config::durability). Else 0.
+    pub durability: u64,
     /// Who says so.
     pub from: Who,
     /// The node that it means to reach.
@@ -94,7 +96,7 @@ pub enum Refusal {
     Full,
     /// The certificate is not that of whom the greeting speaks for.
     Right(Who),
-    /// The other side speculates, and sends what this one would take for certain.
+    /// The two would not mean the same by *certain*.
     Durability,
     /// The deployment has no such node now.
     Absent,
@@ -144,8 +146,8 @@ impl fmt::Display for Refusal {
                 "the node has as many connections as its limit of open files allows: close some, or raise the limit",
             ),
             Refusal::Durability => f.write_str(
-                "one of the two nodes has `durability = \"speculative\"` and the other has not: stop all, and start them with one \
-                 deployment file",
+                "the deployment files of the two nodes differ in a `durability`, or one has a `cut_off` and the other has not: stop all, and \
+                 start them with one file",
             ),
             Refusal::Absent => f.write_str(
                 "the deployment has no such node now: `anabranch member add` lets it in; if it was removed, stop it",
@@ -208,6 +210,10 @@ impl Hello {
             self.received,
         ]);
         self.version.encode(&mut bytes);
+        // So greetings under group commit are those of earlier versions.
+        if self.durability != 0 {
+            bytes.extend(self.durability.to_le_bytes());
+        }
         bytes
     }
 
@@ -223,10 +229,15 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Who::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        rest.is_empty().then_some(Hello {
+        let durability = match rest.rest() {
+            [] => 0,
+            word => Some(u64::from_le_bytes(word.try_into().ok()?)).filter(|n| *n != 0)?,
+        };
+        Some(Hello {
             deployment,
             version,
             layout,
+            durability,
             from,
             to,
             incarnation,

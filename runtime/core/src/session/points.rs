@@ -136,6 +136,10 @@ pub struct Known {
     pub ends: Vec<(u64, u64)>,
 }
 
+/// The end of incarnations whose folder is lost: all that they wrote counts. Clients were told what rests on some of it, and each node knows
+/// another part to have been stable. Under group commit others keep what they took from such a node, too.
+pub const WHOLE: u64 = u64::MAX;
+
 /// What is known of a point; of several, the greatest counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verdict {
@@ -156,9 +160,12 @@ impl Known {
         if incarnation == self.incarnation {
             return if record <= self.stable { Verdict::Certain } else { Verdict::Open };
         }
-        // An incarnation without an end is one of a folder that is gone.
-        let end = self.ends.iter().find(|(upto, _)| *upto >= incarnation).map_or(0, |(_, record)| *record);
-        if record <= end { Verdict::Certain } else { Verdict::Lost }
+        if record <= self.end(incarnation) { Verdict::Certain } else { Verdict::Lost }
+    }
+
+    /// Where an earlier incarnation ended.
+    fn end(&self, incarnation: u64) -> u64 {
+        self.ends.iter().find(|(upto, _)| *upto >= incarnation).map_or(0, |(_, record)| *record)
     }
 
     /// Takes what the node says now. Whether an incarnation has ended that was not known to have.
@@ -171,14 +178,20 @@ impl Known {
         self.incarnation = said.incarnation;
         // Ends are said once for each connection.
         if !said.ends.is_empty() {
-            self.ends = said.ends;
+            let mut heard = std::mem::replace(&mut self.ends, said.ends);
+            // What the node has forgotten with its folder stays as it was heard.
+            let gone = self.ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto);
+            heard.retain(|(upto, _)| *upto <= gone);
+            self.follow(&heard);
         }
         ended
     }
 
     /// Where the log ended for others, if `own`, which the node says itself, takes it to have gone on.
     pub fn cuts(&self, own: &Known) -> Option<u64> {
-        let goes_on = |(upto, record): &&(u64, u64)| own.verdict(*upto, record + 1) != Verdict::Lost;
+        let goes_on = |(upto, record): &&(u64, u64)| {
+            own.end(*upto) != WHOLE && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
+        };
         self.ends.iter().filter(goes_on).map(|(_, record)| *record).min()
     }
 
@@ -314,7 +327,7 @@ mod tests {
         assert_eq!(cut.cuts(&own(3, &[(2, 5)])), Some(10), "it was only silent");
         assert_eq!(cut.cuts(&own(4, &[(2, 5), (3, 12)])), Some(10), "it has died since");
         assert_eq!(cut.cuts(&own(5, &[(2, 5), (4, 10)])), None, "it knows");
-        assert_eq!(cut.cuts(&own(9, &[(8, 0)])), None, "its folder is another one");
+        assert_eq!(cut.cuts(&own(9, &[(8, WHOLE)])), None, "its folder is another one");
         let mut heir = own(9, &[(8, 0)]);
         heir.follow(&cut.ends);
         assert_eq!(heir.ends, [(2, 5), (3, 10), (8, 0)]);
@@ -342,7 +355,9 @@ mod tests {
         // What an old process still says counts for nothing.
         assert!(!known.hear(Known { incarnation: 3, stable: 99, ends: Vec::new() }));
         assert_eq!(known.verdict(3, 16), lost);
-        // A folder that is gone took everything along.
-        assert_eq!(Known { incarnation: 9, ..Known::default() }.verdict(2, 1), lost);
+        // A lost folder changes no verdict, and what was open counts.
+        assert!(known.hear(Known { incarnation: 9, stable: 0, ends: vec![(8, WHOLE)] }));
+        let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
+        assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, certain, certain]);
     }
 }

@@ -187,6 +187,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
             requests: exchanged(dice),
         },
         layout: dice.number(),
+        durability: dice.number(),
         from,
         to: dice.word() as u32,
         incarnation: dice.number(),

@@ -139,6 +139,7 @@ pub struct Town {
     pub layout: Arc<Layout>,
     pub limits: Limits,
     pub guests: usize,
+    pub durability: u64,
     /// So many bytes may wait for a client to read them; 0: any number.
     pub client_room: usize,
     /// What nodes and clients know of the directory when they start.
@@ -175,6 +176,7 @@ impl Town {
             layout,
             limits,
             guests: usize::MAX,
+            durability: 0,
             client_room: 0,
             directory,
             cut_off: None,
@@ -210,7 +212,7 @@ impl Town {
         let setup = Setup { incarnation, ..Setup::first(layout, seat) };
         let names = self.names().into();
         let mut config = Config::new(&*self.protocol, &self.layout, seat, names, incarnation, boot);
-        (config.limits, config.guests) = (self.limits, self.guests);
+        (config.limits, config.guests, config.durability) = (self.limits, self.guests, self.durability);
         config.directory = self.directory.clone();
         config.numbers_tell_time = true;
         let (mut fresh, mut desk) = (self.protocol.node(setup), Desk::default());

@@ -25,6 +25,7 @@ impl<S: Sock> Client<S> {
                         deployment: self.deployment,
                         version: self.version.clone(),
                         layout: self.layout_hash,
+                        durability: 0,
                         from: Who::Client(self.session),
                         to: node as u32,
                         incarnation: 0,
@@ -158,7 +159,7 @@ impl<S: Sock> Client<S> {
             return Err("malformed handshake".into());
         }
         remote.backoff = Duration::ZERO;
-        remote.problem = None;
+        (remote.problem, remote.refusal) = (None, None);
         remote.incarnation = welcome.incarnation;
         if self.thread.is_some() {
             return self.introduce(node, now);
