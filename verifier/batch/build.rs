@@ -1,6 +1,7 @@
 //! Writes a batch of programs as Rust: those in `programs/`, which once were compiled wrongly, and
 //! `ANABRANCH_BATCH` random ones from the seed `ANABRANCH_BATCH_SEED`. Then programs with faults planted in their code,
 //! at most `ANABRANCH_BATCH_PLACES` of a kind in each: two of the written ones and `ANABRANCH_BATCH_FAULTS` random ones.
+//! Last, as many programs for speculation as there are random ones.
 
 use anabranch_dsl::codegen::{Options, generate};
 use anabranch_dsl::ir::RelId;
@@ -72,13 +73,22 @@ fn main() {
         )
         .expect("memory");
     }
+    let mut relays = String::new();
+    for seed in first..first + programs {
+        let text = anabranch_verifier::random::relay::program(seed);
+        let (name, tokens) = code(&text).unwrap_or_else(|why| panic!("{why:?}: {text}"));
+        writeln!(modules, "pub mod relay{seed} {{ {tokens} }}").expect("memory");
+        writeln!(relays, "({text:?}, relay{seed}::{name}::protocol as fn() -> _),").expect("memory");
+    }
     let protocol = "fn() -> &'static dyn ::anabranch_core::node::Protocol";
     let text = format!(
         "{modules}\n/// Name, seed, text and descriptor of each program.\n\
          pub static PROGRAMS: &[(&str, u64, &str, {protocol})] = &[\n{list}];\n\
          /// How many the code generator refused.\npub const REFUSED: usize = {refused};\n\
          /// Programs with faults in their code; last the kind of each fault.\n\
-         pub static FAULTY: &[(&str, u64, &str, {protocol}, &[&str])] = &[\n{faulty}];\n"
+         pub static FAULTY: &[(&str, u64, &str, {protocol}, &[&str])] = &[\n{faulty}];\n\
+         /// Text and descriptor of each program for speculation.\n\
+         pub static RELAYS: &[(&str, {protocol})] = &[\n{relays}];\n"
     );
     let out = std::env::var("OUT_DIR").expect("cargo sets it");
     std::fs::write(std::path::Path::new(&out).join("programs.rs"), text).expect("the output can be written");

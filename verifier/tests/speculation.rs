@@ -3,6 +3,7 @@
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::Layout;
+use anabranch_verifier::equivalence::speculative::against_group_commit;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, must_pass};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Kind, Outcome, RunEnd, Runtime, Shape, Tester, Workload};
@@ -85,6 +86,17 @@ fn what_was_committed_stays_so() {
 #[test]
 fn what_survives_fits_together() {
     passes(numbers, 300);
+}
+
+#[test]
+fn clients_are_told_what_they_could_be_told_under_group_commit() {
+    for protocol in [anabranch_protocols::two_pc::two_pc::protocol(), numbers::protocol()] {
+        let tester = Tester::new(protocol, Layout::of(&[1, 2]), Default::default()).expect("it fits");
+        let came =
+            against_group_commit(&tester, Runtime::default(), 100).expect("the abstract world runs it");
+        println!("{}: {came:?}", protocol.name());
+        assert!(came.wrong.is_none() && came.undone > 0, "{came:?}");
+    }
 }
 
 /// Nobody goes back unless somebody died, or was cut off.

@@ -24,6 +24,7 @@ pub mod scopes;
 pub mod script;
 pub mod shown;
 pub mod shrink;
+pub mod speculative;
 pub mod talk;
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub mod claims;
 pub mod dice;
 pub mod program;
+pub mod relay;
 mod rules;
 pub mod source;
 pub mod types;

@@ -169,6 +169,10 @@ pub struct Report {
     pub ticks: u64,
     /// Ticks that the interpreter did as well.
     pub compared: u64,
+    /// Where nodes speculate: how often one went back, and how often one was cut off.
+    pub undone: u64,
+    /// See [`Report::undone`].
+    pub cut_off: u64,
     /// Virtual time of all runs, in microseconds.
     pub span_us: u64,
     /// Requests by how they ended: answered, failed, unknown.
@@ -216,6 +220,8 @@ impl Report {
         self.events += outcome.events;
         self.ticks += outcome.ticks;
         self.compared += outcome.compared;
+        self.undone += outcome.undone;
+        self.cut_off += outcome.cut_off;
         self.span_us += outcome.span_us;
         let mut answered = 0;
         for call in &outcome.calls {
@@ -246,6 +252,8 @@ impl Report {
         self.events += other.events;
         self.ticks += other.ticks;
         self.compared += other.compared;
+        self.undone += other.undone;
+        self.cut_off += other.cut_off;
         self.span_us += other.span_us;
         (0..3).for_each(|i| self.requests[i] += other.requests[i]);
         self.answered.merge(other.answered);
@@ -271,6 +279,13 @@ impl fmt::Display for Report {
         )?;
         writeln!(f, "requests: {ok} answered, {fail} failed, {unknown} unknown")?;
         writeln!(f, "faults: {}", self.faults)?;
+        if self.undone + self.cut_off > 0 {
+            writeln!(
+                f,
+                "speculation: nodes went back {} times, and were cut off {} times",
+                self.undone, self.cut_off
+            )?;
+        }
         writeln!(f, "in each run: {} requests answered; {} faults", self.answered, self.fault_counts)?;
         write!(f, "{:.1} s, {:.0} messages a second", self.elapsed.as_secs_f64(), self.rate())
     }
@@ -405,6 +420,9 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     let [nothing, some] = report.reach.unasked(tester);
     report.vacuous.extend(nothing);
     report.untried.splice(0..0, some);
+    if options.shape.speculates && report.undone == 0 {
+        report.untried.insert(0, "no node ever had to go back".into());
+    }
     if !report.left_out.is_empty() && options.shape.faults.kinds().next().is_none() {
         report.vacuous.push("none of the faults that were asked for can happen here".into());
     }

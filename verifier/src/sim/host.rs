@@ -296,7 +296,7 @@ impl World<'_> {
         let incarnation = recovered.incarnation;
         let mut compiled = self.new_node(node, incarnation, recovered.replaced);
         let (protocol, role) = (self.protocol, self.role(node));
-        let rebuilt = match self.plan.vary.speculates {
+        let rebuilt = match self.plan.vary.role_speculates(role) {
             true => recovered.rebuild_past(protocol, role, &mut *compiled).map(|(_, past)| Some(past)),
             false => recovered.rebuild(protocol, role, &mut *compiled).map(|_| None),
         };
@@ -342,7 +342,7 @@ impl World<'_> {
             if self.plan.runtime.hides_losses {
                 ends.iter_mut().for_each(|(_, record)| *record = u64::MAX);
             }
-            let nodes = vec![true; self.homes.len()];
+            let nodes = (0..self.nodes()).map(|n| self.plan.vary.role_speculates(self.role(n))).collect();
             config.speculates = Some(Speculates {
                 nodes,
                 ends,

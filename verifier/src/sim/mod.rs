@@ -20,7 +20,7 @@
 //! # Speculation
 //! Where nodes speculate ([`plan::Vary::speculates`]) a state may turn out void. So properties look at nodes only at moments when all are up
 //! and nothing can undo their states: that they hold then over all nodes says that what survived is a consistent cut. What
-//! clients and applications were told counts always.
+//! clients and applications were told counts always. In some runs some roles stay under group commit.
 //!
 //! # How runs differ
 //! What is no fault varies as well ([`plan::Vary`]), some places are much farther apart than others, and requests and faults

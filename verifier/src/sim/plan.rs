@@ -96,6 +96,9 @@ pub struct Vary {
     /// and none is repeated.
     #[serde(default)]
     pub speculates: bool,
+    /// The roles that stay under group commit while the others speculate, as bits.
+    #[serde(default)]
+    pub committing: u64,
     /// Whether nodes that speculate are cut off when they fall silent.
     #[serde(default)]
     pub cuts_off: bool,
@@ -114,9 +117,21 @@ impl Vary {
         uneven: true,
         repeats: true,
         speculates: false,
+        committing: 0,
         cuts_off: false,
         insists: false,
     };
+
+    /// Whether the nodes of a role speculate.
+    pub fn role_speculates(&self, role: u16) -> bool {
+        self.speculates && self.committing.unbounded_shr(role.into()) & 1 == 0
+    }
+}
+
+/// In half of the runs some roles stay under group commit, never all.
+fn committing(roles: usize, dice: &mut Dice) -> u64 {
+    let all = (1 << roles.min(63)) - 1;
+    if dice.percent(50) { 0 } else { dice.word() % all }
 }
 
 /// When faults are over.
@@ -205,6 +220,7 @@ impl Plan {
         let faults = shape.faults.draw(&mut Dice::part(seed, 2), layout.nodes(), count, span);
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
+        let roles = layout.roles.len();
         Plan {
             seed,
             layout,
@@ -221,6 +237,7 @@ impl Plan {
                 uneven: Dice::part(seed, 6).percent(40),
                 repeats: Dice::part(seed, 7).percent(50) && !shape.speculates,
                 speculates: shape.speculates,
+                committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
                 insists: shape.insists,
                 cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
                 ..Vary::ALL

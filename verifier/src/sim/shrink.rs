@@ -137,8 +137,7 @@ impl Search<'_> {
     fn size(&self) -> (usize, u64) {
         let plan = &self.best.plan;
         let nodes = plan.layout.nodes() as usize;
-        let Vary { delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, insists: _ } =
-            plan.vary;
+        let Vary { delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, .. } = plan.vary;
         let vary = [delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off];
         let varying = vary.into_iter().filter(|v| *v).count();
         (10 * (plan.requests() + plan.faults.len() + nodes) + varying, self.best.messages)

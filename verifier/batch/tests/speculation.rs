@@ -1,0 +1,38 @@
+//! Random programs under speculative durability: clients are told nothing that they could not be told under group commit.
+
+use anabranch_core::host::Breach;
+use anabranch_core::node::Layout;
+use anabranch_verifier::equivalence::speculative::{Speculated, against_group_commit};
+use anabranch_verifier::sim::{Runtime, Tester};
+
+fn compared(runtime: Runtime, seeds: u64) -> impl Iterator<Item = (&'static str, Speculated)> {
+    anabranch_batch::RELAYS.iter().map(move |(text, protocol)| {
+        let mut tester =
+            Tester::new(protocol(), Layout::of(&[1, 1, 1]), Default::default()).expect("it fits");
+        // A crash loses requests on their way.
+        tester.answers = false;
+        (*text, against_group_commit(&tester, runtime, seeds).expect("the abstract world runs it"))
+    })
+}
+
+#[test]
+fn clients_cannot_tell() {
+    let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(100);
+    let [mut matched, mut undone, mut open] = [0; 3];
+    for (text, came) in compared(Runtime::default(), seeds) {
+        if let Some(wrong) = came.wrong {
+            panic!("{wrong}\n{text}");
+        }
+        [matched, undone, open] = [matched + came.matched, undone + came.undone, open + came.open];
+    }
+    println!("{matched} histories matched, in {undone} a node went back; {open} not decided");
+    assert!(undone > 0, "no node ever had to go back");
+    assert!(open * 10 < matched, "too many searches came to no end");
+}
+
+#[test]
+fn clients_can_tell_if_nodes_forget_what_they_rest_on() {
+    let runtime = Runtime { breach: Some(Breach::Forgets), ..Runtime::default() };
+    let wrong = compared(runtime, 300).find_map(|(_, came)| came.wrong).expect("it got away");
+    assert!(wrong.contains("under group commit nobody is told"), "{wrong}");
+}
