@@ -52,7 +52,7 @@ fn two_phase_commit_matches_in_all_orders() {
 #[test]
 fn multi_paxos_scaled_matches_with_two_leaders() {
     let two = ["--nodes", "proposer=2,acceptor=1,replica=1", "--partitions", "proxy=1", "--seeds", "2"];
-    let elections = ["--firings", "election=2,pulse=0,gossip=1,stuck=0,push=0,press=0,overdue=0"];
+    let elections = ["--firings", "election=2,pulse=0,gossip=1,stuck=0,push=0,press=0,overdue=0,audit=0"];
     matches(
         "multi_paxos",
         &[&two[..], &elections, &["--requests", "2", "--clients", "2", "--crashes", "0"]].concat(),

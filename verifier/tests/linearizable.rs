@@ -102,7 +102,7 @@ fn longest_silence(sick: FaultKind, seed: u64) -> u64 {
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 20_000);
     plan.vary.uneven = false;
     plan.faults = vec![Fault { at_us: 500_000, what: sick.clone() }];
-    plan.calm_us = 5_000_000;
+    plan.calm_us = plan.faults[0].ends_us().max(5_000_000);
     let outcome = tester.run(&plan);
     assert!(outcome.violation.is_none(), "{sick:?}: {:?}", outcome.violation);
     let mut ends: Vec<u64> =
@@ -129,6 +129,17 @@ fn one_sick_node_does_not_stop_the_others() {
             assert!(ms < 2000, "{name} {how}: {ms} ms");
         }
     }
+}
+
+/// The other proposer still hears the leader, and reaches all acceptors.
+#[test]
+fn a_leader_that_reaches_no_majority_gives_way() {
+    let silence = |proposer| {
+        let (from, to) = (vec![proposer], vec![2, 3]);
+        longest_silence(FaultKind::Partition { from, to, both: true, broken: true, for_us: 9_500_000 }, 1)
+    };
+    let ms = silence(0).max(silence(1));
+    assert!((2000..8000).contains(&ms), "nobody is answered for {ms} ms");
 }
 
 /// Any node may lose its disk, among all other faults. The leader may be 40 slots ahead of the replicas, so that it has to wait.

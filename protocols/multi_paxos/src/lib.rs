@@ -233,7 +233,7 @@ anabranch::protocol! {
         stand(t) <= silence(_), old top(t);
         stand(t) <= relearn(_), old leading(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
-        stand(t) <= audit(b), settled(low), stood(low), !old serving(b), old top(t);
+        stand(t) <= audit(b), settled(low), stood(b, low, n), if n > low, old top(t);
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
         event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
@@ -294,11 +294,11 @@ anabranch::protocol! {
         var settled(slot: Max<u64>);                 // below: executed durably by a majority of replicas
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);
 
-        // No further ahead of them than `window`. If they stand still then, what they need may have been lost on
-        // its way to all of them, and a new phase 1 finds it.
+        // If they stand still behind him, what they need may have been lost on its way to all of them, and a new phase 1 finds
+        // it. Or he reaches no majority: then that phase does not end, his heartbeats stop, and another one tries.
         timer audit(b: Ballot) every 2s while leading(b);
-        var stood(slot: u64) = 0;                    // what was settled at the last audit
-        stood(low) <+ audit(_), settled(low);
+        var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0); // at the last audit
+        stood(b, low, n) <+ audit(b), settled(low), next(b, n);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
         // he is heard, since he may be dead: then they are here when they are needed.

@@ -154,8 +154,8 @@ anabranch::protocol! {
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
         timer audit(b: Ballot) every 2s while leading(b);
-        var stood(slot: u64) = 0;
-        stand(t) <= audit(b), settled(low), stood(low), !old serving(b), old top(t);
+        var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
+        stand(t) <= audit(b), settled(low), stood(b, low, n), if n > low, old top(t);
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
         event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
@@ -197,7 +197,7 @@ anabranch::protocol! {
         reached(r, n) <= pace(r, n, _);
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);
-        stood(low) <+ audit(_), settled(low);
+        stood(b, low, n) <+ audit(b), settled(low), next(b, n);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
