@@ -112,10 +112,13 @@ fn what_was_backed_up_comes_back() {
     let _ = std::fs::remove_dir_all(&dir);
     let (_running, port, _) = start(&dir);
     let file = dir.join("backup");
-    let run = |verb: &str| {
+    let output = |verb: &str| {
         let port = port.to_string();
         let run = Command::new(BIN).args(["kv", verb, "--port", &port]).arg(&file).output();
-        let run = run.expect("the command starts");
+        run.expect("the command starts")
+    };
+    let run = |verb: &str| {
+        let run = output(verb);
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         String::from_utf8(run.stdout).expect("text")
     };
@@ -133,6 +136,10 @@ fn what_was_backed_up_comes_back() {
         "GET a\r\nGET b\r\nHGET h g\r\nSCARD s\r\nPERSIST a\r\n",
         "$1\r\n1\r\n$1\r\n3\r\n$1\r\nw\r\n:2\r\n:1\r\n",
     );
+    let mut damaged = std::fs::read(&file).expect("the backup");
+    *damaged.iter_mut().rfind(|byte| **byte == b'w').expect("a value") = b'v';
+    std::fs::write(&file, damaged).expect("written");
+    assert!(String::from_utf8_lossy(&output("restore").stderr).contains("damaged"));
 }
 
 #[test]

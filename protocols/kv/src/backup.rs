@@ -8,8 +8,10 @@ use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
-/// What a backup begins with.
-const MARK: &[u8] = b"anabranch kv 1\n";
+/// What a backup begins with. It ends with the CRC-32 of what is between.
+const MARK: &[u8] = b"anabranch kv 2\n";
+/// Those that begin so have no checksum.
+const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
 /// Requests that are longer wait for their replies before there are more.
 const AT_ONCE: usize = 4 << 20;
 
@@ -39,6 +41,7 @@ impl Store {
         let part = file.with_added_extension("part");
         let mut out = File::create(&part)?;
         out.write_all(MARK)?;
+        let mut out = Summed(out, crc32fast::Hasher::new());
         let groups = self.number(&[b"SHARD"], ':')?;
         for group in 0..groups {
             self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
@@ -50,6 +53,8 @@ impl Store {
             }
             self.line()?;
         }
+        let Summed(mut out, sum) = out;
+        out.write_all(&sum.finalize().to_le_bytes())?;
         out.sync_all()?;
         fs::rename(&part, file)?;
         Ok(out.metadata()?.len())
@@ -66,9 +71,12 @@ impl Store {
 
     /// Puts the keys of a backup back, each in the place of what is there under its name. Gives how many there were.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
-        let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or not all of one");
+        let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or a damaged one");
         let image = fs::read(file)?;
-        let mut rest = image.strip_prefix(MARK).ok_or_else(malformed)?;
+        let summed = image.strip_prefix(MARK).and_then(<[u8]>::split_last_chunk);
+        let sound = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
+        let mut rest =
+            sound.map(|(rest, _)| rest).or(image.strip_prefix(FIRST_MARK)).ok_or_else(malformed)?;
         let mut keys = 0;
         while !rest.is_empty() {
             let (length, behind) = rest.split_first_chunk::<8>().ok_or_else(malformed)?;
@@ -154,6 +162,18 @@ impl Store {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(line.trim_end().to_string()),
         }
+    }
+}
+
+/// A file, and the checksum of what is written.
+struct Summed(File, crc32fast::Hasher);
+
+impl Write for Summed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|&written| self.1.update(&bytes[..written]))
+    }
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

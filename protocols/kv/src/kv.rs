@@ -797,7 +797,12 @@ impl KvStore {
                 let dice = self.roll();
                 out.maybe(any(&self.keys, dice));
             }
-            (Op::FlushDb | Op::FlushAll, _) => {
+            (Op::FlushDb | Op::FlushAll, options) => {
+                let known =
+                    |word: &Bytes| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
+                if options.len() > 1 || !options.iter().all(known) {
+                    return Err(SYNTAX.into());
+                }
                 self.keys = Dict::new();
                 self.due = Sorted::new();
                 out.ok();
@@ -887,6 +892,7 @@ impl KvStore {
             (Op::SPop, [key]) => out.maybe(self.pop(key)?.as_ref()),
             (Op::SPop, [key, count]) => {
                 let count = integer(count).and_then(|n| usize::try_from(n).ok()).ok_or(NOT_POSITIVE)?;
+                self.members(key)?;
                 let mut popped = Vec::new();
                 while popped.len() < count
                     && let Some(member) = self.pop(key)?
@@ -908,9 +914,12 @@ impl KvStore {
                 round(members, dice).take(count).for_each(|member| out.bulk(member));
             }
             (Op::SMove, [from, to, member]) => {
-                self.members(to)?;
-                let there = self.remove_member(from, member)?;
-                if there {
+                let there = self.members(from)?.get(&place(member)).is_some();
+                if self.entry(from).is_some() {
+                    self.members(to)?;
+                }
+                if there && from != to {
+                    self.remove_member(from, member)?;
                     self.add_member(to, member)?;
                 }
                 out.int(there.into());

@@ -215,6 +215,8 @@ impl Session {
     /// What concerns the connection, transactions, and mistakes.
     fn answer(&mut self, op: Option<Op>, name: &[u8], args: &[&[u8]]) -> Option<Next> {
         match (name.to_ascii_uppercase().as_slice(), args) {
+            // A web page can have a browser send a request here, with commands in its body.
+            (b"POST" | b"HOST:", _) => return Some(Next::Close),
             (upper, _) if self.is_stranger() && !matches!(upper, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") => {
                 self.out.error("NOAUTH Authentication required.");
             }

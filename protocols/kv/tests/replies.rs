@@ -161,3 +161,13 @@ fn tiny_pieces_cost_no_more() {
     }
     assert_eq!(session.take(&request), (request.len(), Next::Submit));
 }
+
+/// As Redis 7.0 answers.
+#[test]
+fn what_changes_nothing_there_changes_nothing_here() {
+    let mut talk = Talk::new();
+    let said = talk.say(b"SADD s 1\r\nEXPIRE s 100\r\nSMOVE s s 1\r\nFLUSHALL help\r\nTTL s\r\n").0;
+    assert_eq!(String::from_utf8_lossy(&said), ":1\r\n:1\r\n:1\r\n-ERR syntax error\r\n:100\r\n");
+    // A browser was made to send this.
+    assert_eq!(talk.say(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n"), (Vec::new(), Next::Close));
+}

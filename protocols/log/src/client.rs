@@ -122,16 +122,21 @@ impl Logs {
     pub async fn writer(&self, log: &str) -> Result<Writer, LogError> {
         let (mut epoch, mut end) = (1, 0);
         let until = Instant::now() + PATIENCE;
+        // The last epoch has no successor.
+        let after =
+            |epoch: u64, end: u64| epoch.checked_add(1).ok_or(LogError::Sealed(Stands { epoch, end }));
         loop {
             match self.0.append(log.to_string(), epoch, Some(end), Vec::new()).await {
                 Ok(Some(offset)) => {
                     return Ok(Writer { logs: self.clone(), log: log.to_string(), epoch, next: offset + 1 });
                 }
                 // Somebody else may have the same idea, and the same epoch: the next one is surely new.
-                Err(CallError::Refused(stands)) => (epoch, end) = (epoch.max(stands.epoch) + 1, stands.end),
-                Ok(None) => epoch += 1,
+                Err(CallError::Refused(stands)) => {
+                    (epoch, end) = (after(epoch.max(stands.epoch), stands.end)?, stands.end)
+                }
+                Ok(None) => epoch = after(epoch, end)?,
                 Err(CallError::Unknown(_)) if Instant::now() < until => {
-                    epoch += 1;
+                    epoch = after(epoch, end)?;
                     tokio::time::sleep(PAUSE).await;
                 }
                 Err(CallError::Unknown(why)) => return Err(LogError::Unknown(why)),

@@ -365,7 +365,7 @@ anabranch::protocol! {
         serve(req, log, from) <= enough(req), readers(req, log, from);
         readers(req, ..) <- serve(req, ..);
         event span(req: Req, log: String, first: u64, next: u64);
-        span(req, log, first, first.max(end.min(first + page))) <= serve(req, log, from),
+        span(req, log, first, first.max(end.min(first.saturating_add(page)))) <= serve(req, log, from),
             let first = from.max(floor[log].unwrap_or(0)), let end = sure[log].unwrap_or(0);
         event shown(req: Req => entries: Vec<(u64, Entry)>);
         shown(req, collect((o, e))) <= span(req, log, first, next), for o in first..next, entry(log, o, _, Some(e));
