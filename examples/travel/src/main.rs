@@ -1,5 +1,7 @@
 //! Books a trip, in this process and in the folder `data`.
 
+mod spread;
+
 use anabranch_workflows::{NoResult, Workflows, http};
 use std::error::Error;
 use std::sync::Arc;
@@ -14,6 +16,9 @@ const USERS: u32 = 500;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
+    if words.first().is_some_and(|word| word == "spread") {
+        return spread::measure(words.get(1)).await;
+    }
     let workflows = Arc::new(Workflows::open("data", functions()).await?);
     match &words[..] {
         [] => {

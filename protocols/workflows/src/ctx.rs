@@ -138,10 +138,12 @@ impl Ctx {
         O: Future<Output = Result<T, E>>,
     {
         self.leave().await;
-        match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
+        let value = match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
             Ok((at, given)) => self.value(at, name, given).await,
             Err(id) => self.keep(name, outside(id)).await,
-        }
+        };
+        locked(&self.past).did(name);
+        value
     }
 
     /// Finds out something outside, and changes nothing there. It is like [`run`](Ctx::run), and faster: it need not wait until the steps before it are
@@ -324,7 +326,8 @@ impl Ctx {
         Child { key, types: PhantomData }
     }
 
-    /// Waits for its result. If it was cancelled, it is here as if this run were ([`Ctx::unless_cancelled`]).
+    /// Waits for its result. If it was cancelled, it is here as if this run were ([`Ctx::unless_cancelled`]). If this run is cancelled
+    /// meanwhile, so is that one, and its end is waited for.
     pub async fn join<R: Data>(&mut self, run: Child<R>) -> R {
         let (at, given) = self.wait("join", run.key, Duration::ZERO).await;
         self.value(at, "join", given).await

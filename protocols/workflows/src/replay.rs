@@ -139,15 +139,14 @@ pub fn with_rules(
     let worker = Arc::new(Worker { all, kept: Mutex::default() });
     let function = |name, may: bool| {
         let (worker, pure) = (worker.clone(), worker.clone());
-        let function = Function::new(name, move |id, args: Advance| {
+        let function = Function::new(name, move |_, args: Advance| {
             let worker = worker.clone();
-            async move { worker.advance(may.then_some(id), args).await }
+            async move { worker.advance(may, args).await }
         });
         // What a simulator asks must not depend on what it has asked before: nothing is kept, and all is played again after each step.
         let function = function.model(move |(run, born, at, life, told): Advance| {
             let Told::All(function, args, log) = told else { return Ok(Next::Forgotten) };
-            let id = may.then(|| simulated_id(&run, born, at));
-            let mut replay = pure.begin(id, (run, born, at, life), &function, &args, log)?;
+            let mut replay = pure.begin(may, (run, born, at, life), &function, &args, log)?;
             match replay.poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(next) => next,
                 // A `read` that is not ready at once.
@@ -166,18 +165,6 @@ pub fn with_rules(
     equip(rules, [advance, function("outside", true)])
 }
 
-/// What a step is known by outside of a simulated world: the same each time, and another one for each step.
-fn simulated_id(run: &str, born: u64, at: u64) -> CallId {
-    let half = |seed| {
-        let mut hasher = StableHasher::new(seed);
-        hasher.bytes(run.as_bytes());
-        hasher.word(born);
-        hasher.word(at);
-        u128::from(hasher.finish())
-    };
-    CallId(half(0) << 64 | half(1))
-}
-
 /// Runs functions for the nodes of this process.
 struct Worker {
     all: BTreeMap<&'static str, Definition>,
@@ -185,14 +172,25 @@ struct Worker {
 }
 
 impl Worker {
-    /// With an id it may do one thing outside.
-    async fn advance(
-        &self,
-        may: Option<CallId>,
-        (run, born, at, life, told): Advance,
-    ) -> Result<Next, String> {
+    /// `may`: it may do one thing outside.
+    async fn advance(&self, may: bool, (run, born, at, life, told): Advance) -> Result<Next, String> {
         let key = (run.clone(), born);
-        let kept = self.kept().take(&key);
+        let (number, kept, gives_way) = self.kept().lend(&key);
+        drop(gives_way);
+        let went = self.go_on(kept, may, (run, born, at, life, told)).await;
+        let (next, replay) = went.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
+        let outdated = self.kept().give_back(&key, number, replay);
+        drop(outdated);
+        next
+    }
+
+    /// What the function does next, and the function, unless it is over.
+    async fn go_on(
+        &self,
+        kept: Option<Replay>,
+        may: bool,
+        (run, born, at, life, told): Advance,
+    ) -> Result<(Next, Option<Replay>), String> {
         let mut replay = match told {
             Told::All(function, args, log) => {
                 // The node begins anew, and what the function holds may be of an earlier life.
@@ -204,22 +202,18 @@ impl Worker {
                     replay.tell(may, at, Some((name, given)));
                     replay
                 }
-                None => return Ok(Next::Forgotten),
+                None => return Ok((Next::Forgotten, None)),
             },
             Told::Go => match kept.filter(|replay| replay.is_at(at, life)) {
                 Some(replay) => {
                     replay.tell(may, at, None);
                     replay
                 }
-                None => return Ok(Next::Forgotten),
+                None => return Ok((Next::Forgotten, None)),
             },
         };
         let next = poll_fn(|cx| replay.poll(cx)).await?;
-        if !replay.over {
-            let gives_way = self.kept().put(key, replay);
-            drop(gives_way);
-        }
-        Ok(next)
+        Ok((next, (!replay.over).then_some(replay)))
     }
 
     /// Nobody's code runs while this is held: what is taken out is dropped after it.
@@ -229,7 +223,7 @@ impl Worker {
 
     fn begin(
         &self,
-        may: Option<CallId>,
+        may: bool,
         (run, born, at, life): (Text, u64, u64, u64),
         function: &str,
         args: &Bytes,
@@ -243,6 +237,7 @@ impl Worker {
             born,
             life,
             may,
+            done: BTreeMap::new(),
             at,
             steps,
             left: None,
@@ -258,31 +253,41 @@ impl Worker {
 }
 
 /// Functions that wait for what their last step gives, by run. If there are too many, the one that has waited for longest gives way.
+///
+/// Where nodes speculate, a call from a void state may still be at work when the next one for its run begins. What that function was told
+/// never happened, so only the last call that began gives one back.
 #[derive(Default)]
 struct Kept {
-    functions: BTreeMap<(Text, u64), (u64, Replay)>,
+    /// The number of the last call, and the function unless that call has it.
+    functions: BTreeMap<(Text, u64), (u64, Option<Replay>)>,
     by_age: BTreeMap<u64, (Text, u64)>,
     count: u64,
 }
 
 impl Kept {
-    fn take(&mut self, run: &(Text, u64)) -> Option<Replay> {
-        let (number, replay) = self.functions.remove(run)?;
-        self.by_age.remove(&number);
-        Some(replay)
-    }
-
-    /// Gives what is no longer kept.
-    fn put(&mut self, run: (Text, u64), replay: Replay) -> Option<Replay> {
-        let before = self.take(&run);
+    /// A call begins: gives its number, the run's function, and one that is no longer kept.
+    fn lend(&mut self, run: &(Text, u64)) -> (u64, Option<Replay>, Option<Replay>) {
         self.count += 1;
         self.by_age.insert(self.count, run.clone());
-        self.functions.insert(run, (self.count, replay));
-        if self.functions.len() <= KEPT {
-            return before;
+        if let Some((before, replay)) = self.functions.insert(run.clone(), (self.count, None)) {
+            self.by_age.remove(&before);
+            return (self.count, replay, None);
         }
-        let (_, oldest) = self.by_age.pop_first()?;
-        self.functions.remove(&oldest).map(|(_, replay)| replay)
+        let oldest = (self.functions.len() > KEPT).then(|| self.by_age.pop_first()).flatten();
+        (self.count, None, oldest.and_then(|(_, run)| self.functions.remove(&run)?.1))
+    }
+
+    /// The call with this number ends. Gives the function if it is not kept.
+    fn give_back(&mut self, run: &(Text, u64), number: u64, replay: Option<Replay>) -> Option<Replay> {
+        let Some((_, place)) = self.functions.get_mut(run).filter(|(last, _)| *last == number) else {
+            return replay;
+        };
+        *place = replay;
+        if place.is_none() {
+            self.functions.remove(run);
+            self.by_age.remove(&number);
+        }
+        None
     }
 }
 
@@ -307,7 +312,7 @@ impl Replay {
     }
 
     /// Its next step has this number, and the one before it gave this, unless it is told only what it may do.
-    fn tell(&self, may: Option<CallId>, at: u64, last: Option<(Text, Given)>) {
+    fn tell(&self, may: bool, at: u64, last: Option<(Text, Given)>) {
         let waker = {
             let mut past = locked(&self.past);
             past.steps.extend(last.map(|(name, given)| (at - 1, name, given)));
@@ -361,8 +366,10 @@ pub(crate) struct Past {
     pub born: u64,
     /// The node's life in which it was told its steps.
     life: u64,
-    /// It may do one thing outside, with this id.
-    may: Option<CallId>,
+    /// It may do one thing outside.
+    may: bool,
+    /// By name, how many steps outside it has behind it.
+    done: BTreeMap<String, u64>,
     /// The number of the first step that is not known.
     at: u64,
     /// Steps that it has still to be played.
@@ -426,13 +433,32 @@ impl Past {
             return Poll::Ready(Ok(known));
         }
         if !self.is_stopped() {
-            if let Some(id) = self.may.take() {
-                return Poll::Ready(Err(id));
+            if std::mem::take(&mut self.may) {
+                return Poll::Ready(Err(self.id(name)));
             }
             self.next = Some(Ok(Next::Outside(self.sheltered)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
+    }
+
+    /// What the next step of this name is known by outside. It does not go by the step's number: a step that fails may be tried again by
+    /// a program that does something else before it.
+    fn id(&self, name: &str) -> CallId {
+        let half = |seed| {
+            let mut hasher = StableHasher::new(seed);
+            hasher.bytes(self.run.as_bytes());
+            hasher.word(self.born);
+            hasher.bytes(name.as_bytes());
+            hasher.word(self.done.get(name).copied().unwrap_or(0));
+            u128::from(hasher.finish())
+        };
+        CallId(half(0) << 64 | half(1))
+    }
+
+    /// A step outside has its result.
+    pub fn did(&mut self, name: &str) {
+        *self.done.entry(name.into()).or_default() += 1;
     }
 
     /// The function fails: the first reason counts.
@@ -482,6 +508,7 @@ mod tests {
     use super::*;
     use crate::ctx::Table;
     use std::future::ready;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     #[test]
     fn steps_of_a_transaction_that_went_back_do_not_count() {
@@ -550,10 +577,9 @@ mod tests {
         loop {
             let at = log.len() as u64;
             let advance = |told| {
-                let mut next = runtime.block_on(worker.advance(None, ("run".into(), 7, at, 1, told)));
+                let mut next = runtime.block_on(worker.advance(false, ("run".into(), 7, at, 1, told)));
                 if matches!(next, Ok(Next::Outside(_))) {
-                    let id = Some(CallId(at.into()));
-                    next = runtime.block_on(worker.advance(id, ("run".into(), 7, at, 1, Told::Go)));
+                    next = runtime.block_on(worker.advance(true, ("run".into(), 7, at, 1, Told::Go)));
                 }
                 next.expect("it goes on")
             };
@@ -598,6 +624,38 @@ mod tests {
         let expected = "put table, two, lock table, lock table, commit, sleep, lock table, abort, signal answer, lock table, abort";
         let last = does(|| FUNCTION.is(function), expected);
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&5i64)))));
+    }
+
+    /// A node went back while a call was at work, and has told the function something else since.
+    #[test]
+    fn a_call_that_was_overtaken_keeps_nothing() {
+        static SLOW: AtomicBool = AtomicBool::new(true);
+        let function = async |mut ctx: Ctx, _: ()| {
+            let n = ctx.get(TABLE, 1u64).await.unwrap_or(0);
+            let waits = move || n == 1 && SLOW.load(Relaxed);
+            let look = move || {
+                poll_fn(move |_| if waits() { Poll::Pending } else { Poll::Ready(Ok::<(), String>(())) })
+            };
+            ctx.read("look", look).await;
+            n
+        };
+        let all = BTreeMap::from([(FUNCTION.name(), FUNCTION.is(function))]);
+        let worker = Worker { all, kept: Mutex::default() };
+        let call = |at, told| Box::pin(worker.advance(false, ("run".into(), 7, at, 1, told)));
+        let found = |n: i64| {
+            let log = vec![(0, "get table".into(), Given::Value(kept::encode(&n)))];
+            Told::All(FUNCTION.name().into(), kept::encode(&()), log)
+        };
+        let cx = &mut Context::from_waker(Waker::noop());
+        let mut void = call(1, found(1));
+        assert!(void.as_mut().poll(cx).is_pending());
+        let Poll::Ready(Ok(Next::Step(name, step, _))) = call(1, found(2)).as_mut().poll(cx) else {
+            panic!("it looks")
+        };
+        SLOW.store(false, Relaxed);
+        assert!(void.as_mut().poll(cx).is_ready());
+        let last = call(2, Told::Last(name, step.at_once().expect("what it found"))).as_mut().poll(cx);
+        assert_eq!(last, Poll::Ready(Ok(Next::Done(Some(kept::encode(&2i64))))));
     }
 
     #[test]

@@ -15,7 +15,7 @@ anabranch::protocol! {
     protocol workflows;
     use crate::step::{Given, Job, Next, NoResult, Owner, Place, Run, State, Step, Text, Told, Write};
     use crate::step::{arrived, bad_key, begins_run, behind, child, differs, ends_transaction};
-    use crate::step::{is_free, parent, portion};
+    use crate::step::{is_child, is_free, parent, portion};
 
     role shard;
     param first_pause: Duration = 1s;               // until a function that failed is tried again; then the pauses grow
@@ -47,6 +47,7 @@ anabranch::protocol! {
     message post(key: Text, name: Text, value: Option<Bytes>) to shard logged;
     message stop(key: Text) to shard logged;
     message free(run: Text, born: u64, since: u64) to shard logged;
+    message withdraw(run: Text, born: u64) to shard;
     message touch(place: Place, job: Job) to shard logged;
     message touched(key: Text, at: u64, given: Given) to shard logged;
     message release(place: Place, owner: Owner, write: Write) to shard logged;
@@ -213,15 +214,20 @@ anabranch::protocol! {
         cut(key, at) <= heeds(key, at);
         cut(key, at) <= new idle(key, at);
         cut(key, at) <= start(_), idle(key, at);
-        cut(key, at) <= new (stopping(key, force), awaits(key, what, deaf), step(key, at, _)), if force || !deaf,
-            !mail(key, what, _), !rings(key);
+        cut(key, at) <= new (stopping(key, force), awaits(key, what, deaf), step(key, at, _)),
+            if force || !deaf && !is_child(&what), !mail(key, what, _), !rings(key);
         ended(key, at, Text::from("cancel"), Given::Cancelled) <= cut(key, at), !stopping(key, true);
         // So it does by a run that it waited for.
         on ended(key, _, _, Given::Cancelled) {
             stopped(key) <=;
             stopping(key, false) <-;
         }
-        stop(child) @ shard.of(child) <~ cut(key, _), running(key, _, _, born), log(key, at, name, given, _),
+        // A run that it waits for is cancelled and still waited for: only then is it known what there is to undo.
+        event passes_on(key: Text);
+        passes_on(key) <= cut(key, _);
+        passes_on(key) <= over(key, None);
+        passes_on(key) <= new (stopping(key, false), awaits(key, what, false)), if is_child(&what);
+        stop(child) @ shard.of(child) <~ passes_on(key), running(key, _, _, born), log(key, at, name, given, _),
             if begins_run(&name, &given), let child = child(&key, born, at);
         // It may be stopped before it has begun.
         on stop(key), !running(key, ..), !old done(key, ..) {
@@ -236,6 +242,10 @@ anabranch::protocol! {
             over(key, None) <=;
             free(key, born, behind(transactions[key])) @ s <~ shard(s);
         }
+
+        // It may wait for a row that is never free. Its job may not have come there yet, so this is said again.
+        timer insist(key: Text) every 100ms while stopping(key, true), step(key, ..);
+        withdraw(key, born) @ s <~ insist(key), running(key, _, _, born), shard(s);
 
         // For people.
         event story(key => collect((at, name, given, ms))) <= show(_, key), log(key, at, name, given, ms);
@@ -294,6 +304,7 @@ anabranch::protocol! {
         event die(place: Place, job: Job);
         die(place, job) <= new doomed(place, job);
         die(place, job) <= start(_), doomed(place, job);
+        die(place, job) <= withdraw(run, born), queue(place, job), lock(place, _), if job.owner.is_of(&run, born, 0);
 
         event did(place: Place, job: Job, given: Given, write: Write);
         did(place, job, given, write) <= go(place, job), let (given, write) = job.apply(row[place]);

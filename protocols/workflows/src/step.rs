@@ -208,12 +208,14 @@ impl Next {
     pub fn gets_on(&self) -> bool {
         matches!(self, Next::Step(..) | Next::Done(_))
     }
-    /// Whether a run that is cancelled hears of it in the place of this step. What was done outside is kept. One that is ended by `force` takes
-    /// no further step.
+    /// Whether a run that is cancelled hears of it in the place of this step. What was done outside is kept, and another run is waited for.
+    /// One that is ended by `force` takes no further step.
     pub fn heeds(&self, force: bool) -> bool {
         match self {
             Next::Done(_) => false,
-            Next::Step(_, step, false) if !matches!(step, Step::Ran(_)) => true,
+            Next::Step(_, Step::Ran(_), _) => force,
+            Next::Step(_, Step::Wait(what, _), _) if is_child(what) => force,
+            Next::Step(_, _, false) => true,
             _ => force,
         }
     }
@@ -318,6 +320,11 @@ pub fn portion(key: &str) -> u64 {
 /// The key of the run that a run begins in a step. Another run that has the same key one day has other children.
 pub fn child(run: &str, born: u64, at: u64) -> Text {
     format!("{run}/{born}-{at}").into()
+}
+
+/// Whether mail of this name is the result of a run.
+pub fn is_child(name: &str) -> bool {
+    name.contains('/')
 }
 
 /// The run that began this one.

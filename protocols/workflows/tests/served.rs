@@ -326,6 +326,98 @@ fn what_a_cancelled_run_has_begun_is_cancelled() {
     });
 }
 
+/// The run that it waits for is cancelled: so it ends, and the other one that it has begun does not wait for ever.
+#[test]
+fn a_run_that_ends_with_a_cancelled_one_takes_the_others_along() {
+    let folder = Folder::new("siblings");
+    run(async {
+        let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
+        let boss = |mut ctx: Ctx, _: ()| async move {
+            ctx.spawn(ASKING, ()).await;
+            ctx.call(ASKING, ()).await
+        };
+        let workflows = folder.open([ASKING.is(asking), BOSS.is(boss)]).await;
+        assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
+        waits(&workflows, "a", "join").await;
+        let born = workflows.show("a").await.expect("it waits").born;
+        let [begun, called] = [0, 1].map(|step| anabranch_workflows::step::child("a", born, step));
+        waits(&workflows, &called, "signal approved").await;
+        assert!(workflows.cancel(&called).await);
+        assert_eq!(workflows.run(BOSS, "a", ()).await, Err(NoResult::Cancelled));
+        while workflows.show(&begun).await.map(|run| run.state) != Some(State::Cancelled) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        workflows.close();
+    });
+}
+
+/// Else it would give the money back, and the goods would be sent afterwards.
+#[test]
+fn a_cancelled_run_waits_for_the_one_that_it_has_called() {
+    let folder = Folder::new("called");
+    run(async {
+        let (begun, goes_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let both = (begun.clone(), goes_on.clone());
+        let ship = move |mut ctx: Ctx, _: ()| {
+            let (begun, goes_on) = both.clone();
+            let ship = async move |_| {
+                begun.notify_one();
+                goes_on.notified().await;
+                Ok::<bool, String>(true)
+            };
+            async move { ctx.run("ship", ship).await }
+        };
+        let boss = |mut ctx: Ctx, _: ()| async move {
+            ctx.unless_cancelled(async |ctx| ctx.call(ASKING, ()).await).await.unwrap_or(false)
+        };
+        let workflows = folder.open([ASKING.is(ship), BOSS.is(boss)]).await;
+        assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
+        begun.notified().await;
+        assert!(workflows.cancel("a").await);
+        goes_on.notify_one();
+        assert_eq!(workflows.run(BOSS, "a", ()).await, Ok(true), "it has heard that the goods are gone");
+        workflows.close();
+    });
+}
+
+/// The bank may have booked what failed. Whoever mends the program then may put another step before it.
+#[test]
+fn a_step_keeps_its_id_when_the_function_changes() {
+    let folder = Folder::new("ids");
+    let ids: Arc<Mutex<Vec<CallId>>> = Arc::default();
+    let version = |steps: &'static [&'static str], works: bool| {
+        let ids = ids.clone();
+        BOSS.is(move |mut ctx: Ctx, ()| {
+            let ids = ids.clone();
+            async move {
+                for name in steps {
+                    let step = |id| {
+                        ids.lock().expect("no panic").push(id);
+                        ready(if works { Ok(()) } else { Err("no answer") })
+                    };
+                    ctx.run(name, step).await;
+                }
+                true
+            }
+        })
+    };
+    run(async {
+        let workflows = folder.open([version(&["charge"], false)]).await;
+        assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
+        while workflows.trouble("a").await.is_none() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        workflows.close();
+        let workflows = folder.open([version(&["reserve", "charge", "charge"], true)]).await;
+        assert_eq!(workflows.run(BOSS, "a", ()).await, Ok(true));
+        workflows.close();
+    });
+    let [first, .., reserve, charge, second] = ids.lock().expect("no panic")[..] else {
+        panic!("too few steps")
+    };
+    assert!(charge == first && reserve != first && second != first && second != reserve);
+}
+
 /// What gives something back is not interrupted, nor another run that does so.
 #[test]
 fn a_run_of_uninterrupted_steps_is_not_cancelled_with_its_own() {
@@ -397,6 +489,44 @@ fn a_run_that_fails_for_ever_can_be_ended() {
         assert!(workflows.end("a").await);
         assert_eq!(workflows.run(LOOK, "b", "x".into()).await, Ok(0));
         assert_eq!(workflows.run(BROKEN, "a", ()).await, Err(NoResult::Cancelled));
+        workflows.close();
+    });
+}
+
+/// It holds one row, and waits for another that is never free.
+#[test]
+fn a_run_that_waits_for_a_row_can_be_ended() {
+    let folder = Folder::new("stuck");
+    let stuck = |mut ctx: Ctx, _: ()| async move {
+        ctx.signal(APPROVED).await;
+        let mut tx = ctx.begin();
+        tx.put(SEEN, "y", 1).await;
+        tx.put(SEEN, "x", 1).await;
+        tx.commit().await;
+        String::new()
+    };
+    const SUM: Workflow<(), i64> = Workflow::new("sum");
+    let sum = |mut ctx: Ctx, _: ()| async move { ctx.add(SEEN, "x", 5).await };
+    run(async {
+        let workflows = folder.open([TRIP.is(stuck), BROKEN.is(broken), SUM.is(sum), LOOK.is(look)]).await;
+        // The older one, so that it waits with its row.
+        assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
+        assert_eq!(workflows.start(BROKEN, "b", ()).await, Ok(()));
+        trouble(&workflows, "b").await;
+        assert!(workflows.signal("a", APPROVED, true).await);
+        while workflows.show("a").await.is_some_and(|run| run.steps.len() < 2) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        waits(&workflows, "a", "lock seen").await;
+        assert_eq!(workflows.start(SUM, "c", ()).await, Ok(()));
+        waits(&workflows, "c", "add seen").await;
+
+        assert!(workflows.end("a").await && workflows.end("c").await);
+        assert_eq!(workflows.run(TRIP, "a", ()).await, Err(NoResult::Cancelled));
+        assert_eq!(workflows.run(SUM, "c", ()).await, Err(NoResult::Cancelled));
+        assert_eq!(workflows.run(LOOK, "y", "y".into()).await, Ok(0));
+        assert!(workflows.end("b").await);
+        assert_eq!(workflows.run(LOOK, "x", "x".into()).await, Ok(0));
         workflows.close();
     });
 }

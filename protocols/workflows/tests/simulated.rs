@@ -7,6 +7,7 @@ mod planted {
     include!(concat!(env!("OUT_DIR"), "/planted.rs"));
 }
 
+use anabranch::core::host::Breach;
 use anabranch::core::node::{Layout, Protocol};
 use anabranch::core::value::Value;
 use anabranch::kept;
@@ -138,6 +139,7 @@ struct Case {
     /// A fault in the rules.
     fault: Option<&'static str>,
     runtime: Runtime,
+    speculates: bool,
     ask: fn(&mut Dice, u32) -> (String, Vec<Value>),
     /// Every so many worlds one is compared with the interpreter: [`Options::compare`].
     compare: u64,
@@ -150,6 +152,7 @@ impl Case {
             keep_ms: 3_600_000,
             fault: None,
             runtime: Runtime::default(),
+            speculates: false,
             ask,
             compare: 50,
         }
@@ -170,7 +173,8 @@ impl Case {
             Ok(tester.with_check(Arc::new(|| Box::new(AtEnd { name: "once", rest_us: 0, check }))))
         };
         let workload = Workload::of(protocol, Arc::new(Layout::of(&[2])), Arc::new(self.ask));
-        let shape = Shape { requests: 40, runtime: self.runtime, ..Shape::default() };
+        let shape =
+            Shape { requests: 40, runtime: self.runtime, speculates: self.speculates, ..Shape::default() };
         let options = Options { seeds, shrink: 0, shape, compare: self.compare, ..Options::default() };
         let report = campaign(&make, &workload, &options, &|_| {}).expect("a campaign");
         println!("{report}");
@@ -185,6 +189,19 @@ fn effects_are_those_of_one_run() {
         panic!("{failure}");
     }
     assert_eq!(report.vacuous, [""; 0]);
+}
+
+/// Functions go on from step to step while nothing is on a disk, and nodes go back.
+#[test]
+fn effects_are_those_of_one_run_where_nodes_speculate() {
+    let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
+    for ask in [ask, ask_and_cancel] {
+        let report = Case { speculates: true, ask, compare: 0, ..Case::right() }.run(seeds);
+        if let Some(failure) = &report.failure {
+            panic!("{failure}");
+        }
+        assert!(report.undone > 0, "no node ever had to go back");
+    }
 }
 
 /// Whenever a run is cancelled or ended, it holds nothing afterwards, and what it wrote together is there or not.
@@ -222,6 +239,12 @@ fn a_log_that_loses_a_step_is_caught() {
 #[test]
 fn steps_that_are_carried_out_before_they_are_on_disk_are_caught() {
     caught(Case { runtime: Runtime { releases_early: true, ..Runtime::default() }, ..Case::right() });
+}
+
+#[test]
+fn steps_that_come_of_a_void_state_are_caught() {
+    let runtime = Runtime { breach: Some(Breach::Answers), ..Runtime::default() };
+    caught(Case { runtime, speculates: true, ..Case::right() });
 }
 
 /// A run that is over may be forgotten: whoever waits for it must have its result by then.

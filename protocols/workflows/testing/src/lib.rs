@@ -32,12 +32,12 @@ use anabranch::{Data, kept};
 use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, found_at_once};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::{
-    Call, Fault, FaultKind, Faults, Outcome, Plan, RunEnd, Shape, Tester, Vary, Workload,
+    Call, End, Fault, FaultKind, Faults, Outcome, Plan, RunEnd, Shape, Tester, Vary, Workload,
 };
 use anabranch_verifier::trace::What;
 use anabranch_workflows::{Definition, Signal, Workflow, protocol};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// What a client asks for.
 #[derive(Clone, Debug)]
@@ -124,6 +124,7 @@ const NOTHING: Vary = Vary {
     uneven: false,
     repeats: false,
     speculates: false,
+    committing: 0,
     cuts_off: false,
     insists: true,
 };
@@ -182,21 +183,9 @@ impl Worlds {
 
     /// What clients asked in a world and were told, a line each.
     fn story(&self, plan: &Plan) -> String {
-        let told = Arc::new(Mutex::new(String::new()));
-        let (into, protocol) = (told.clone(), self.protocol);
-        let end = move |end: &RunEnd<'_>| {
-            let lines = end.calls.iter().map(|call| line(protocol, end, call));
-            *into.lock().expect("nobody panics with it") = lines.collect();
-            Ok(())
-        };
-        let own = Arc::new(move || {
-            Box::new(AtEnd { name: CHECK, rest_us: 0, check: end.clone() })
-                as Box<dyn anabranch_verifier::sim::Check>
-        });
-        if let Ok(tester) = self.bare() {
-            tester.with_check(own).run(plan);
-        }
-        let told = told.lock().expect("nobody panics with it");
+        let Ok(tester) = self.bare() else { return String::new() };
+        let end = RunEnd { plan, calls: &tester.run(plan).calls, shapes: &tester.shapes };
+        let told: String = end.calls.iter().map(|call| line(self.protocol, &end, call)).collect();
         format!("Clients asked and were told:\n{told}")
     }
 
@@ -311,6 +300,7 @@ fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
         (_, Some(columns)) => {
             columns.iter().map(|column| format!("{column:?}")).collect::<Vec<_>>().join(" ")
         }
+        (End::Open, _) => "NO ANSWER: it waits still".into(),
         (other, None) => format!("{other:?}").to_lowercase(),
     };
     let ms = |us: u64| us as f64 / 1000.0;

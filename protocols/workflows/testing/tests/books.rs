@@ -1,5 +1,8 @@
 //! What functions do outside, looked at after all worlds. `docs/workflows.md` has this test.
 
+#[path = "books/sold.rs"]
+mod sold;
+
 // From here
 use anabranch_workflows::{Ctx, Workflow};
 use anabranch_workflows_testing::{Ask, Worlds};
@@ -44,9 +47,11 @@ fn a_forgotten_refund_is_found() {
 
 #[test]
 fn the_page_has_this_test() {
-    let (_, rest) = include_str!("books.rs").split_once("// From here\n").expect("its beginning");
-    let (test, _) = rest.split_once("// to here").expect("its end");
-    assert!(include_str!("../../../../docs/workflows.md").contains(test), "put it there:\n{test}");
+    for file in [include_str!("books.rs"), include_str!("books/sold.rs")] {
+        let (_, rest) = file.split_once("// From here\n").expect("its beginning");
+        let (test, _) = rest.split_once("// to here").expect("its end");
+        assert!(include_str!("../../../../docs/workflows.md").contains(test), "put it there:\n{test}");
+    }
 }
 
 /// A node may die before it has written down that a run begins, or is answered: whoever asked does so again.
@@ -63,4 +68,14 @@ fn what_got_lost_with_a_node_is_asked_again() {
         _ => Ask::run(WAITS, "w", 1),
     };
     Worlds::new([WAITS.is(waits)], ask, |_| Ok(())).requests(3).die_at_every_step();
+}
+
+#[test]
+#[should_panic(expected = "run forgotten waits")]
+fn a_run_that_nobody_answers_is_named() {
+    const WAITS: Workflow<(), bool> = Workflow::new("waits");
+    let waits = |mut ctx: Ctx, _: ()| async move { ctx.signal(anabranch_workflows::Signal::new("go")).await };
+    Worlds::new([WAITS.is(waits)], |_, _| Ask::run(WAITS, "forgotten", ()), |_| Ok(()))
+        .requests(1)
+        .die_at_every_step();
 }
