@@ -143,7 +143,9 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     let exported = tokio::select! {
         keys = exported => keys,
         // At its end it removes the mark.
-        why = replaced(storage.as_ref(), &me, false) => return Err(failure(why)),
+        _ = replaced(storage.as_ref(), &me, false) => return Err(failure(
+            "the export is not done: another process serves or exports this storage now\n  help: stop whatever starts the service again, and export again",
+        )),
     };
     // This process serves nobody, and the next one need not wait for it.
     let removed = storage.remove(vec![mark()]).await;

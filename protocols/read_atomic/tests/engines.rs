@@ -470,6 +470,18 @@ fn postgres() {
         std::thread::sleep(Duration::from_millis(50));
     }
     all(&url);
+    // A connection that was made while the database was read-only stays so.
+    let (admin, mends) = (runtime(), "alter database postgres reset default_transaction_read_only");
+    let (client, talk) =
+        admin.block_on(tokio_postgres::connect(&url, tokio_postgres::NoTls)).expect("it is there");
+    admin.spawn(talk);
+    let breaks = "alter database postgres set default_transaction_read_only = on";
+    admin.block_on(client.batch_execute(breaks)).expect("it takes it");
+    let storage = connect(&url).expect("it can be read");
+    let write = || admin.block_on(storage.write(vec![("again".into(), Bytes::from("written"))]));
+    assert!(write().is_err_and(|error| error.to_string().contains("read-only")));
+    admin.block_on(client.batch_execute(mends)).expect("it takes it");
+    assert!((0..10).any(|_| write().is_ok()), "it stays with that connection");
     // A table of another kind is refused at once, and not when something is written.
     for (columns, why) in [
         ("(id int, name text primary key, value text)", "the columns (id integer, name text, value text)"),

@@ -114,7 +114,7 @@ impl Postgres {
         let moves = self.moves.clone();
         tokio::spawn(async move {
             if let Err(error) = moves.noted(talk).await {
-                tracing::warn!("the connection has ended: {}", failed(error));
+                tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
         // Whoever may not create tables may use one that is there.
@@ -153,9 +153,8 @@ impl Postgres {
             Ok((open, result))
         };
         let (open, result) = self.moves.wait(talk).await.map_err(|e| self.named(e))?;
-        // Who dials makes the table, if somebody has dropped it.
-        let dropped = result.as_ref().is_err_and(|error| error.code() == Some(&SqlState::UNDEFINED_TABLE));
-        *connection = Some(open).filter(|_| !dropped);
+        // What is wrong may be this connection's alone: it is read-only, or leads to a standby. And who dials makes the table anew.
+        *connection = result.is_ok().then_some(open);
         result.map_err(|e| self.named(failed(e)))
     }
 }

@@ -207,11 +207,14 @@ impl Redis {
             Ok::<_, Error>((stream, answers))
         };
         let (stream, answers) = self.moves.wait(talk).await.map_err(|e| self.failed(e.kind(), e))?;
-        *connection = Some(stream);
         match answers.iter().find_map(|answer| if let Reply::Failed(why) = answer { Some(why) } else { None })
         {
+            // The next request dials anew: this server may have become a replica, and its name lead to another one.
             Some(why) => Err(self.failed(ErrorKind::Other, why)),
-            None => Ok(answers),
+            None => {
+                *connection = Some(stream);
+                Ok(answers)
+            }
         }
     }
 }
