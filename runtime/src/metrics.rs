@@ -150,7 +150,9 @@ impl NodeStats {
                 let time = time(self.lag_ms);
                 say(
                     name,
-                    format!("answers have waited for {time} until {name} has its log on disk: see there"),
+                    format!(
+                        "answers have waited for {time} until the log of {name} is safe: see there, unless the arbiter is away"
+                    ),
                 );
             }
         }

@@ -5,6 +5,7 @@ mod town;
 
 use anabranch_core::node::instance_of;
 use anabranch_core::session::directory::Directory;
+use anabranch_core::session::points::WHOLE;
 use anabranch_core::value::Value;
 use std::time::Duration;
 use town::Town;
@@ -102,6 +103,47 @@ fn others_go_on_without_who_is_silent_and_it_drops_the_rest() {
         !noted(&mut town, BACK).contains(&2) || noted(&mut town, FRONT).contains(&2),
         "or its client asked again"
     );
+}
+
+/// The back has sent the front something that it has given up since. The front's new folder knows nothing of that.
+#[test]
+fn who_is_replaced_after_it_was_cut_off_takes_nothing_void() {
+    let mut town = town(|_| {});
+    town.still.push(BACK);
+    ask(&mut town, FRONT, 1);
+    town.pass(20);
+    town.still = vec![FRONT];
+    town.pass(20);
+    assert_eq!(noted(&mut town, BACK), [1]);
+    serve(&mut town, 2000);
+    assert!(noted(&mut town, BACK).is_empty());
+    town.kill(FRONT);
+    town.still.clear();
+    town.speculate(FRONT, 9, Vec::new(), &[(8, WHOLE)]);
+    serve(&mut town, 1000);
+    assert!(answered(&mut town, FRONT).is_empty() && town.ended.is_empty(), "{:?}", town.ended);
+    assert_eq!(town.host(FRONT).counted().messages_in, 0);
+    ask(&mut town, FRONT, 2);
+    serve(&mut town, 500);
+    assert_eq!((answered(&mut town, FRONT), noted(&mut town, BACK)), (vec![2], vec![2]));
+}
+
+/// It could not cut such a life off.
+#[test]
+fn nobody_rests_on_a_life_that_the_arbiter_has_not_heard_of() {
+    let mut town = town(|_| {});
+    let log = town.kill(FRONT);
+    town.apart = vec![(ARBITER, FRONT), (FRONT, ARBITER)];
+    town.speculate(FRONT, 2, log, &[(1, 0)]);
+    serve(&mut town, 1000);
+    ask(&mut town, FRONT, 1);
+    serve(&mut town, 500);
+    ask(&mut town, ARBITER, 2);
+    serve(&mut town, 2000);
+    assert_eq!((answered(&mut town, ARBITER), noted(&mut town, BACK)), (vec![2], vec![2]));
+    town.apart.clear();
+    serve(&mut town, 15_000);
+    assert_eq!(noted(&mut town, BACK), [1, 2]);
 }
 
 /// All stand still, as on a machine that is paused, and the arbiter goes on first.

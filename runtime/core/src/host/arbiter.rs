@@ -257,6 +257,11 @@ impl<O: Outside> Host<O> {
         if std::mem::take(&mut speculation.arbiter.introduces) {
             let said = speculation.say(self.stable, true);
             self.tell_all(&said);
+            for slot in 0..self.clients.len() {
+                if self.clients[slot].is_some() {
+                    self.client_dirty(slot);
+                }
+            }
         }
     }
 

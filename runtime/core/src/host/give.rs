@@ -442,9 +442,17 @@ impl<O: Outside> Host<O> {
 
     /// The same for a link that is out of the table, which stays open.
     pub(super) fn flush_link(&mut self, link: &mut Link<O::Sock>, now: Duration) -> io::Result<()> {
+        // Nobody may come to rest on a life that the arbiter has not heard of: it could not cut that off.
+        let unheard = self.speculation.as_ref().filter(|speculation| speculation.arbiter.is_unheard());
         let stream = match link.with {
+            With::Node(peer) if unheard.is_some_and(|speculation| speculation.with(peer)) => None,
             With::Node(peer) => Some(&mut self.peers[peer as usize].stream),
-            With::Client(slot) => self.clients[slot].as_mut().map(|client| &mut client.stream),
+            With::Client(slot) => {
+                let client = self.clients[slot].as_mut();
+                client
+                    .filter(|client| unheard.is_none() || !client.speculates)
+                    .map(|client| &mut client.stream)
+            }
             _ => None,
         };
         self.counters.writes += 1;

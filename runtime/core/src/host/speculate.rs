@@ -23,7 +23,7 @@ use super::{Exit, Host, Link, Outside, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node};
 use crate::session::frame::{Header, Kind};
-use crate::session::points::{Barrier, Known, Point, Points, Verdict, push_head};
+use crate::session::points::{Barrier, Known, Point, Points, Verdict, WHOLE, push_head};
 use crate::wire::{WireError, put_varint};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,6 +139,8 @@ impl Speculation {
 
     fn verdict(&self, point: &Point) -> Verdict {
         match self.known.get(point.node as usize) {
+            // Others may know that such a life was cut off. What was on its way to it is lost with the folder anyway.
+            Some(known) if point.node == self.me && known.end(point.incarnation) == WHOLE => Verdict::Lost,
             Some(known) => known.verdict(point.incarnation, point.record),
             None => Verdict::Lost,
         }

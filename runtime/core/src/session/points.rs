@@ -164,7 +164,7 @@ impl Known {
     }
 
     /// Where an earlier incarnation ended.
-    fn end(&self, incarnation: u64) -> u64 {
+    pub fn end(&self, incarnation: u64) -> u64 {
         self.ends.iter().find(|(upto, _)| *upto >= incarnation).map_or(0, |(_, record)| *record)
     }
 
