@@ -62,6 +62,10 @@ pub trait Storage: Send + Sync + 'static {
     fn trouble(&self) -> Option<String> {
         None
     }
+    /// Whether a write has failed lately: a server may have started again, and lack what it had just acknowledged.
+    fn faltered(&self) -> bool {
+        false
+    }
     /// Removes those that are there.
     fn remove(&self, names: Vec<String>) -> Answer<'_, ()> {
         self.change(names.into_iter().map(|name| (name, None)).collect())
@@ -151,10 +155,15 @@ struct Health {
     what: &'static str,
     /// How long the shortest was that has failed, when that last happened, and why.
     fails: Mutex<Option<(usize, Instant, String)>>,
+    /// When an attempt last failed, though the next one may have worked.
+    faltered: Mutex<Option<Instant>>,
 }
 
 /// What fails is tried anew within this time: that something shorter works meanwhile does not say that it does, too.
 const STILL: Duration = Duration::from_secs(10);
+
+/// A commit that waits for storage tries it again within this time.
+const LATELY: Duration = Duration::from_secs(60);
 
 /// The pauses. After the last one the failure is told.
 const PAUSES: [Duration; 5] = [
@@ -168,7 +177,7 @@ const PAUSES: [Duration; 5] = [
 impl Patient {
     /// The same storage, tried again and again.
     pub fn new(storage: Arc<dyn Storage>) -> Patient {
-        let health = |what| Health { what, fails: Mutex::default() };
+        let health = |what| Health { what, fails: Mutex::default(), faltered: Mutex::default() };
         Patient { storage, reads: health("reads"), writes: health("writes") }
     }
 }
@@ -196,6 +205,7 @@ impl Health {
             if error.kind() == io::ErrorKind::Unsupported {
                 return Err(error);
             }
+            *self.faltered.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             // One that hangs has had its time.
             let hopeless = error.kind() == io::ErrorKind::InvalidInput || began.elapsed() >= PATIENCE;
             if let Some(pause) = pauses.next().filter(|_| !hopeless) {
@@ -222,6 +232,10 @@ impl Storage for Patient {
         let fails = self.writes.fails.lock().unwrap_or_else(PoisonError::into_inner);
         fails.as_ref().filter(|(_, at, _)| at.elapsed() < STILL).map(|(.., why)| why.clone())
     }
+    fn faltered(&self) -> bool {
+        let at = self.writes.faltered.lock().unwrap_or_else(PoisonError::into_inner);
+        at.is_some_and(|at| at.elapsed() < LATELY)
+    }
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         Box::pin(self.reads.attempts(0, move || self.storage.read(names.clone())))
     }
@@ -244,7 +258,7 @@ mod tests {
     /// A full Redis still takes what is short.
     #[tokio::test]
     async fn what_is_too_long_still_fails_though_shorter_works() {
-        let health = Health { what: "writes", fails: Mutex::default() };
+        let health = Health { what: "writes", fails: Mutex::default(), faltered: Mutex::default() };
         let hopeless = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
         let fine = || -> Answer<'_, ()> { Box::pin(async { Ok(()) }) };
         let fails = || health.fails.lock().unwrap().is_some();

@@ -271,7 +271,18 @@ impl Versions {
         let (name, value) = (record_name(version), Bytes::from(value));
         self.storage.write(vec![(name.clone(), value.clone())]).await?;
         self.cache().put(name, value);
-        Ok(())
+        if self.storage.faltered() { self.mend(version, &keys).await } else { Ok(()) }
+    }
+
+    /// A server that does not sync each write may have crashed between a commit's versions and its record. A record without them would
+    /// hide older values for good, so what is missing is written again from memory.
+    async fn mend(&self, version: Version, keys: &[String]) -> io::Result<()> {
+        let names: Vec<String> = keys.iter().map(|key| data_name(key, version)).collect();
+        let found = self.storage.read(names.clone()).await?;
+        let missing = names.into_iter().zip(found).filter(|(_, value)| value.is_none());
+        let again: Vec<_> =
+            missing.filter_map(|(name, _)| self.cache().get(&name).map(|v| (name, v))).collect();
+        if again.is_empty() { Ok(()) } else { self.storage.write(again).await }
     }
 
     /// The next commit records after a version; none only if there are none.

@@ -11,7 +11,7 @@ use anabranch_read_atomic::State;
 use anabranch_read_atomic::client::{Client, Error, Transaction};
 use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
-use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Storage};
+use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Patient, Storage};
 use anabranch_read_atomic::versions::Versions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -497,6 +497,23 @@ fn postgres() {
         });
         assert!(connect(&url).is_err_and(|error| error.to_string().contains(why)), "{columns}");
     }
+}
+
+/// Storage crashes between the versions of a commit and its record, and comes back without them.
+#[test]
+fn no_record_is_left_without_its_versions() {
+    let storage = Arc::new(Moody::default());
+    let versions = Versions::new(Arc::new(Patient::new(storage.clone())), 1 << 20);
+    runtime().block_on(async {
+        versions.write((1, 1), vec![("a".into(), "new".into())]).await.expect("it takes it");
+        let written = storage.list(OWN.into(), String::new(), 10).await.expect("listed");
+        storage.remove(written.clone()).await.expect("now it is lost");
+        storage.down.store(true, Ordering::Relaxed);
+        // The first attempt is made before the second future runs.
+        let back = async { storage.down.store(false, Ordering::Relaxed) };
+        tokio::join!(versions.record((1, 1), vec!["a".into()]), back).0.expect("it is back");
+        assert_eq!(storage.read(written).await.expect("it answers"), [Some(Bytes::from("new"))]);
+    });
 }
 
 /// Storage came back without the newest commit. What that had replaced is all there is.
