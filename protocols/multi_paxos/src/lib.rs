@@ -230,7 +230,8 @@ anabranch::protocol! {
         // Whoever was held up himself finds heartbeats waiting. Whoever knows of a ballot and has not heard its leader, as
         // after a restart, leaves him the time to reach him.
         event stand(t) <= election(_), !heartbeat(..), old top(t);
-        stand(t) <= silence(_), old top(t);
+        // Another one who does not get through may have tried again meanwhile: a round is left out for that.
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
         stand(t) <= relearn(_), old leading(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
         stand(t) <= audit(b), settled(low), stood(b, low, n), if n > low, old top(t);

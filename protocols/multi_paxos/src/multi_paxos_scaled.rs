@@ -136,7 +136,7 @@ anabranch::protocol! {
         }
 
         event stand(t) <= election(_), !heartbeat(..), old top(t);
-        stand(t) <= silence(_), old top(t);
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
         stand(t) <= relearn(_), old leading(_), old top(t);
 
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
