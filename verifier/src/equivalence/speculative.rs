@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const REQUESTS: u32 = 3;
 /// Runs with more crashes are left out, for the same reason.
 const CRASHES: u64 = 2;
+/// Timers that a request may pass.
+const TIMERS: u32 = 3;
 /// States that are looked at for one run.
 const STATES: usize = 100_000;
 
@@ -84,7 +86,7 @@ fn scope(tester: &Tester, outcome: &Outcome, crashes: u32) -> Scope {
     Scope {
         clients: outcome.calls.iter().map(client).collect(),
         crashes,
-        timers: REQUESTS,
+        timers: REQUESTS * TIMERS,
         together: REQUESTS as usize,
         copies: MANY,
         histories: true,
