@@ -179,6 +179,7 @@ impl Report {
     }
 
     /// Has nothing said of all nodes.
+    #[cfg(feature = "protocols")]
     pub(crate) fn of_some(self) -> Report {
         Report { of_some: true, ..self }
     }
@@ -199,6 +200,7 @@ impl Report {
     }
 
     /// Has each line say which deployment it is about.
+    #[cfg(feature = "protocols")]
     pub(crate) fn among_others(self) -> Report {
         Report { among_others: true, ..self }
     }
