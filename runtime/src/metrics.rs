@@ -151,7 +151,7 @@ impl NodeStats {
                 say(
                     name,
                     format!(
-                        "answers have waited for {time} until the log of {name} is safe: see there, unless the arbiter is away"
+                        "answers have waited for {time} until {name} says that its log is safe: see there, unless the arbiter is away"
                     ),
                 );
             }
