@@ -3,7 +3,7 @@
 //! A table that is there already is used as it is, if it has these columns; its rows are what was there before. Names are
 //! compared by bytes, whatever the database's language.
 
-use super::{Answer, Change, Moves, Storage};
+use super::{Answer, Change, Moves, PATIENCE, Storage};
 use anabranch::Bytes;
 use std::collections::HashMap;
 use std::io::{self, Error, ErrorKind};
@@ -117,6 +117,9 @@ impl Postgres {
                 tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
+        // A statement that waits for a lock stays at the server when its connection is given up, and they would use up its connections.
+        let limit = format!("set lock_timeout = {}", (PATIENCE * 4 / 5).as_millis());
+        client.batch_execute(&limit).await.map_err(failed)?;
         // Whoever may not create tables may use one that is there.
         let table = format!(
             "do $$ begin if to_regclass('anabranch') is null then \
