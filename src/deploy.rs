@@ -10,6 +10,7 @@ use anabranch::deploy::{Deployment, Running};
 use anabranch::launch::{Event, LaunchOptions, Progress, Supervised};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::fs::{File, TryLockError};
 use std::io::Write;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -34,6 +35,15 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     let mut chosen = Vec::new();
     for name in &args.nodes {
         chosen.extend(find(&deployment, Some(name))?);
+    }
+    // Where ports are fixed, a second launcher finds them taken. Else it would lead all tools away from the first one's nodes.
+    let free = !deployment.addresses().is_some_and(|all| all.iter().all(|address| address.port() != 0));
+    let held = File::open(&args.deployment).ok().filter(|_| free && chosen.is_empty());
+    if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
+        let file = args.deployment.display();
+        return Err(CommandError::failure(format!(
+            "another `deploy` runs {file} already\n  help: `anabranch status {file}` shows its nodes; for more of them, copy the file"
+        )));
     }
     let (protocol, options) = (shared(protocol), this_program("node", args.log)?);
     let (file, report, nodes) = match chosen.first() {

@@ -83,20 +83,22 @@ const LOOK: Duration = Duration::from_secs(2);
 async fn join(address: SocketAddr, file: &Path) -> Result {
     let protocols = [processes(None)];
     let deployed = || running(file, &protocols).map(|(_, deployment)| deployment);
-    loop {
-        let deployment = deployed()?;
-        let moved = async {
-            loop {
-                tokio::time::sleep(LOOK).await;
-                if deployed().is_ok_and(|now| now.addresses() != deployment.addresses()) {
-                    return tell("the nodes are at other addresses now");
-                }
-            }
-        };
-        tokio::select! {
-            ended = async { serve(listen(address).await?, &deployment, None).await } => return ended,
-            () = moved => {}
+    // Between two launches a file without addresses names none.
+    let other = async |than: &Deployment| loop {
+        tokio::time::sleep(LOOK).await;
+        match deployed() {
+            Ok(now) if now.addresses().is_some() && now.addresses() != than.addresses() => return now,
+            _ => {}
         }
+    };
+    let mut deployment = deployed()?;
+    loop {
+        let moved = tokio::select! {
+            ended = async { serve(listen(address).await?, &deployment, None).await } => return ended,
+            moved = other(&deployment) => moved,
+        };
+        tell("the nodes are at other addresses now");
+        deployment = moved;
     }
 }
 

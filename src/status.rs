@@ -9,7 +9,7 @@ use anabranch::client::ConnectError;
 use anabranch::control::{AskError, Control};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Running, parse_duration};
-use anabranch::metrics::{NodeStats, size, time};
+use anabranch::metrics::{NodeStats, PeerStats, size, time};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
@@ -195,11 +195,12 @@ impl Row {
     }
 
     fn ready(&self) -> bool {
-        self.stats().is_some_and(|stats| stats.ready)
+        self.stats().is_some_and(|stats| stats.ready && stats.alarms.is_empty())
     }
 
     fn word(&self) -> &'static str {
         match &self.state {
+            State::Up(stats) if !stats.alarms.is_empty() => "ALARM",
             State::Up(stats) if stats.ready => "ready",
             State::Up(_) => "starting",
             State::Silent(_) => "SILENT",
@@ -223,11 +224,10 @@ impl Row {
 fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     let mut troubles = Vec::new();
     for row in rows {
-        let mut peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
-        let awaited = match row.stats().is_none() && peers.any(|peer| peer.node == row.name && peer.awaited) {
-            true => "; answers wait for it",
-            false => "",
-        };
+        let peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
+        let seen = peers.filter(|peer| peer.node == row.name && row.stats().is_none());
+        let awaited =
+            seen.max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited)).map_or("", PeerStats::missed);
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
             (State::Down(_), Some(how)) => {
@@ -261,7 +261,8 @@ fn skewed(clock_ms: u64) -> Option<String> {
     let time = time(off.as_millis() as u64);
     (clock_ms > 0 && off > SKEW).then(|| {
         format!(
-            "its clock is {time} {how} that of this machine: set the wrong one, and restart the nodes there"
+            "its clock is {time} {how} that of this machine: set the wrong one, and restart the nodes there; where it is set \
+             back under `durability = \"off\"`, only after as long as it was ahead"
         )
     })
 }
@@ -311,7 +312,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use anabranch::metrics::{DiskStats, PeerStats};
+    use anabranch::metrics::DiskStats;
 
     fn up(name: &str, peers: &[(&str, bool, u64)]) -> Row {
         let peer = |&(node, connected, queued_bytes): &(&str, bool, u64)| PeerStats {
@@ -355,7 +356,7 @@ mod tests {
         }
         let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
         let [(_, clock), (_, waits)] = &troubles(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
-        assert!(clock.contains("days behind") && waits.ends_with("answers wait for it"), "{clock}; {waits}");
+        assert!(clock.contains("days behind") && waits.ends_with("wait for it"), "{clock}; {waits}");
     }
 
     #[test]

@@ -69,11 +69,9 @@ impl fmt::Display for Exit {
             Exit::Stopped => f.write_str("stopped"),
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
             Exit::GivenUp { by } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
-            Exit::Superseded { by } => write!(
-                f,
-                "{by} knows a later start of this node, or that it was removed: this process is out of date and has ended; see that \
-                 the node runs once"
-            ),
+            Exit::Superseded { by } => {
+                write!(f, "{}", host::Exit::<io::Error>::Superseded { by: by.clone() })
+            }
             Exit::CutOff { record } => write!(f, "{}", host::Exit::<io::Error>::CutOff { record: *record }),
             Exit::Differs => write!(f, "{}", host::Exit::<io::Error>::Differs),
             Exit::Store(error) => write!(f, "{error}"),

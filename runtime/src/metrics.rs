@@ -45,6 +45,8 @@ pub struct NodeStats {
     pub pressed: bool,
     /// Functions outside that fail whenever it calls them.
     pub failing: Vec<CallStats>,
+    /// What its rules say is wrong: the rows of `alarm`.
+    pub alarms: Vec<String>,
     /// What it counted.
     pub counters: Counters,
 }
@@ -67,6 +69,10 @@ pub struct PeerStats {
     pub given_up: bool,
     /// Whether outputs wait for its log, which under speculative durability they rest on.
     pub awaited: bool,
+    /// Whether it is the arbiter, without which no answer leaves.
+    pub arbiter: bool,
+    /// Whether the arbiter, which alone tells this, has cut it off.
+    pub cut_off: bool,
 }
 
 /// The disk of a node's log.
@@ -100,6 +106,20 @@ pub struct Trouble {
     pub text: String,
 }
 
+impl PeerStats {
+    /// What follows for the others from its being away: the end of a sentence, or nothing.
+    pub fn missed(&self) -> &'static str {
+        match self {
+            PeerStats { arbiter: true, .. } => "; it is the arbiter, so all answers wait for it",
+            PeerStats { cut_off: true, .. } => {
+                "; it was cut off, and the others go on without its last changes"
+            }
+            PeerStats { awaited: true, .. } => "; answers that rest on its last changes wait for it",
+            _ => "",
+        }
+    }
+}
+
 impl NodeStats {
     /// What is wrong, as this node sees it.
     pub fn troubles(&self) -> Vec<Trouble> {
@@ -123,6 +143,10 @@ impl NodeStats {
                 );
             }
         }
+        self.alarms.iter().for_each(|why| say(why, why.clone()));
+        // Then no log counts, however well its disk works.
+        let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
+        let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
         for peer in &self.peers {
             let name = &peer.node;
             if peer.given_up {
@@ -135,23 +159,20 @@ impl NodeStats {
                     reason if reason.is_empty() => String::new(),
                     reason => format!(" (the last connection refused: {reason})"),
                 };
-                let awaited = match peer.awaited {
-                    true => "; answers that rest on its last changes wait for its return",
-                    false => "",
-                };
-                let time = time(peer.silent_ms);
+                let (time, awaited) = (time(peer.silent_ms), peer.missed());
                 say(
                     name,
                     format!(
                         "{name} has been out of reach for {time}: see whether it runs, and whether the network lets the two meet{refused}{awaited}"
                     ),
                 );
-            } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS {
+            } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
+            {
                 let time = time(self.lag_ms);
                 say(
                     name,
                     format!(
-                        "answers have waited for {time} until {name} says that its log is safe: see there, unless the arbiter is away"
+                        "answers have waited for {time} until {name} says that its log is safe: see there"
                     ),
                 );
             }
@@ -204,6 +225,7 @@ impl NodeStats {
         put("anabranch_incarnation", "gauge", &[("", &self.incarnation)]);
         put("anabranch_uptime_seconds", "gauge", &[("", &seconds(self.uptime_ms))]);
         put("anabranch_pressed", "gauge", &[("", &u8::from(self.pressed))]);
+        put("anabranch_alarms", "gauge", &[("", &self.alarms.len())]);
         put("anabranch_lag_seconds", "gauge", &[("", &seconds(self.lag_ms))]);
         if let Some(disk) = &self.disk {
             put("anabranch_disk_waiting_bytes", "gauge", &[("", &disk.waiting_bytes)]);
@@ -319,6 +341,12 @@ mod tests {
             stats.peers[1].awaited = true;
         };
         check(&waits, &[("b.1", "waited for 5 s until b.1")]);
+        let unvouched = |stats: &mut NodeStats| {
+            waits(stats);
+            stats.peers[0] = PeerStats { silent_ms: 5000, connected: false, arbiter: true, ..peer("b.0") };
+        };
+        check(&unvouched, &[("b.0", "it is the arbiter")]);
+        check(&|stats| stats.alarms = vec!["no leader".into()], &[("no leader", "no leader")]);
     }
 
     #[test]

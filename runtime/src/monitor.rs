@@ -92,7 +92,7 @@ impl Look {
             Look::Turns(stats) if stats.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS) => {
                 Err("its disk hangs".into())
             }
-            Look::Turns(_) => Ok(()),
+            Look::Turns(stats) => stats.alarms.first().map_or(Ok(()), |why| Err(why.clone())),
             _ => Err("it recovers from its log".into()),
         }
     }

@@ -20,7 +20,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let id = RelId(i as u32);
         let name = &relation.name;
         use RelationKind::*;
-        if !read.contains(&id) {
+        if !read.contains(&id) && !relation.is_alarm() {
             match relation.kind {
                 _ if relation.call == Some(Call::Made) && written.contains(&id) => {}
                 _ if relation.call == Some(Call::Made) => {

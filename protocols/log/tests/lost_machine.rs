@@ -2,13 +2,14 @@
 
 use anabranch::core::disk::Disk;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::storage::FsDisk;
 use anabranch_log::disk::LogDisk;
 use anabranch_log::log;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 anabranch::protocol! {
     /// One node, and not a word about replication.
@@ -21,6 +22,27 @@ anabranch::protocol! {
         total(t + sum(n)) <+ add(_, n), total(t);
         reply add(req, t + n) <~ add(req, n), total(t);     // its only client asks for one thing at a time
         reply look(req, t) <~ look(req), total(t);
+    }
+}
+
+anabranch::protocol! {
+    /// The same behind a desk.
+    protocol bank;
+    role desk;
+    role vault;
+    request add(cents: u64) -> (total: u64, served: u64) at desk;
+    message put(req: Req, cents: u64) to vault;
+    message has(req: Req, total: u64) to desk;
+    at desk {
+        durable var served(n: u64) = 0;
+        served(n + 1) <+ add(..), served(n);
+        put(req, n) @ v <~ add(req, n), vault(v);
+        reply add(req, t, n) <~ has(req, t), served(n);
+    }
+    at vault {
+        durable var total(cents: u64) = 0;
+        total(t + sum(n)) <+ put(_, n), total(t);
+        has(req, t + n) @ d <~ put(req, n), total(t), desk(d);
     }
 }
 
@@ -107,6 +129,36 @@ fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
         let client = till::Client::connect(cluster.deployment()).await.expect("connect");
         assert_eq!(client.look().await, Ok(50));
         assert_eq!(client.add(5).await, Ok(55));
+    });
+    cluster.stop();
+    logs.stop();
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
+/// Nobody takes the arbiter's place: it is started elsewhere.
+#[test]
+fn the_arbiter_of_speculation_can_live_in_a_log() {
+    anabranch_log::disk::provide();
+    let folder = folder("arbiter");
+    let logs = logs(&folder);
+    let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.join("data"));
+    deployment.storage = Some(file_of(&logs, &folder));
+    deployment.durability = Durability::Speculative;
+    deployment.syncs.cut_off = Some(Duration::from_secs(60));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    let mut cluster = LocalCluster::start(protocol, deployment.clone()).expect("start");
+    runtime.block_on(async {
+        for (round, node) in (0..).zip([0, 1, 0, 0].map(NodeIndex)) {
+            let client = bank::Client::connect(cluster.deployment()).await.expect("connect");
+            for n in 10 * round + 1..=10 * round + 10 {
+                assert_eq!(client.add(5).await, Ok((5 * n, n)));
+            }
+            cluster.crash(node);
+            let disk = deployment.node_dir(deployment.layout().seat(node).expect("a node"));
+            std::fs::remove_dir_all(disk).expect("the machine's disk");
+            cluster.restart(node).expect("restart");
+        }
     });
     cluster.stop();
     logs.stop();

@@ -260,6 +260,9 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a);
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
+        view alarm(why: String);
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+            running(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, _, _);
 

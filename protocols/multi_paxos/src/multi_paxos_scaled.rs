@@ -142,6 +142,7 @@ anabranch::protocol! {
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
         table past(ballot: Ballot, by: acceptor, slot: u64 => voted: Ballot, value: Value);
         table remembers(ballot: Ballot, round: u64, by: acceptor);
+        view alarm(why: String);
         event propose(b: Ballot, slot: u64, v: Value);
         var next(ballot: Ballot, slot: u64) = (Ballot::default(), 0);
         table begun(ballot: Ballot => slot: u64);
@@ -176,6 +177,8 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a);
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+            running(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),

@@ -21,11 +21,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How often a new transaction is tried at another shim.
+/// How often a new transaction is tried at another shim, and for how long.
 const TRIES: u32 = 20;
+const TRYING: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 /// For so long it is looked in storage whether a commit has happened.
 const LOOKS: Duration = Duration::from_secs(5);
@@ -80,7 +81,8 @@ impl From<CallError<Refusal>> for Error {
             CallError::Refused(Refusal::Storage(why)) => Error::Storage(why),
             CallError::Refused(Refusal::Unfit(why)) => Error::Unfit(why),
             CallError::Refused(Refusal::Starting) => Error::Unavailable(
-                "the node has just started, and reads from storage what was committed; if that lasts, its log says why".into(),
+                "the node has just started, and has not read storage yet; if that lasts, its log says why"
+                    .into(),
             ),
             CallError::NotSent(why) => Error::Unavailable(why),
             CallError::Unknown(why) => Error::Unclear(why),
@@ -163,7 +165,7 @@ impl Client {
         &self.silent[instance_of(id.0.route(), self.silent.len() as u32) as usize]
     }
 
-    /// Leaves the shim of a transaction alone until it answers.
+    /// Leaves the shim of a transaction alone until it takes transactions.
     fn await_shim(&self, id: Id) {
         if self.silent(id).swap(true, Ordering::Relaxed) {
             return;
@@ -173,8 +175,13 @@ impl Client {
             // Nobody needs to know when there is no client any more.
             while let Some(silent) = silent.upgrade() {
                 let client = Client { shims: shims.clone(), silent };
-                if shims.is_open(id.0).await.is_ok() {
+                // Not that one itself: it would go on without what it had written.
+                let same = |other: &Id| std::ptr::eq(client.silent(*other), client.silent(id));
+                let trial = std::iter::repeat_with(Id::draw).find(same).expect("there is no end of them");
+                if shims.begin(trial.0).await.is_ok() {
                     client.silent(id).store(false, Ordering::Relaxed);
+                    // It ends by itself, too.
+                    let _ = shims.abort(trial.0).await;
                     return;
                 }
                 drop(client);
@@ -187,7 +194,8 @@ impl Client {
     pub async fn begin(&self) -> Result<Transaction, Error> {
         let shims = self.briefly();
         let mut last = Error::Unavailable("there is none".into());
-        for _ in 0..TRIES {
+        let began = Instant::now();
+        for _ in (0..TRIES).take_while(|_| began.elapsed() < TRYING) {
             // Whether one is begun that nobody uses does not matter: it ends by itself.
             let mut ids = (0..64).map(|_| Id::draw());
             let id = ids.find(|id| !self.silent(*id).load(Ordering::Relaxed)).unwrap_or_else(Id::draw);

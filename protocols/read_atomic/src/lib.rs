@@ -114,6 +114,17 @@ pub fn lost(key: &str) -> String {
     )
 }
 
+/// What a shim says that has not found the collector's storage yet.
+pub const SEEKS: &str = "it takes no transactions until it has found the collector's storage: see that the collector runs, that storage answers, \
+                         and that all nodes are given the same";
+
+/// What it says while it reads the commit records.
+pub const LOADS: &str = "it takes no transactions until it has read from storage what was committed";
+
+/// What a node says whose storage is no longer the one that it began with.
+pub const ASTRAY: &str = "storage is not the one that this node began with: it has lost everything, was exported, or its address leads elsewhere; \
+                          mend that, or restart all nodes to go on with what is there";
+
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
@@ -127,7 +138,7 @@ pub fn full(room: u64) -> String {
 anabranch::protocol! {
     /// Read-atomic transactions: versions first, then the record that makes all of them visible.
     protocol read_atomic;
-    use crate::{Refusal, age_ms, full, later, lost, read_on, settled_before, size, unfit};
+    use crate::{ASTRAY, LOADS, Refusal, SEEKS, age_ms, full, later, lost, read_on, settled_before, size, unfit};
 
     type Txn = u128;                                 // drawn by the client
     type Version = (u64, u128);                      // (0, 0): what was there before, or nothing
@@ -155,15 +166,19 @@ anabranch::protocol! {
     request recorded_at(txn: Txn) -> (time: Option<u64>) else Refusal at shim;
     request figures() -> (commits: u64, kept: u64, superseded: u64, lag_ms: u64) else Refusal at collector;
 
-    call fetch(key: String, version: Version) -> (value: Option<Bytes>) at shim;
+    call attend() -> (name: Option<u128>) at shim;
+    call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
     call write(version: Version => pairs: Vec<(String, Bytes)>) -> () at shim;
     call record(version: Version => keys: Vec<String>) -> () at shim;
     call list(after: Version) -> (found: Records) at shim;
     call find(txn: Txn) -> (version: Option<Version>) at shim;
+    call claim(first: bool) -> (name: Option<u128>) at collector;
     call survey(after: Version, awaited: Vec<Version>) -> (found: Records) at collector;
     call erase(version: Version => keys: Vec<String>, by: Vec<Version>) -> () at collector;
     call sweep(before: u64) -> (removed: u64) at collector;
 
+    message greet(by: shim) to collector;
+    message welcome(name: u128) to shim;
     message learn(version: Version, keys: Vec<String>) to shim;
     message committed(version: Version, keys: Vec<String>, by: shim) to collector;
     message may_go(from: collector, version: Version, keys: Vec<String>) to shim;
@@ -196,11 +211,39 @@ anabranch::protocol! {
         counts(txn) <= told((at, txn), keys), for key in keys, old newest(key, top), if top <= (at, txn);
         counts(txn) <= recorded(txn, _, _);          // its clients may ask what became of it
 
+        // Storage has a name, which a collector gave it. A shim begins where it finds the name that the collector has told it; if that is
+        // away, any name will do. And it takes transactions for as long as it finds the same: else clients are better off elsewhere.
+        table expected(=> name: u128);
+        table home(=> name: u128);
+        var found(name: Option<u128>) = None;
+        timer probe every survey_every;
+        greet(me) @ c <~ start(_), collector(c);
+        greet(me) @ c <~ probe(), !home(_), collector(c);
+        on welcome(name), !home(_) {
+            expected(max(name)) <+;
+            attend() <~;
+        }
+        attend() <~ probe();
+        found(max(name)) <+ attend.done(name);
+        table cut_off(=> why: String);
+        cut_off(max(why)) <+ attend.failed(why), !attend.done(_);
+        cut_off(_) <- attend.done(_);
+        timer reprobe every 100ms..1s while cut_off(_);
+        attend() <~ reprobe();
+        view unwell(why: String);
+        unwell(why) <= cut_off(why);
+        unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
+        view alarm(why: String);
+        alarm(format!("it takes no transactions: {why}")) <= unwell(why);
+        alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
+        alarm(String::from(LOADS)) <= loading(_);
+
         // It begins with what others have committed before.
         table ready(yes: bool);
         table loading(after: Version);
         timer reload(after: Version) every 1s..5s while loading(after);
-        on start(_) {
+        on attend.done(Some(name)), !home(_), if expected[].unwrap_or(name) == name {
+            home(max(name)) <+;
             loading((0, 0)) <=;
             list((0, 0)) <~;
         }
@@ -222,21 +265,26 @@ anabranch::protocol! {
         table read(txn: Txn, key: String => version: Version);
         timer overdue(txn: Txn) after lifetime while running(txn);
         event begun(req: Req, txn: Txn);
-        begun(req, txn) <= begin(req, txn), ready(_), !old commits(txn, ..), !committing(txn, _);
+        begun(req, txn) <= begin(req, txn), ready(_), !unwell(_), !old commits(txn, ..), !committing(txn, _);
         running(txn) <= begun(_, txn);
         reply begin(req) <~ begun(req, _);
-        refuse begin(req, Refusal::Starting) <~ begin(req, _), !ready(_);
-        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !begun(req, txn);      // it was committed already
+        refuse begin(req, Refusal::Starting) <~ begin(req, _), !ready(_), !unwell(_);
+        refuse begin(req, Refusal::Storage(why)) <~ begin(req, _), unwell(why);
+        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !unwell(_), !begun(req, txn);      // it was committed already
 
         view weight(txn: Txn => bytes: u64);
         weight(txn, sum(n)) <= buffer(txn, key, value), let n = size(&key, &value);
         event objection(req: Req, why: Refusal);
         objection(req, Refusal::Unknown) <= put(req, txn, _, _), !running(txn);
         objection(req, Refusal::Unfit(why)) <= put(req, txn, key, _), running(txn), let Some(why) = unfit(&key);
-        objection(req, Refusal::Unfit(full(room))) <= put(req, txn, key, value), running(txn), let n = size(&key, &value),
-            let before = buffer[txn, key].map_or(0, |value| size(&key, &value)),
-            if weight[txn].unwrap_or(0) + n > room + before;
-        buffer(txn, key, choose(value)) <+ put(req, txn, key, value), !objection(req, _);
+        // Of a client's writes to a key that come together, the last counts. They take room together.
+        event offer(txn, key => max(req => value)) <= put(req, txn, key, value), running(txn), if unfit(&key).is_none();
+        event growth(txn: Txn => more: u64, less: u64);
+        growth(txn, sum(n), sum(before)) <= offer(txn, key, value), let n = size(&key, &value),
+            let before = buffer[txn, key].map_or(0, |value| size(&key, &value));
+        event overfull(txn) <= growth(txn, n, before), if weight[txn].unwrap_or(0) + n > room + before;
+        objection(req, Refusal::Unfit(full(room))) <= put(req, txn, key, _), overfull(txn), if unfit(&key).is_none();
+        buffer(txn, key, value) <+ offer(txn, key, value), !overfull(txn);
         reply put(req) <~ put(req, ..), !objection(req, _);
         refuse put(req, why) <~ objection(req, why);
 
@@ -276,14 +324,17 @@ anabranch::protocol! {
             fetch(key, version) <~;
         }
         event got(req: Req, key: String, version: Version, value: Option<Bytes>);
-        got(req, key, version, value) <= fetch.done(key, version, value), waits(req, key, version);
+        got(req, key, version, value) <= fetch.done(key, version, Ok(value)), waits(req, key, version);
         reply get(req, value, version) <~ got(req, _, version, value), if value.is_some() || version.0 == 0;
         // The version was superseded and deleted while this shim did not look; if it is still the newest, storage has lost it.
         refuse get(req, Refusal::Again) <~ got(req, key, version, None), if version.0 > 0, !newest(key, version);
         refuse get(req, Refusal::Storage(lost(&key))) <~ got(req, key, version, None), if version.0 > 0, newest(key, version);
         waits(req, ..) <- got(req, ..);
-        on fetch.failed(key, version, why), waits(req, key, version) {
-            refuse get(req, Refusal::Storage(why)) <~;
+        event unread(key: String, version: Version, why: Refusal);
+        unread(key, version, Refusal::Unfit(why)) <= fetch.done(key, version, Err(why));
+        unread(key, version, Refusal::Storage(why)) <= fetch.failed(key, version, why);
+        on unread(key, version, why), waits(req, key, version) {
+            refuse get(req, why) <~;
             waits(req, ..) <-;
         }
 
@@ -399,6 +450,17 @@ anabranch::protocol! {
     }
 
     at collector {
+        table named(=> name: u128);
+        table alarm(why: String);
+        claim(true) <~ start(_);
+        claim(named[].is_none()) <~ look();
+        named(max(name)) <+ claim.done(_, Some(name)), !named(_);
+        alarm(String::from(ASTRAY)) <= claim.done(_, now), named(name), if now != Some(name);
+        alarm(_) <- claim.done(_, Some(name)), named(name);
+        on claim.failed(..) {}
+        welcome(name) @ s <~ new named(name), shim(s);
+        welcome(name) @ s <~ greet(s), named(name);
+
         table known(txn: Txn => version: Version, keys: Vec<String>);
         table top(key: String, version: Max<Version>);
         var latest(at: Max<u64>);
@@ -483,7 +545,8 @@ anabranch::protocol! {
         lag(max(ms)) <+ delay(ms);
         table trouble(why: String);                  // that looking at storage meets
         trouble(why) <= survey.failed(_, _, why);
-        trouble(_) <- survey.done(..);
+        trouble(why) <= look(), alarm(why);
+        trouble(_) <- survey.done(..), !alarm(_);
         view worst(max(why)) <= trouble(why);
         reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !worst(_), commits_heard(n), lag(ms);
         refuse figures(req, Refusal::Storage(why)) <~ figures(req), worst(why);

@@ -119,7 +119,8 @@ impl Service {
         loop {
             match client.begin().await {
                 Ok(transaction) => return transaction.abort().await.map(|()| client),
-                Err(client::Error::Unavailable(_)) if began.elapsed() < START => {}
+                Err(client::Error::Unavailable(_) | client::Error::Storage(_)) if began.elapsed() < START => {
+                }
                 Err(error) => return Err(error),
             }
         }

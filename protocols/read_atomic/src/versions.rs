@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | `anabranch/data/VERSION/KEY` | a version of a key | when its transaction commits |
 //! | `anabranch/commit/VERSION` | the keys that the transaction wrote | when storage has all of them: then it has happened |
+//! | `anabranch/name` | a random number, by which nodes know that they have the same storage | when a collector finds none |
+//! | `anabranch/shims` | nothing: an export sees by it that shims are at work | every few seconds |
 //! | `anabranch/alive` | whose collector is at work | every few seconds, which also shows whether storage takes anything |
 //! | `KEY` | what was there before | never, but by [`Versions::export`] |
 //!
@@ -38,6 +40,16 @@ fn alive() -> String {
     format!("{OWN}alive")
 }
 
+/// See [`Versions::claim`].
+fn name() -> String {
+    format!("{OWN}name")
+}
+
+/// What nodes write again and again while they are at work: the collector, and shims.
+fn signs() -> [String; 2] {
+    [alive(), format!("{OWN}shims")]
+}
+
 /// It is written once in so many surveys: the collector begins two at a time.
 const REFRESH: u64 = 2;
 
@@ -47,7 +59,7 @@ const SETTLED: Duration = Duration::from_secs(86400);
 /// See [`Versions::shared`]. Both write their signs in turn.
 const GONE: u64 = 3 * REFRESH;
 
-/// Within this time a collector that works has written it again.
+/// Within this time a node that works has written its sign again.
 const SIGNS: Duration = Duration::from_secs(5);
 
 const SHARED: &str = "another service, or another deployment, uses this storage, and each deletes what the other still reads: stop one of them";
@@ -232,6 +244,36 @@ impl Versions {
         Ok(names.iter().zip(kept).map(value).collect())
     }
 
+    /// The name of this storage, if it has one.
+    async fn name(&self) -> io::Result<Option<u128>> {
+        let Some(text) = self.storage.read(vec![name()]).await?.pop().flatten() else { return Ok(None) };
+        let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
+        let wrong =
+            || format!("{} holds no name that a node has written: delete it, and restart all nodes", name());
+        number.map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, wrong()))
+    }
+
+    /// The same for the collector, which gives storage a name the `first` time if it has none.
+    pub async fn claim(&self, first: bool) -> io::Result<Option<u128>> {
+        let found = self.name().await?;
+        if found.is_some() || !first {
+            return Ok(found);
+        }
+        self.storage.write(vec![(name(), self.me.clone())]).await?;
+        self.name().await
+    }
+
+    /// The same for a shim, which leaves a sign that it is at work.
+    pub async fn attend(&self) -> io::Result<Option<u128>> {
+        let found = self.name().await?;
+        if found.is_some() {
+            let [_, shims] = signs();
+            // Storage that is full can still be read.
+            let _ = self.storage.write(vec![(shims, Bytes::default())]).await;
+        }
+        Ok(found)
+    }
+
     /// A version of a key. What was there before may be changed by others, so it is not kept in memory.
     pub async fn fetch(&self, key: String, version: Version) -> io::Result<Option<Bytes>> {
         let name = data_name(&key, version);
@@ -411,8 +453,8 @@ impl Versions {
     /// If nodes still use this storage.
     pub async fn export(&self) -> io::Result<u64> {
         let began = Instant::now();
-        let used = !self.storage.read(vec![alive()]).await?.contains(&None);
-        self.storage.remove(vec![alive()]).await?;
+        let used = self.is_signed().await?;
+        self.storage.remove(signs().into()).await?;
         let (mut newest, mut records) = (BTreeMap::<String, Version>::new(), Vec::new());
         loop {
             let found = self.list(records.last().map_or((0, 0), |(version, _)| *version)).await?;
@@ -460,12 +502,13 @@ impl Versions {
         if used {
             tokio::time::sleep(SIGNS.saturating_sub(began.elapsed())).await;
         }
-        let signed = !self.storage.read(vec![alive()]).await?.contains(&None);
-        if signed || !self.list(seen).await?.is_empty() {
+        if self.is_signed().await? || !self.list(seen).await?.is_empty() {
             return Err(io::Error::other(
                 "nodes still use this storage, and nothing was deleted\n  help: stop them, and export again",
             ));
         }
+        // A node that was paused until now takes no transactions when it misses this.
+        self.storage.remove(vec![name()]).await?;
         for some in first.chunks(PAGE) {
             self.forget(some).await?;
         }
@@ -483,6 +526,10 @@ impl Versions {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.sweep(micros(now.saturating_sub(SETTLED))).await?;
         Ok(keys.len() as u64)
+    }
+
+    async fn is_signed(&self) -> io::Result<bool> {
+        Ok(self.storage.read(signs().into()).await?.iter().any(Option::is_some))
     }
 
     /// Deletes transactions whose values are elsewhere: the records first, so that none ever names what is gone.
@@ -542,8 +589,18 @@ pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'stat
     equip(
         protocol,
         [
+            function("attend", versions, |v, (): ()| Box::pin(async move { v.attend().await })),
+            function("claim", versions, |v, first: bool| Box::pin(async move { v.claim(first).await })),
             function("fetch", versions, |v, (key, version): (String, Version)| {
-                Box::pin(async move { v.fetch(key, version).await })
+                Box::pin(async move {
+                    match v.fetch(key, version).await {
+                        // The key, not storage, is to blame.
+                        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                            Ok(Err(error.to_string()))
+                        }
+                        fetched => fetched.map(Ok),
+                    }
+                })
             }),
             function("write", versions, |v, (version, pairs): (Version, Pairs)| {
                 Box::pin(async move { v.write(version, pairs).await })

@@ -3,16 +3,17 @@
 //! For S3 there is a server in `s3`. Redis and PostgreSQL are started if their programs are installed (Debian: `redis-server`,
 //! `postgresql`). With `ANABRANCH_SERVERS=1` it is a failure if they are not.
 
+use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, instance_of};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::{Bytes, Data};
-use anabranch_read_atomic::State;
 use anabranch_read_atomic::client::{Client, Error, Transaction};
 use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
 use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Patient, Storage};
 use anabranch_read_atomic::versions::Versions;
+use anabranch_read_atomic::{ASTRAY, SEEKS, State, read_atomic};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -65,7 +66,7 @@ async fn put(transaction: &Transaction, pairs: &[(&str, &str)]) {
 
 /// What transactions see of each other, over two shims.
 async fn is_read_atomic(service: &Service) {
-    let client = Client::connect(service.deployment()).await.expect("connect");
+    let client = service.client().await.expect("connect");
     let first = client.begin().await.expect("begin");
     assert_eq!(first.get("before").await, Ok(bytes("there")), "keys that were there before");
     put(&first, &[("k", "1"), ("l", "1")]).await;
@@ -112,7 +113,7 @@ async fn request(address: std::net::SocketAddr, line: &str, body: &str) -> (u16,
 }
 
 async fn speaks_http(service: &Service) {
-    let client = Client::connect(service.deployment()).await.expect("connect");
+    let client = service.client().await.expect("connect");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let versions = service.versions().clone();
@@ -148,10 +149,13 @@ fn all_over(storage: Arc<dyn Storage>) {
     // All are gone; what was committed is in storage.
     let service = Service::start(storage.clone(), 1, 0).expect("start");
     runtime.block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         let reader = client.begin().await.expect("begin");
         assert_eq!(reader.get("l").await, Ok(bytes("1")));
         assert_eq!(reader.get("a/b c").await, Ok(bytes("value")));
+    });
+    drop(service);
+    runtime.block_on(async {
         let versions = Versions::new(storage.clone(), 0);
         // One that never ended, and one whose node is paused and writes its record later.
         let [dead, paused] = [(1, 1), (u64::MAX, 1)];
@@ -237,7 +241,7 @@ async fn all_know(client: &Client, key: &str, value: &str) {
 fn a_record_that_comes_long_after_its_time_is_found() {
     let service = service(&[("survey_every", 100)]);
     runtime().block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         let newer = client.begin().await.expect("begin");
         put(&newer, &[("k", "1")]).await;
         let at = newer.commit().await.expect("commit");
@@ -255,7 +259,7 @@ fn a_record_that_comes_long_after_its_time_is_found() {
 fn a_transaction_of_two_functions_at_once_is_whole() {
     let service = service(&[]);
     runtime().block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         for round in 0..50 {
             let transaction = client.begin().await.expect("begin");
             put(&transaction, &[("first", "1")]).await;
@@ -286,7 +290,7 @@ fn a_transaction_of_two_functions_at_once_is_whole() {
 fn limits_are_told() {
     let service = service(&[("room", 100)]);
     runtime().block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         let transaction = client.begin().await.expect("begin");
         let long = "x".repeat(60);
         assert_eq!(transaction.put("a", long.clone()).await, Ok(()));
@@ -297,6 +301,19 @@ fn limits_are_told() {
             assert!(matches!(&refused, Err(Error::Unfit(why)) if why.contains(word)), "{key:?}: {refused:?}");
         }
         assert!(transaction.commit().await.is_ok(), "what was refused is not part of it");
+
+        // Requests that are sent together mostly come in one tick.
+        for _ in 0..20 {
+            let transaction = client.begin().await.expect("begin");
+            let (a, b) =
+                tokio::join!(biased; transaction.put("a", long.clone()), transaction.put("b", long.clone()));
+            assert!(a.is_err() || b.is_err(), "there is room for one");
+            for values in [["1", "2"], ["2", "1"]] {
+                let (a, b) =
+                    tokio::join!(biased; transaction.put("c", values[0]), transaction.put("c", values[1]));
+                assert_eq!((a, b, transaction.get("c").await), (Ok(()), Ok(()), Ok(bytes(values[1]))));
+            }
+        }
     });
 }
 
@@ -304,7 +321,7 @@ fn limits_are_told() {
 fn a_transaction_that_nobody_ends_ends_by_itself() {
     let service = service(&[("lifetime", 100)]);
     runtime().block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         let (idle, began) = (client.begin().await.expect("begin"), Instant::now());
         while client.status(idle.id()).await != Ok(State::Unrecorded) {
             assert!(began.elapsed() < Duration::from_secs(30), "it is still open");
@@ -348,7 +365,7 @@ fn a_commit_outlasts_storage_that_is_down() {
     let storage = Arc::new(Moody::default());
     let service = Service::start(storage.clone(), 1, 0).expect("start");
     runtime().block_on(async {
-        let client = Client::connect(service.deployment()).await.expect("connect");
+        let client = service.client().await.expect("connect");
         let (writer, reader) = (client.begin().await.expect("begin"), client.begin().await.expect("begin"));
         put(&writer, &[("k", "1"), ("l", "1")]).await;
         storage.down.store(true, Ordering::Relaxed);
@@ -357,7 +374,7 @@ fn a_commit_outlasts_storage_that_is_down() {
         assert!(matches!(&read, Err(Error::Storage(why)) if why.contains("out of order")), "{read:?}");
         storage.down.store(false, Ordering::Relaxed);
         commit.await.expect("no panic").expect("committed");
-        let after = client.begin().await.expect("begin");
+        let after = service.client().await.expect("it is well again").begin().await.expect("begin");
         assert_eq!((after.get("k").await, after.get("l").await), (Ok(bytes("1")), Ok(bytes("1"))));
     });
 }
@@ -367,7 +384,7 @@ fn a_commit_outlasts_storage_that_is_down() {
 fn what_was_acknowledged_outlives_its_shim() {
     let mut service = Service::start(connect("memory:").expect("memory"), 2, 0).expect("start");
     let runtime = runtime();
-    let client = runtime.block_on(Client::connect(service.deployment())).expect("connect");
+    let client = runtime.block_on(service.client()).expect("connect");
     for round in 1..=10 {
         let value = round.to_string();
         let shim = runtime.block_on(async {
@@ -403,7 +420,7 @@ fn what_was_acknowledged_outlives_its_shim() {
 fn a_shim_that_stays_away_keeps_nobody_waiting() {
     let mut service = Service::start(connect("memory:").expect("memory"), 2, 0).expect("start");
     let runtime = runtime();
-    let client = runtime.block_on(Client::connect(service.deployment())).expect("connect");
+    let client = runtime.block_on(service.client()).expect("connect");
     let shim = |transaction: &Transaction| NodeIndex(instance_of(transaction.id().0.route(), 2));
     let (done, at, open) = runtime.block_on(async {
         let done = client.begin().await.expect("begin");
@@ -452,6 +469,9 @@ fn redis() {
             assert!(bad.is_err_and(|why| why.to_string().contains("\"basket\" is a list")));
             assert_eq!(good.expect("it has nothing to do with the list"), [bytes("1"), None]);
         });
+        let service = Service::start(storage, 1, 0).expect("start");
+        let read = runtime().block_on(async { service.client().await?.begin().await?.get("basket").await });
+        assert!(matches!(read, Err(Error::Unfit(_))), "{read:?}");
     }
     let wrong = connect(&format!("redis://:secret@127.0.0.1:{}", server.port));
     assert!(wrong.is_err_and(|error| error.to_string().contains("AUTH")), "a password where there is none");
@@ -540,7 +560,7 @@ fn storage_that_forgets_is_noticed() {
     for newer in [false, true] {
         let service = service(&[("survey_every", if newer { 1000 } else { 100 })]);
         runtime().block_on(async {
-            let client = Client::connect(service.deployment()).await.expect("connect");
+            let client = service.client().await.expect("connect");
             let commit = async |key: &str| {
                 let transaction = client.begin().await.expect("begin");
                 put(&transaction, &[(key, "1")]).await;
@@ -565,4 +585,75 @@ fn storage_that_forgets_is_noticed() {
             }
         });
     }
+}
+
+/// Waits until a node's alarms are these.
+#[track_caller]
+fn alarms(service: &Service, node: u32, expected: &[&str]) {
+    let mut control =
+        Control::connect(read_atomic::protocol(), service.deployment(), NodeIndex(node)).expect("connect");
+    let began = Instant::now();
+    loop {
+        let said = control.stats().expect("stats").alarms;
+        if said == expected {
+            return;
+        }
+        assert!(began.elapsed() < Duration::from_secs(30), "{said:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Storage is emptied, or its address leads to that of somebody else.
+#[test]
+fn nobody_serves_other_storage_than_the_rest() {
+    for other in [None, bytes("abc")] {
+        let storage = Arc::new(Memory::default());
+        let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(500));
+        let mut service = Service::start_with(storage.clone(), 1, 0, quick).expect("start");
+        let (runtime, name) = (runtime(), format!("{OWN}name"));
+        let client = runtime.block_on(service.client()).expect("connect");
+        let begin = || runtime.block_on(client.begin()).map(drop);
+        alarms(&service, 0, &[]);
+        let right = storage.all().get(&name).cloned();
+        runtime.block_on(storage.change(vec![(name.clone(), other.clone())])).expect("changed");
+        alarms(&service, 0, &[&format!("it takes no transactions: {ASTRAY}")]);
+        alarms(&service, 1, &[ASTRAY]);
+        assert_eq!(begin(), Err(Error::Storage(ASTRAY.into())));
+        if other.is_none() {
+            service.nodes().crash(NodeIndex(0));
+            service.nodes().restart(NodeIndex(0)).expect("restart");
+            alarms(&service, 0, &[SEEKS]);
+            assert!(begin().is_err());
+        }
+        runtime.block_on(storage.change(vec![(name, right)])).expect("changed");
+        (0..2).for_each(|node| alarms(&service, node, &[]));
+        assert_eq!(begin(), Ok(()));
+    }
+}
+
+#[test]
+fn an_export_sees_idle_shims_without_their_collector() {
+    let storage = Arc::new(Memory::default());
+    let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(100));
+    let mut service = Service::start_with(storage.clone(), 1, 0, quick).expect("start");
+    runtime().block_on(service.client()).expect("connect");
+    service.nodes().crash(NodeIndex(1));
+    let exported = runtime().block_on(Versions::new(storage, 0).export());
+    assert!(exported.is_err_and(|why| why.to_string().contains("nodes still use")));
+}
+
+/// Whoever asks may begin elsewhere, or take the service for sick. The collector is not needed for that, nor for a new client.
+#[test]
+fn a_shim_without_storage_takes_no_transactions() {
+    let storage = Arc::new(Moody::default());
+    let mut service = Service::start(storage.clone(), 1, 0).expect("start");
+    let runtime = runtime();
+    runtime.block_on(service.client()).expect("connect");
+    service.nodes().crash(NodeIndex(1));
+    let client = runtime.block_on(service.client()).expect("shims are enough");
+    storage.down.store(true, Ordering::Relaxed);
+    alarms(&service, 0, &["it takes no transactions: out of order"]);
+    assert_eq!(runtime.block_on(client.begin()).map(drop), Err(Error::Storage("out of order".into())));
+    storage.down.store(false, Ordering::Relaxed);
+    runtime.block_on(service.client()).expect("it is well again");
 }

@@ -105,6 +105,26 @@ fn others_go_on_without_who_is_silent_and_it_drops_the_rest() {
     );
 }
 
+/// It talks, and its disk does not work.
+#[test]
+fn others_go_on_without_a_node_whose_disk_hangs() {
+    let mut town = town(|_| {});
+    ask(&mut town, FRONT, 1);
+    town.pass(20);
+    ask(&mut town, ARBITER, 2);
+    let mut others_serve = |ms: u64| {
+        for _ in 0..ms / 5 {
+            town.pass(5);
+            [ARBITER, BACK].into_iter().for_each(|node| town.sync(node));
+        }
+        answered(&mut town, ARBITER)
+    };
+    assert_eq!(others_serve(500), []);
+    assert_eq!(others_serve(1500), [2]);
+    assert_eq!(noted(&mut town, BACK), [2]);
+    assert!(matches!(town.ended[..], [(FRONT, _)]), "{:?}", town.ended);
+}
+
 /// The back has sent the front something that it has given up since. The front's new folder knows nothing of that.
 #[test]
 fn who_is_replaced_after_it_was_cut_off_takes_nothing_void() {

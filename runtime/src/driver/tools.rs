@@ -16,6 +16,8 @@ use std::time::Duration;
 const PORTION: usize = 4096;
 /// Bytes of an answer, unless one row has more.
 const PORTION_BYTES: usize = 1 << 20;
+/// More rows of `alarm` would help nobody.
+const ALARMS: usize = 8;
 /// Of a byte string in brief.
 const BEGINNING: usize = 64;
 
@@ -70,8 +72,20 @@ impl Driver {
             }),
             pressed: self.host.is_pressed(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
+            alarms: self.alarms(),
             counters,
         }
+    }
+
+    fn alarms(&self) -> Vec<String> {
+        let text = |row: Value| match &row {
+            Value::Tuple(columns) => match &columns[..] {
+                [Value::Str(why)] => Some(why.to_string()),
+                _ => None,
+            },
+            _ => None,
+        };
+        self.host.node().some_rows("alarm", 0, ALARMS).into_iter().flatten().filter_map(text).collect()
     }
 
     fn rows(&self, name: &str, skip: usize, shape: &str, brief: bool) -> Vec<u8> {
@@ -119,6 +133,8 @@ fn peer(seen: &Seen<'_>) -> PeerStats {
         pressed: seen.pressed,
         given_up: seen.given_up,
         awaited: seen.awaited,
+        arbiter: seen.arbiter,
+        cut_off: seen.cut_off,
     }
 }
 

@@ -101,6 +101,7 @@ impl<'a> Builder<'a> {
         // What is called leaves the node as durable events do, but not by way of the log.
         own.durable = relation.durable || relation.call == Some(ir::Call::Made);
         own.ghost = relation.ghost;
+        own.probed |= relation.is_alarm();
         self.of.insert(id, rel);
         if let (Some(k), true) =
             (self.at(rel).key, matches!(self.at(rel).class, Class::Table | Class::Var(_)))

@@ -5,6 +5,8 @@
 //! what is behind that. The decision is in the arbiter's own log before anybody hears of it. To the others the node has died then, and has
 //! lost what was not on its disk. When it comes back and learns of this, it gives that up, and starts again.
 //!
+//! A node whose disk hangs holds others up as one that is silent does. It asks to be cut off, by an empty report.
+//!
 //! An arbiter that has started again cuts off only who has reported to it since: what was vouched for before, only the node itself
 //! still knows.
 //!
@@ -53,6 +55,10 @@ pub(super) struct Arbiter {
     pub ends_at: Option<u64>,
     /// It was taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
     explains: bool,
+    /// Since when this disk has been at work, and how far it had come then.
+    busy: Option<(Duration, u64)>,
+    /// Nodes that have asked to be cut off.
+    stuck: BTreeSet<u32>,
     /// Nodes that have reported to this one in this life of both.
     heard: BTreeSet<u32>,
     /// Nodes that were cut off and do not know it yet; of the last ones the decision is not on the disk.
@@ -76,6 +82,8 @@ impl Arbiter {
             introduces: false,
             ends_at: None,
             explains: false,
+            busy: None,
+            stuck: BTreeSet::new(),
             heard: BTreeSet::new(),
             cuts: BTreeMap::new(),
             pending: Vec::new(),
@@ -87,6 +95,11 @@ impl Arbiter {
     /// Who has to vouch for this node's log, if anybody.
     pub fn other(&self) -> Option<u32> {
         self.node.filter(|_| !self.decides)
+    }
+
+    /// Whether this node has cut off another one, which has not come back since.
+    pub fn has_cut_off(&self, node: u32) -> bool {
+        self.cuts.contains_key(&node)
     }
 
     /// Whether nobody may hear of this node's log yet.
@@ -159,6 +172,10 @@ impl Speculation {
 
     /// Another node reports. Gives what there is to say to it.
     pub fn reported(&mut self, peer: u32, report: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
+        if report.is_empty() {
+            self.arbiter.stuck.insert(peer);
+            return Ok(None);
+        }
         let (node, said) = read(report)?;
         if node != peer {
             return Err(WireError::Invalid("the report of another node"));
@@ -217,23 +234,45 @@ impl<O: Outside> Host<O> {
         vouched.unwrap_or(0).min(on_disk)
     }
 
-    /// Cuts off who has been silent for too long. It counts when it is on the disk.
+    /// Asks to be cut off if this disk has got nowhere for as long as a node may be silent.
+    fn report_stuck(&mut self, now: Duration) {
+        let Some(speculation) = &mut self.speculation else { return };
+        let arbiter = &mut speculation.arbiter;
+        let Some(other) = arbiter.other() else { return };
+        let same = arbiter.busy.filter(|(_, upto)| *upto == arbiter.reported);
+        arbiter.busy =
+            (speculation.written > arbiter.reported).then(|| same.unwrap_or((now, arbiter.reported)));
+        if arbiter
+            .busy
+            .is_some_and(|(since, _)| now.saturating_sub(since.max(self.awake_at)) >= arbiter.after)
+        {
+            self.tell_node(other as usize, Kind::Report, &[]);
+        }
+    }
+
+    /// Cuts off who has been silent for too long, or whose disk has. It counts when it is on the disk.
     pub(super) fn cut_off_silent(&mut self, now: Duration) {
+        self.report_stuck(now);
         for peer in 0..self.peers.len() as u32 {
             let heard_at =
                 self.connection(peer).map_or(self.peers[peer as usize].heard_at, |l| l.conn.last_heard);
             let silent = now.saturating_sub(heard_at.max(self.awake_at));
             let Some(speculation) = &mut self.speculation else { return };
-            let arbiter = &speculation.arbiter;
+            let arbiter = &mut speculation.arbiter;
             if !arbiter.decides {
                 return;
             }
-            if silent >= arbiter.after && arbiter.heard.contains(&peer) && !self.peers[peer as usize].absent {
+            let stuck = arbiter.stuck.remove(&peer);
+            if (stuck || silent >= arbiter.after)
+                && arbiter.heard.contains(&peer)
+                && !self.peers[peer as usize].absent
+            {
+                let why = if stuck { "its disk hangs" } else { "it is silent" };
                 speculation.cut_off(peer);
                 let record = speculation.arbiter.cuts[&peer].stable;
                 tracing::warn!(
                     node = %self.name(), peer = %self.peer_name(peer), silent_ms = silent.as_millis() as u64,
-                    "cut off after record {record} of its log, since it is silent: the others go on without what it did later"
+                    "cut off after record {record} of its log, since {why}: the others go on without what it did later"
                 );
                 self.counters.cut_off += 1;
             }

@@ -95,6 +95,7 @@ impl<S> Remote<S> {
 #[derive(Clone, Debug)]
 struct RequestKind {
     role: u16,
+    answered_by: Vec<u16>,
     resend: bool,
     by: bool,
     route: Option<RequestRoute>,
@@ -229,8 +230,13 @@ impl<S: Sock> Client<S> {
         let remotes = names.iter().enumerate().map(remote).collect();
         let mut kinds = vec![None; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
         for r in &requests {
-            kinds[usize::from(r.tag)] =
-                Some(RequestKind { role: r.role, resend: r.resend, by: r.by.is_some(), route: r.route });
+            kinds[usize::from(r.tag)] = Some(RequestKind {
+                role: r.role,
+                answered_by: r.answered_by.clone(),
+                resend: r.resend,
+                by: r.by.is_some(),
+                route: r.route,
+            });
         }
         Client {
             deployment,
@@ -354,7 +360,7 @@ impl<S: Sock> Client<S> {
         behind || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
     }
 
-    /// Whether every role has a node that agreed to talk, and whether all nodes have.
+    /// Whether some request can be made, since each role that takes or answers it has a node that agreed to talk; and whether all nodes have.
     ///
     /// Fails if all nodes of a role refuse to talk to this client, with one of them and its reason. To a client, one that refuses beside others
     /// is down.
@@ -364,7 +370,7 @@ impl<S: Sock> Client<S> {
         let nodes: Vec<_> = nodes.filter(|(_, remote)| !remote.absent).collect();
         let role = |node: NodeIndex| self.layout.seat(node).expect("a known node").role;
         let up = |(_, remote): &(NodeIndex, &Remote<S>)| remote.phase == Phase::Up;
-        let mut enough = true;
+        let mut missing = Vec::new();
         for fellows in nodes.chunk_by(|a, b| role(a.0) == role(b.0)) {
             let (first, remote) = fellows[0];
             if let Some(refusal) = &remote.refusal
@@ -372,8 +378,14 @@ impl<S: Sock> Client<S> {
             {
                 return Err((first, refusal.clone()));
             }
-            enough &= fellows.iter().any(up);
+            if !fellows.iter().any(up) {
+                missing.push(role(first));
+            }
         }
+        let possible = |kind: &RequestKind| {
+            !kind.answered_by.iter().chain([&kind.role]).any(|role| missing.contains(role))
+        };
+        let enough = missing.is_empty() || self.kinds.iter().flatten().any(possible);
         Ok((enough, nodes.iter().all(up)))
     }
 

@@ -817,6 +817,7 @@ impl<O: Outside> Host<O> {
     pub fn peer(&self, node: NodeIndex, now: Duration) -> Seen<'_> {
         let peer = &self.peers[node.0 as usize];
         let connection = self.connection(node.0);
+        let arbiter = self.speculation.as_ref().map(|speculation| &speculation.arbiter);
         Seen {
             name: self.peer_name(node.0),
             connected: connection.is_some(),
@@ -825,6 +826,8 @@ impl<O: Outside> Host<O> {
             pressed: peer.pressed,
             given_up: connection.is_none() && peer.fate != Fate::default(),
             awaited: self.waits_for().any(|other| other == node.0),
+            arbiter: arbiter.is_some_and(|arbiter| arbiter.other() == Some(node.0)),
+            cut_off: arbiter.is_some_and(|arbiter| arbiter.has_cut_off(node.0)),
             absent: peer.absent,
         }
     }
@@ -852,6 +855,10 @@ pub struct Seen<'a> {
     pub given_up: bool,
     /// Answers wait for its log, which under speculative durability they rest on.
     pub awaited: bool,
+    /// It is the arbiter.
+    pub arbiter: bool,
+    /// This node, the arbiter, has cut it off.
+    pub cut_off: bool,
     /// The deployment has no such node now.
     pub absent: bool,
 }
@@ -864,13 +871,13 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
             Exit::Superseded { by } => {
                 write!(
                     f,
-                    "{by} knows a later start of this node, or that it was removed: this process is out of date, and has ended (a start \
-                     counts as later if the clock was ahead then)"
+                    "{by} knows a later start of this node, or that it was removed: this process is out of date and has ended; see that \
+                     the node runs once. If it does, and its clock was ahead at an earlier start, wait for as long as it was ahead, or restart the other nodes, too"
                 )
             }
             Exit::CutOff { record } => write!(
                 f,
-                "was silent for too long: the others have gone on without what it did after record {record} of its log, which it gives up; \
+                "was silent for too long, or its disk was: the others have gone on without what it did after record {record} of its log, which it gives up; \
                  to be restarted"
             ),
             Exit::Differs => f.write_str(

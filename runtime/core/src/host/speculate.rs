@@ -71,7 +71,7 @@ pub(super) struct Speculation {
     asked: Vec<(u64, u64)>,
     /// The last record that somebody waits for, and the last that the disk was told to write.
     wanted: u64,
-    written: u64,
+    pub written: u64,
     /// Calls outside that began before it was certain what they rest on: the round in which, and that; nothing if that was lost.
     pub early: BTreeMap<u64, Option<(u64, Points)>>,
     /// When what nobody waits for is seen to, after so long, and which node was asked last.
