@@ -83,12 +83,14 @@ const LOOK: Duration = Duration::from_secs(2);
 async fn join(address: SocketAddr, file: &Path) -> Result {
     let protocols = [processes(None)];
     let deployed = || running(file, &protocols).map(|(_, deployment)| deployment);
-    // Between two launches a file without addresses names none.
+    // Between two launches a file without addresses names none; and one that somebody has edited may name nodes that do not run.
     let other = async |than: &Deployment| loop {
         tokio::time::sleep(LOOK).await;
-        match deployed() {
-            Ok(now) if now.addresses().is_some() && now.addresses() != than.addresses() => return now,
-            _ => {}
+        if let Ok(now) = deployed()
+            && now.addresses() != than.addresses()
+            && Client::connect(&now).await.is_ok()
+        {
+            return now;
         }
     };
     let mut deployment = deployed()?;

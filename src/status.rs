@@ -9,7 +9,7 @@ use anabranch::client::ConnectError;
 use anabranch::control::{AskError, Control};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Running, parse_duration};
-use anabranch::metrics::{NodeStats, PeerStats, size, time};
+use anabranch::metrics::{DISK, NodeStats, PeerStats, size, time};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
@@ -223,9 +223,10 @@ impl Row {
 /// ended that a launcher starts again.
 fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     let mut troubles = Vec::new();
+    let hangs = |row: &Row| row.stats().is_some_and(|stats| stats.troubles().iter().any(|t| t.with == DISK));
     for row in rows {
         let peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
-        let seen = peers.filter(|peer| peer.node == row.name && row.stats().is_none());
+        let seen = peers.filter(|peer| peer.node == row.name && (row.stats().is_none() || hangs(row)));
         let awaited =
             seen.max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited)).map_or("", PeerStats::missed);
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
@@ -240,11 +241,17 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             }
             (State::Silent(since), _) => {
                 let since = time(since.as_millis() as u64);
-                say(format!("no answer for {since}: its process is stopped or hangs; kill it if that lasts"));
+                say(format!(
+                    "no answer for {since}: its process is stopped or hangs, perhaps on its disk; kill it if that lasts"
+                ));
             }
             (State::Up(stats), _) => {
                 let known = |with: &str| rows.iter().any(|row| row.name == with && row.stats().is_none());
-                stats.troubles().into_iter().filter(|t| !known(&t.with)).for_each(|t| say(t.text));
+                // Who waits for a disk that hangs keeps others waiting in turn.
+                let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && rows.iter().any(hangs);
+                let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
+                let own = stats.troubles().into_iter().filter(|t| !known(&t.with) && !follows(&t.with));
+                own.for_each(|t| say(t.text));
                 skewed(stats.clock_ms).into_iter().for_each(say);
             }
         }

@@ -237,6 +237,13 @@ impl Deployment {
         self.roles.iter().enumerate().flat_map(role).collect()
     }
 
+    /// The name of the node that has to vouch for this one's log, if any.
+    pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: Seat) -> Option<String> {
+        let (nodes, me) = (self.speculates(protocol), self.layout().index(seat).0 as usize);
+        let first = self.syncs.cut_off.and(nodes.iter().position(|&speculates| speculates))?;
+        (nodes[me] && me != first).then(|| self.node_name(NodeIndex(first as u32)))
+    }
+
     /// [`Config::durability`](anabranch_core::host::Config::durability) of its nodes.
     pub(crate) fn durability_hash(&self, protocol: &dyn Protocol) -> u64 {
         let (nodes, off) = (self.speculates(protocol), self.durability == Durability::Off);

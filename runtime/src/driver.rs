@@ -339,7 +339,8 @@ impl Driver {
                 Ok(false) => {}
                 Ok(true) if self.shared.abort.load(Ordering::Acquire) => return Exit::Stopped,
                 Ok(true) => {
-                    let closed = self.host.outside.store.map_or(Ok(()), Store::close);
+                    let settled = self.host.settled();
+                    let closed = self.host.outside.store.map_or(Ok(()), |store| store.close(settled));
                     return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
                 }
                 Err(exit) => {

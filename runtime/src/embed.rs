@@ -155,6 +155,13 @@ impl LocalCluster {
         Some(joined(thread))
     }
 
+    /// Stops one node in good order. Gives what it ended with.
+    pub fn stop_node(&mut self, node: NodeIndex) -> Option<Exit> {
+        let (remote, thread) = self.nodes[node.0 as usize].running.take()?;
+        remote.stop();
+        Some(joined(thread))
+    }
+
     /// Starts a node that was crashed, ended by itself or is to join, as a new incarnation. With it, all that share its fate:
     /// they are crashed first, and start when all have ended.
     pub fn restart(&mut self, node: NodeIndex) -> Result<(), StartError> {

@@ -9,6 +9,9 @@ use std::fmt::{Display, Write as _};
 /// What takes longer than this is worth a word.
 const SLOW_MS: u64 = 2000;
 
+/// [`Trouble::with`] of a disk that hangs.
+pub const DISK: &str = "the disk";
+
 /// A node's state as tools see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -130,9 +133,9 @@ impl NodeStats {
             let (bytes, time) = (size(disk.waiting_bytes), time(disk.busy_ms));
             let text = format!(
                 "its disk has not finished a write for {time}, and {bytes} wait: look at the device under its data folder; \
-                 if that hangs, kill the node, since the others can do without it"
+                 if that hangs, kill the node, and start it on a disk that works"
             );
-            say("the disk", text);
+            say(DISK, text);
         }
         for CallStats { call, failing_ms, why } in &self.failing {
             if *failing_ms >= SLOW_MS {

@@ -74,9 +74,7 @@ impl Look {
             Look::Recovers | Look::Turns(_) => Ok(()),
             Look::Stuck(since) => {
                 let time = time(since.as_millis() as u64);
-                Err(format!(
-                    "the node has done nothing for {time}: kill it, since the others can do without it"
-                ))
+                Err(format!("the node has done nothing for {time}: kill it, and start it again"))
             }
         }
     }

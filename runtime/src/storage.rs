@@ -98,6 +98,8 @@ pub enum End {
     Abrupt,
     /// It says on the disk that all its records are there.
     Orderly,
+    /// The same, and the arbiter has vouched for all that counts, up to this record.
+    Settled(u64),
     /// All records after this one are gone.
     At(u64),
 }
@@ -370,6 +372,7 @@ impl Server {
                     let ended = match end {
                         End::Abrupt => return,
                         End::Orderly => log.close(),
+                        End::Settled(record) => log.settle(record).and_then(|()| log.close()),
                         End::At(record) => log.end_at(record),
                     };
                     if report.send(News::Closed(ended)).is_ok() {

@@ -13,8 +13,8 @@
 
 use crate::deploy::{Deployment, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
-use anabranch_core::disk::{Disk, DiskError};
-use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new};
+use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -42,6 +42,8 @@ pub enum StoreError {
     Original(PathBuf),
     /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
     Copy(PathBuf),
+    /// It last ran under this arbiter, which may have cut it off, and is to run without.
+    Unsettled(String),
     /// Rows of a role were on their way from folder to folder.
     Rescaling(PathBuf),
     /// The role ran with another number of instances or partitions.
@@ -93,6 +95,12 @@ impl fmt::Display for StoreError {
                 folder.display(),
                 copy_mark(folder).display()
             ),
+            StoreError::Unsettled(arbiter) => write!(
+                f,
+                "it last ran with `cut_off`, and ended before {arbiter}, the arbiter, had vouched for its last changes: the others may have gone \
+                 on without them\n  help: start all nodes once more with `durability` and `cut_off` as they were, stop them at once when \
+                 all are ready, and change the file then"
+            ),
             StoreError::Rescaling(data) => write!(
                 f,
                 "`anabranch rescale` runs, or was interrupted, in {0}\n  help: if it does not run, put the folders in {0}/before-rescaling back into {0}, \
@@ -142,6 +150,31 @@ pub(crate) const RESCALING: &str = "rescaling";
 
 /// In a node's folder: who knows a life of the node that is not in it.
 const SUPERSEDED: &str = "superseded";
+
+/// In a node's folder: the arbiter of its last life, if that had one.
+const ARBITER: &str = "arbiter";
+
+/// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
+/// node leaves one only when there is nothing left to decide.
+fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
+    let before = match disk.read(ARBITER) {
+        Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => None,
+        read => Some(String::from_utf8_lossy(&read?).into_owned()),
+    };
+    match (before, arbiter) {
+        (before, now) if before == now => return Ok(()),
+        (Some(before), _) if !is_settled(disk) => return Err(StoreError::Unsettled(before)),
+        (_, None) => disk.remove(ARBITER)?,
+        (_, Some(now)) => {
+            let new = "arbiter.tmp";
+            disk.create(new)?;
+            disk.write(new, 0, now.as_bytes())?;
+            disk.sync(new)?;
+            disk.rename(new, ARBITER)?;
+        }
+    }
+    Ok(disk.sync_dir()?)
+}
 
 /// Beside a folder that is a copy of what is in a log, and is made anew at each start.
 fn copy_mark(folder: &Path) -> PathBuf {
@@ -303,7 +336,8 @@ impl Store {
         if deployment.data_dir.join(RESCALING).exists() {
             return Err(StoreError::Rescaling(deployment.data_dir.clone()));
         }
-        let (disk, incarnation) = folder(protocol, deployment, seat)?;
+        let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
+        follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
@@ -433,9 +467,10 @@ impl Store {
         Ok(self.wal.end(End::At(record))?)
     }
 
-    /// An orderly end.
-    pub fn close(self) -> Result<(), StoreError> {
-        Ok(self.wal.close()?)
+    /// An orderly end; `settled` is [`Host::settled`](anabranch_core::host::Host::settled).
+    pub fn close(mut self, settled: Option<u64>) -> Result<(), StoreError> {
+        self.wal.flush()?;
+        Ok(self.wal.end(settled.map_or(End::Orderly, End::Settled))?)
     }
 }
 

@@ -125,6 +125,9 @@ pub const LOADS: &str = "it takes no transactions until it has read from storage
 pub const ASTRAY: &str = "storage is not the one that this node began with: it has lost everything, was exported, or its address leads elsewhere; \
                           mend that, or restart all nodes to go on with what is there";
 
+/// What a shim says that has other storage than most.
+pub const APART: &str = "this node has other storage than the rest: restart it with theirs; what it has committed lies in its own";
+
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
@@ -138,7 +141,7 @@ pub fn full(room: u64) -> String {
 anabranch::protocol! {
     /// Read-atomic transactions: versions first, then the record that makes all of them visible.
     protocol read_atomic;
-    use crate::{ASTRAY, LOADS, Refusal, SEEKS, age_ms, full, later, lost, read_on, settled_before, size, unfit};
+    use crate::{APART, ASTRAY, LOADS, Refusal, SEEKS, age_ms, full, later, lost, read_on, settled_before, size, unfit};
 
     type Txn = u128;                                 // drawn by the client
     type Version = (u64, u128);                      // (0, 0): what was there before, or nothing
@@ -177,7 +180,8 @@ anabranch::protocol! {
     call erase(version: Version => keys: Vec<String>, by: Vec<Version>) -> () at collector;
     call sweep(before: u64) -> (removed: u64) at collector;
 
-    message greet(by: shim) to collector;
+    message greet(by: shim, name: Option<u128>) to collector;
+    message uses(by: shim, name: u128) to shim;
     message welcome(name: u128) to shim;
     message learn(version: Version, keys: Vec<String>) to shim;
     message committed(version: Version, keys: Vec<String>, by: shim) to collector;
@@ -217,22 +221,32 @@ anabranch::protocol! {
         table home(=> name: u128);
         var found(name: Option<u128>) = None;
         timer probe every survey_every;
-        greet(me) @ c <~ start(_), collector(c);
-        greet(me) @ c <~ probe(), !home(_), collector(c);
-        on welcome(name), !home(_) {
-            expected(max(name)) <+;
+        greet(me, None) @ c <~ start(_), collector(c);
+        expected(max(name)) <+ welcome(name);
+        attend() <~ welcome(_), !home(_);
+        on probe(), found(now) {
             attend() <~;
+            greet(me, now) @ c <~ collector(c);
+            uses(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
         }
-        attend() <~ probe();
         found(max(name)) <+ attend.done(name);
         table cut_off(=> why: String);
         cut_off(max(why)) <+ attend.failed(why), !attend.done(_);
         cut_off(_) <- attend.done(_);
         timer reprobe every 100ms..1s while cut_off(_);
         attend() <~ reprobe();
+        // Where shims differ all the same, most of them are right; and among as many, those with the collector.
+        table beside(by: shim => name: u128, since: u64);
+        timer outdated(by: shim, since: u64) after survey_every * 3 while beside(by, _, since);
+        beside(by, max(name), now_ms()) <+ uses(by, name);
+        beside(by, ..) <- outdated(by, _), !uses(by, _);
+        view voices(name => count(by)) <= beside(by, name, _);
+        view outvoted(name) <= home(name), voices(other, n), let ours = voices[name].unwrap_or(0) + 1,
+            if other != name && (n > ours || n == ours && expected[] != Some(name));
         view unwell(why: String);
         unwell(why) <= cut_off(why);
         unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
+        unwell(String::from(APART)) <= outvoted(name), found(Some(name)), !cut_off(_);
         view alarm(why: String);
         alarm(format!("it takes no transactions: {why}")) <= unwell(why);
         alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
@@ -451,15 +465,21 @@ anabranch::protocol! {
 
     at collector {
         table named(=> name: u128);
-        table alarm(why: String);
+        table astray(name: u128);
         claim(true) <~ start(_);
         claim(named[].is_none()) <~ look();
         named(max(name)) <+ claim.done(_, Some(name)), !named(_);
-        alarm(String::from(ASTRAY)) <= claim.done(_, now), named(name), if now != Some(name);
-        alarm(_) <- claim.done(_, Some(name)), named(name);
+        astray(name) <= claim.done(_, now), named(name), if now != Some(name);
+        astray(name) <- claim.done(_, Some(name));
         on claim.failed(..) {}
         welcome(name) @ s <~ new named(name), shim(s);
-        welcome(name) @ s <~ greet(s), named(name);
+        welcome(name) @ s <~ greet(s, _), named(name);
+        table apart(who: shim);
+        apart(s) <= greet(s, Some(other)), named(name), if other != name;
+        apart(s) <- greet(s, Some(name)), named(name);
+        view alarm(why: String);
+        alarm(String::from(ASTRAY)) <= astray(_);
+        alarm(format!("shim.{} has other storage than the collector: restart the one that is wrong", s.index())) <= apart(s), !astray(_);
 
         table known(txn: Txn => version: Version, keys: Vec<String>);
         table top(key: String, version: Max<Version>);
@@ -545,8 +565,8 @@ anabranch::protocol! {
         lag(max(ms)) <+ delay(ms);
         table trouble(why: String);                  // that looking at storage meets
         trouble(why) <= survey.failed(_, _, why);
-        trouble(why) <= look(), alarm(why);
-        trouble(_) <- survey.done(..), !alarm(_);
+        trouble(String::from(ASTRAY)) <= look(), astray(_);
+        trouble(_) <- survey.done(..), !astray(_);
         view worst(max(why)) <= trouble(why);
         reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !worst(_), commits_heard(n), lag(ms);
         refuse figures(req, Refusal::Storage(why)) <~ figures(req), worst(why);

@@ -13,7 +13,7 @@
 //! never changed, which is why any engine will do.
 
 use crate::storage::{OWN, Storage};
-use crate::{Version, micros};
+use crate::{ASTRAY, Version, micros};
 use anabranch::calls::{Function, equip};
 use anabranch::core::node::Protocol;
 use anabranch::core::wire::WireError;
@@ -102,6 +102,8 @@ pub struct Versions {
     surveys: AtomicU64,
     /// What the collector leaves under [`alive`].
     me: Bytes,
+    /// When a shim last began to leave a sign that storage took.
+    signed: Mutex<Option<Instant>>,
     /// Whether a commit that was acknowledged is not there.
     forgot: AtomicBool,
     /// Whether the log says that storage has lost something, …
@@ -197,6 +199,7 @@ impl Versions {
             writes: AtomicU64::new(0),
             surveys: AtomicU64::new(0),
             me: format!("{:016x}", RandomState::new().hash_one(0)).into(),
+            signed: Mutex::default(),
             forgot: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             shared: AtomicU64::new(0),
@@ -265,13 +268,19 @@ impl Versions {
 
     /// The same for a shim, which leaves a sign that it is at work.
     pub async fn attend(&self) -> io::Result<Option<u128>> {
+        let (began, [_, shims]) = (Instant::now(), signs());
         let found = self.name().await?;
-        if found.is_some() {
-            let [_, shims] = signs();
-            // Storage that is full can still be read.
-            let _ = self.storage.write(vec![(shims, Bytes::default())]).await;
+        // Storage that is full takes none, and can still be read.
+        if found.is_some() && self.storage.write(vec![(shims, Bytes::default())]).await.is_ok() {
+            *self.signed.lock().unwrap_or_else(PoisonError::into_inner) = Some(began);
         }
         Ok(found)
+    }
+
+    /// Whether storage was exported while this process was paused or cut off. An export waits for signs, so after a recent one nobody need ask.
+    async fn is_exported(&self) -> io::Result<bool> {
+        let signed = *self.signed.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(signed.is_some_and(|at| at.elapsed() >= SIGNS) && self.name().await?.is_none())
     }
 
     /// A version of a key. What was there before may be changed by others, so it is not kept in memory.
@@ -298,6 +307,9 @@ impl Versions {
     /// Writes what a transaction wrote. Nobody sees it before its record is there.
     pub async fn write(&self, version: Version, pairs: Vec<(String, Bytes)>) -> io::Result<()> {
         let _under_way = UnderWay::new(&self.writes);
+        if self.is_exported().await? {
+            return Err(io::Error::other(ASTRAY));
+        }
         let named: Vec<_> = pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
         self.storage.write(named.clone()).await?;
         let mut cache = self.cache();
@@ -311,7 +323,15 @@ impl Versions {
         let mut value = Vec::new();
         keys.encode(&mut value);
         let (name, value) = (record_name(version), Bytes::from(value));
+        if self.is_exported().await? {
+            return Err(io::Error::other(ASTRAY));
+        }
         self.storage.write(vec![(name.clone(), value.clone())]).await?;
+        // Nobody would read it there; and whoever moves in again would take it for newer than what was written directly since.
+        if self.is_exported().await? {
+            self.forget(&[(version, keys)]).await?;
+            return Err(io::Error::other(ASTRAY));
+        }
         self.cache().put(name, value);
         if self.storage.faltered() { self.mend(version, &keys).await } else { Ok(()) }
     }
@@ -364,7 +384,8 @@ impl Versions {
             self.storage.write(vec![(alive(), self.me.clone())]).await?;
         }
         self.surveys.fetch_add(1, Ordering::Relaxed);
-        let others = surveys > REFRESH && last.is_some_and(|last| last != self.me);
+        // An older copy of storage has the sign of an earlier collector.
+        let others = surveys > REFRESH && !forgot && last.is_some_and(|last| last != self.me);
         let before = self.shared.load(Ordering::Relaxed);
         let left = if others { GONE } else { before.saturating_sub(1) };
         self.shared.store(left, Ordering::Relaxed);
@@ -452,9 +473,9 @@ impl Versions {
     /// # Errors
     /// If nodes still use this storage.
     pub async fn export(&self) -> io::Result<u64> {
-        let began = Instant::now();
         let used = self.is_signed().await?;
         self.storage.remove(signs().into()).await?;
+        let began = Instant::now();
         let (mut newest, mut records) = (BTreeMap::<String, Version>::new(), Vec::new());
         loop {
             let found = self.list(records.last().map_or((0, 0), |(version, _)| *version)).await?;

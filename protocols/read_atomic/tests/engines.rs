@@ -13,7 +13,7 @@ use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
 use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Patient, Storage};
 use anabranch_read_atomic::versions::Versions;
-use anabranch_read_atomic::{ASTRAY, SEEKS, State, read_atomic};
+use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -587,6 +587,43 @@ fn storage_that_forgets_is_noticed() {
     }
 }
 
+/// Memory, of which the third shim has its own.
+#[derive(Default)]
+struct Split([Memory; 2]);
+
+impl Split {
+    fn own(&self) -> &Memory {
+        &self.0[usize::from(std::thread::current().name() == Some("shim.2.calls"))]
+    }
+}
+
+impl Storage for Split {
+    fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
+        self.own().read(names)
+    }
+    fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
+        self.own().change(changes)
+    }
+    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
+        self.own().list(prefix, after, most)
+    }
+}
+
+/// It has started while the collector was down.
+#[test]
+fn a_shim_with_other_storage_is_outvoted() {
+    let storage = Arc::new(Split::default());
+    storage.0[1].all().insert(format!("{OWN}name"), "abc".into());
+    let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(200));
+    let mut service = Service::start_with(storage, 3, 0, quick).expect("start");
+    alarms(&service, 3, &["shim.2 has other storage than the collector: restart the one that is wrong"]);
+    alarms(&service, 2, &[SEEKS]);
+    (2..4).for_each(|node| drop(service.nodes().crash(NodeIndex(node))));
+    service.nodes().restart(NodeIndex(2)).expect("restart");
+    alarms(&service, 2, &[&format!("it takes no transactions: {APART}")]);
+    (0..2).for_each(|node| alarms(&service, node, &[]));
+}
+
 /// Waits until a node's alarms are these.
 #[track_caller]
 fn alarms(service: &Service, node: u32, expected: &[&str]) {
@@ -656,4 +693,20 @@ fn a_shim_without_storage_takes_no_transactions() {
     assert_eq!(runtime.block_on(client.begin()).map(drop), Err(Error::Storage("out of order".into())));
     storage.down.store(false, Ordering::Relaxed);
     runtime.block_on(service.client()).expect("it is well again");
+}
+
+/// A node sleeps amid a commit while storage is exported.
+#[test]
+fn nothing_is_committed_after_an_export() {
+    let storage = Arc::new(Memory::default());
+    let node = Versions::new(storage.clone(), 0);
+    runtime().block_on(async {
+        node.claim(true).await.expect("named");
+        node.attend().await.expect("signed");
+        let write = |version| node.write(version, vec![("a".into(), "late".into())]);
+        write((1, 1)).await.expect("written");
+        Versions::new(storage.clone(), 0).export().await.expect("nobody is at work");
+        assert!(node.record((1, 1), vec!["a".into()]).await.is_err() && write((2, 2)).await.is_err());
+    });
+    assert_eq!(storage.all().keys().next(), None);
 }

@@ -117,3 +117,49 @@ fn roles_speculate_unless_a_majority_is_asked() {
         nodes("group-commit", "durability = \"speculative\"").expect_err("it contradicts the deployment");
     assert!(problem.to_string().contains("`back` has a durability of its own"), "{problem}");
 }
+
+/// A decision of the arbiter's must not take what was answered in a time without it.
+#[test]
+fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
+    const BACK: NodeIndex = NodeIndex(1);
+    let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    let folder = Folder::new("arbiter");
+    let plain = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut cutting = Deployment { durability: Durability::Speculative, ..plain.clone() };
+    cutting.syncs.cut_off = Some(Duration::from_millis(500));
+    let start = |deployment: &Deployment| LocalCluster::start(protocol.clone(), deployment.clone());
+    let control = |cluster: &LocalCluster, node| {
+        Control::connect(protocol.as_ref(), cluster.deployment(), node).expect("it runs")
+    };
+    let note = |cluster: &LocalCluster, n: u64| {
+        runtime.block_on(async {
+            let client = Client::connect(protocol.as_ref(), cluster.deployment()).await.expect("connect");
+            client.call_raw(ASK, Bytes::copy_from_slice(&n.to_le_bytes()), None).await.expect("an answer");
+        });
+    };
+
+    let mut cluster = start(&cutting).expect("start");
+    note(&cluster, 1);
+    cluster.crash(BACK);
+    cluster.stop();
+    let refused = start(&plain).err().expect("the back may have been cut off");
+    assert!(refused.to_string().contains("front.0, the arbiter"), "{refused}");
+
+    // The back ends in good order, and is cut off then.
+    let mut cluster = start(&cutting).expect("start");
+    note(&cluster, 2);
+    cluster.stop_node(BACK);
+    let began = Instant::now();
+    while control(&cluster, NodeIndex(0)).stats().expect("stats").counters.cut_off == 0 {
+        assert!(began.elapsed() < Duration::from_secs(30), "it is never cut off");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    cluster.stop();
+    for (n, deployment) in [(3, &plain), (4, &cutting)] {
+        let cluster = start(deployment).expect("start");
+        note(&cluster, n);
+        assert_eq!(control(&cluster, BACK).rows("state").expect("rows").len() as u64, n);
+        cluster.stop();
+    }
+}

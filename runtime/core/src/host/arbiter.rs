@@ -154,6 +154,9 @@ impl Arbiter {
 impl Speculation {
     /// What this node's log has decided of others in earlier lives.
     pub fn recall(&mut self, cuts: &[Vec<u8>]) {
+        if !self.arbiter.decides {
+            return;
+        }
         for (node, cut) in cuts.iter().filter_map(|cut| read(cut).ok()) {
             // A deployment may have shrunk since.
             let Some(known) = self.known.get_mut(node as usize) else { continue };

@@ -362,7 +362,7 @@ impl<S: Sock> Client<S> {
 
     /// Whether some request can be made, since each role that takes or answers it has a node that agreed to talk; and whether all nodes have.
     ///
-    /// Fails if all nodes of a role refuse to talk to this client, with one of them and its reason. To a client, one that refuses beside others
+    /// Fails if none can since all nodes of a role refuse to talk to this client, with one of them and its reason. To a client, one that refuses beside others
     /// is down.
     pub fn connected(&self) -> Result<(bool, bool), (NodeIndex, Refusal)> {
         let nodes =
@@ -370,22 +370,29 @@ impl<S: Sock> Client<S> {
         let nodes: Vec<_> = nodes.filter(|(_, remote)| !remote.absent).collect();
         let role = |node: NodeIndex| self.layout.seat(node).expect("a known node").role;
         let up = |(_, remote): &(NodeIndex, &Remote<S>)| remote.phase == Phase::Up;
-        let mut missing = Vec::new();
+        let (mut missing, mut refusing, mut refused) = (Vec::new(), Vec::new(), None);
         for fellows in nodes.chunk_by(|a, b| role(a.0) == role(b.0)) {
             let (first, remote) = fellows[0];
             if let Some(refusal) = &remote.refusal
                 && fellows.iter().all(|(_, remote)| remote.refusal.is_some())
             {
-                return Err((first, refusal.clone()));
+                refusing.push(role(first));
+                refused.get_or_insert((first, refusal.clone()));
             }
             if !fellows.iter().any(up) {
                 missing.push(role(first));
             }
         }
-        let possible = |kind: &RequestKind| {
-            !kind.answered_by.iter().chain([&kind.role]).any(|role| missing.contains(role))
+        let without = |roles: &[u16]| {
+            let needs = |kind: &RequestKind| {
+                kind.answered_by.iter().chain([&kind.role]).any(|role| roles.contains(role))
+            };
+            roles.is_empty() || !self.kinds.iter().flatten().all(needs)
         };
-        let enough = missing.is_empty() || self.kinds.iter().flatten().any(possible);
+        if let Some(refused) = refused.filter(|_| !without(&refusing)) {
+            return Err(refused);
+        }
+        let enough = without(&missing);
         Ok((enough, nodes.iter().all(up)))
     }
 

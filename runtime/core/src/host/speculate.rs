@@ -80,6 +80,7 @@ pub(super) struct Speculation {
     turn: usize,
     /// The log's last record says that the state rests on others.
     unsure: bool,
+    settled: Option<u64>,
     breach: Option<Breach>,
     /// For breaches: what the state rested on before, and what was not understood at once.
     before: Points,
@@ -119,6 +120,7 @@ impl Speculation {
             journal,
             barriers: Vec::new(),
             unsure,
+            settled: None,
             breach,
             before: Points::default(),
             mixed: Vec::new(),
@@ -617,13 +619,20 @@ impl<O: Outside> Host<O> {
         self.speculation.as_deref().is_none_or(settled)
     }
 
+    /// After an orderly end under an arbiter: the last record that counts, if it has vouched for all of them.
+    pub fn settled(&self) -> Option<u64> {
+        self.speculation.as_ref().and_then(|speculation| speculation.settled)
+    }
+
     /// In an orderly end: notes that the state is certain, so that the log may be opened without the others.
     pub(super) fn make_certain(&mut self) {
         if self.is_certain()
             && let Some(speculation) = &mut self.speculation
-            && std::mem::take(&mut speculation.unsure)
         {
-            self.appended = self.outside.append(&[]);
+            speculation.settled = speculation.arbiter.other().map(|_| self.appended);
+            if std::mem::take(&mut speculation.unsure) {
+                self.appended = self.outside.append(&[]);
+            }
         }
     }
 }

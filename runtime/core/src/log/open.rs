@@ -68,6 +68,12 @@ pub fn claim<D: Disk>(
     write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 
+/// Whether the last life in a folder has said itself where it ended ([`Log::settle`]).
+pub fn is_settled<D: Disk>(disk: &mut D) -> bool {
+    let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
+    node.is_some_and(|(_, life)| life.ends.last().is_some_and(|(upto, _)| *upto == life.incarnation))
+}
+
 /// The last incarnation in a folder, as far as can be read.
 pub fn incarnation<D: Disk>(disk: &mut D) -> u64 {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());

@@ -3,7 +3,7 @@
 use super::format::{self, Kind, Life, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::session::points::WHOLE;
+use crate::session::points::{WHOLE, push_end};
 
 /// Sizes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -268,6 +268,15 @@ impl<D: Disk> Log<D> {
             // What is still behind that record does not count once a segment begins there.
             log.next = last + 1;
             log.rotate(log.batch())
+        })
+    }
+
+    /// Says that this life ends at a record that the arbiter has vouched for, behind which there is nothing that counts. No decision of the
+    /// arbiter's can take anything from it then.
+    pub fn settle(&mut self, last: u64) -> Result<(), LogError> {
+        self.guard(|log| {
+            push_end(&mut log.life.ends, log.life.incarnation, last);
+            write_node_file(&mut log.disk, &log.identity, &log.life)
         })
     }
 
