@@ -89,6 +89,7 @@ async fn join(address: SocketAddr, file: &Path) -> Result {
         if let Ok(now) = deployed()
             && now.addresses() != than.addresses()
             && Client::connect(&now).await.is_ok()
+            && (now.layout() == than.layout() || Client::connect(than).await.is_err())
         {
             return now;
         }

@@ -8,6 +8,7 @@ use crate::store::{Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use anabranch_core::host::{Config, Speculates};
+use anabranch_core::log::RebuildError;
 use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
 use anabranch_core::session::hello::Who;
 use std::hash::{BuildHasher, RandomState};
@@ -185,6 +186,11 @@ pub(crate) fn driver(
     let mut speculates = None;
     if let Some(store) = &mut opened {
         let recovered = store.recover(protocol.as_ref(), seat, node.as_mut(), own).map_err(failed)?;
+        // Nor can a node be asked that does not speculate any more.
+        let records = recovered.iter().flat_map(|(past, _)| &past.records);
+        if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {
+            return Err(failed(StoreError::Rebuild(RebuildError::Uncertain)));
+        }
         let Syncs { every, cut_off, .. } = deployment.syncs;
         speculates = recovered.map(|(past, ends)| Speculates {
             nodes,

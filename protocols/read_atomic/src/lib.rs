@@ -126,7 +126,7 @@ pub const ASTRAY: &str = "storage is not the one that this node began with: it h
                           mend that, or restart all nodes to go on with what is there";
 
 /// What a shim says that has other storage than most.
-pub const APART: &str = "this node has other storage than the rest: restart it with theirs; what it has committed lies in its own";
+pub const APART: &str = "this node has other storage than most: see which is right (ANABRANCH_STORAGE), and restart the nodes that have the wrong one";
 
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {
@@ -250,7 +250,7 @@ anabranch::protocol! {
         view alarm(why: String);
         alarm(format!("it takes no transactions: {why}")) <= unwell(why);
         alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
-        alarm(String::from(LOADS)) <= loading(_);
+        alarm(String::from(LOADS)) <= loading(_), !ready(_);
 
         // It begins with what others have committed before.
         table ready(yes: bool);
@@ -271,6 +271,21 @@ anabranch::protocol! {
         on page(_, found), let Some((last, _)) = found.last().cloned() {
             loading(last) <+;
             list(last) <~;
+        }
+
+        // If neither the collector nor some shim is heard, nobody tells of that one's commits: they are read from storage, too.
+        table welcomed(yes: bool);
+        var informed(until: u64) = 0;
+        welcomed(true) <= welcome(_);
+        welcomed(_) <- probe();
+        view company(=> count(by)) <= beside(by, _, _);
+        event alone(until: u64);
+        alone(until) <= probe(), ready(_), !welcomed(_), !loading(_), informed(until), if company[].unwrap_or(0) + 1 < shim.len();
+        informed(last) <+ welcome(_), clock(last);
+        on alone(until), clock(last), let after = read_on((until, 0), &[], false, overlap) {
+            informed(last) <+;
+            loading(after) <+;
+            list(after) <~;
         }
 
         // Open transactions: what they have written, and which versions they have read. A crash takes them.
@@ -479,7 +494,7 @@ anabranch::protocol! {
         apart(s) <- greet(s, Some(name)), named(name);
         view alarm(why: String);
         alarm(String::from(ASTRAY)) <= astray(_);
-        alarm(format!("shim.{} has other storage than the collector: restart the one that is wrong", s.index())) <= apart(s), !astray(_);
+        alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= apart(s), !astray(_);
 
         table known(txn: Txn => version: Version, keys: Vec<String>);
         table top(key: String, version: Max<Version>);

@@ -208,7 +208,9 @@ impl Versions {
 
     /// Storage no longer has what it had. The log says so once, since only a new start helps.
     fn has_lost(&self, what: &str) -> io::Error {
-        let why = format!("storage has lost {what}: restart the nodes, so that they read what it has");
+        let why = format!(
+            "storage has lost {what}: if all nodes have the right one, restart them, so that they read what it has"
+        );
         told_once(&self.lost, why)
     }
 

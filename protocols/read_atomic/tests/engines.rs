@@ -254,6 +254,22 @@ fn a_record_that_comes_long_after_its_time_is_found() {
     });
 }
 
+/// The other shim has committed something and died, and the collector is down.
+#[test]
+fn a_shim_that_hears_nobody_reads_storage() {
+    let mut service = service(&[("survey_every", 100)]);
+    let runtime = runtime();
+    (0..3).for_each(|node| alarms(&service, node, &[]));
+    let client = runtime.block_on(service.client()).expect("connect");
+    (1..3).for_each(|node| drop(service.nodes().crash(NodeIndex(node))));
+    runtime.block_on(async {
+        let versions = service.versions();
+        versions.write((7, 7), vec![("untold".into(), Bytes::from("there"))]).await.expect("written");
+        versions.record((7, 7), vec!["untold".into()]).await.expect("recorded");
+        all_know(&client, "untold", "there").await;
+    });
+}
+
 /// One function writes while another commits: what was acknowledged is part of the commit, and nothing else.
 #[test]
 fn a_transaction_of_two_functions_at_once_is_whole() {
@@ -616,7 +632,11 @@ fn a_shim_with_other_storage_is_outvoted() {
     storage.0[1].all().insert(format!("{OWN}name"), "abc".into());
     let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(200));
     let mut service = Service::start_with(storage, 3, 0, quick).expect("start");
-    alarms(&service, 3, &["shim.2 has other storage than the collector: restart the one that is wrong"]);
+    alarms(
+        &service,
+        3,
+        &["shim.2 has other storage than the collector: see which is right before you restart any"],
+    );
     alarms(&service, 2, &[SEEKS]);
     (2..4).for_each(|node| drop(service.nodes().crash(NodeIndex(node))));
     service.nodes().restart(NodeIndex(2)).expect("restart");

@@ -438,6 +438,22 @@ fn a_barrier_says_when_quick_answers_are_certain() {
     assert_eq!(passed(&mut town, 0), [(2, true)]);
 }
 
+/// The front is under group commit from its next start on.
+#[test]
+fn nobody_waits_for_the_word_of_a_node_that_speculates_no_more() {
+    for committing in [vec![0], vec![0, 1, BACK]] {
+        let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
+        note(&mut town, 0);
+        assert_eq!(answers(&mut town, 0).len(), 1);
+        (0..3).for_each(|node| _ = town.kill(node));
+        town.committing = committing;
+        (0..3).for_each(|node| restart(&mut town, node, 2, Vec::new(), Vec::new()));
+        town.pass(2000);
+        town.clients[0].barrier(1);
+        assert_eq!(passed(&mut town, 0), [(1, false)]);
+    }
+}
+
 /// What it asked for because of an answer is undone with the answer, wherever it asked.
 #[test]
 fn what_came_of_a_quick_answer_is_lost_with_it() {

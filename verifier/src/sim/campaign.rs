@@ -373,7 +373,8 @@ pub fn campaign(
 }
 
 /// A campaign in a test: panics if it does not pass, and says how to look at the run that failed, which it
-/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`.
+/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. With `ANABRANCH_SPECULATIVE=1` its nodes
+/// speculate.
 ///
 /// # Panics
 /// If something is wrong, or the campaign is vacuous.
@@ -382,7 +383,9 @@ pub fn must_pass(
     workload: &Workload,
     options: &Options,
 ) -> Report {
-    let report = campaign(make, workload, options, &found_at_once);
+    let mut options = options.clone();
+    options.shape.speculates |= std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1");
+    let report = campaign(make, workload, &options, &found_at_once);
     let report = report.unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
     if let Some(failure) = &report.failure {
         let folder = std::env::var_os("ANABRANCH_COUNTEREXAMPLES").unwrap_or("counterexamples".into());

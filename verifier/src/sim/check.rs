@@ -28,6 +28,9 @@ pub trait Check {
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String>;
 }
 
+/// A node that is cut off so soon after a request was made may have had it.
+const UNDER_WAY_US: u64 = 1_000_000;
+
 /// A run's end, for checks.
 pub struct RunEnd<'a> {
     /// The run.
@@ -107,6 +110,8 @@ pub(super) struct Checks<'p> {
     seen: Vec<Vec<Vec<Value>>>,
     own: Vec<Box<dyn Check>>,
     answers: bool,
+    /// When nodes ended that were cut off: crashes that no plan has.
+    pub cut_off_us: Vec<u64>,
     patience_us: u64,
     /// Rows that properties were shown: what looking costs.
     pub looked: u64,
@@ -156,6 +161,7 @@ impl<'p> Checks<'p> {
             seen,
             own,
             answers,
+            cut_off_us: Vec::new(),
             patience_us,
             looked: 0,
             since_us: BTreeMap::new(),
@@ -281,7 +287,9 @@ impl<'p> Checks<'p> {
             // Nothing was in the way for as long as a client waits at all.
             let late = calls.iter().find(|call| {
                 let waited = call.ended_us - call.invoked_us.max(plan.calm_us).min(call.ended_us);
-                matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_)) && waited >= plan.patience_us
+                let hit = |at: &u64| (call.invoked_us..call.invoked_us + UNDER_WAY_US).contains(at);
+                let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
+                ended && waited >= plan.patience_us && !self.cut_off_us.iter().any(hit)
             });
             if let Some(call) = late {
                 let name = self.shapes.request(call.tag).name;

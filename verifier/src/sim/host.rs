@@ -471,6 +471,7 @@ impl World<'_> {
             Err(exit @ Exit::CutOff { record }) => {
                 self.tell_note(format!("{} ends: {exit}", self.place(node)));
                 self.outcome.cut_off += 1;
+                self.checks.cut_off_us.push(self.now_us);
                 let shell = self.homes[node as usize].life.as_mut().map(|life| &mut life.outside);
                 let ended = shell.map_or(Ok(()), |shell| {
                     shell.flushing = None;

@@ -43,7 +43,7 @@ pub enum Breach {
 pub(super) struct Arbiter {
     /// Who it is, if there is one, and whether this node is.
     node: Option<u32>,
-    decides: bool,
+    pub decides: bool,
     /// A node is cut off that is silent for so long.
     after: Duration,
     /// How far this log is on its disk, as reported last, and how far the arbiter has vouched for it in this life.

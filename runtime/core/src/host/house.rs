@@ -149,9 +149,17 @@ impl<O: Outside> Host<O> {
         let idle = self.self_inbox.is_empty() && !self.node.has_input() && self.held.is_empty();
         let idle = idle && self.is_certain();
         let quiet = now.saturating_sub(self.quiet_since) > QUIET;
-        let done = peers && clients && sent && idle && quiet;
+        // Others that end, too, need the arbiter's word for their last records.
+        let needed = self.speculation.as_ref().is_some_and(|speculation| {
+            let waits = |peer: u32| speculation.with(peer) && self.connection(peer).is_some();
+            speculation.arbiter.decides && (0..self.peers.len() as u32).any(waits)
+        });
+        let done = peers && clients && sent && idle && quiet && !needed;
         if !done && now.saturating_sub(since) < LAST_WAIT {
             return false;
+        }
+        if !self.is_certain() {
+            tracing::warn!(node = %self.name(), "ends before its last changes are certain: start it with the same `durability` and `cut_off`");
         }
         self.make_certain();
         for number in 0..self.links.len() {

@@ -141,6 +141,8 @@ impl Speculation {
 
     fn verdict(&self, point: &Point) -> Verdict {
         match self.known.get(point.node as usize) {
+            // A client may rest on what a node did when it still speculated. Nobody can say any more whether that stands.
+            Some(_) if !self.with(point.node) => Verdict::Lost,
             // Others may know that such a life was cut off. What was on its way to it is lost with the folder anyway.
             Some(known) if point.node == self.me && known.end(point.incarnation) == WHOLE => Verdict::Lost,
             Some(known) => known.verdict(point.incarnation, point.record),

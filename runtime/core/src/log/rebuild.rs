@@ -138,7 +138,7 @@ impl fmt::Display for RebuildError {
             ),
             RebuildError::Uncertain => f.write_str(
                 "its last changes rest on what other nodes may have lost: start the deployment once more with \
-                 `durability = \"speculative\"`, and stop it in good order",
+                 `durability = \"speculative\"`, for the same roles as before, and stop it in good order",
             ),
         }
     }

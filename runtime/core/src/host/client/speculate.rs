@@ -86,6 +86,14 @@ impl<S: Sock> Client<S> {
             if remote.phase == Phase::Met {
                 self.up(node);
             }
+            // It speculated when it was asked, and nobody can say any more whether that stands.
+            let certain =
+                |node: usize| self.remotes.get(node).and_then(Option::as_ref).map(|remote| remote.certain);
+            let nobody = (0..self.remotes.len()).all(|node| certain(node) != Some(false));
+            let orphan = |point: &Point| nobody || certain(point.node as usize) == Some(true);
+            if self.thread.as_ref().is_some_and(|thread| thread.on.iter().any(orphan)) {
+                self.lose();
+            }
         } else if let Some(at) = thread.waiting.iter().position(|waits| waits.number == number) {
             let passed = thread.waiting.remove(at).on;
             thread.on.retain(|point| !passed.cover(point));
