@@ -46,6 +46,10 @@ pub struct NodeStats {
     pub disk: Option<DiskStats>,
     /// Whether too much waits for a node or for the disk: then no node takes requests.
     pub pressed: bool,
+    /// Under speculative durability: whether it keeps as much as it may of what is not certain.
+    pub full: bool,
+    /// And whether it works on nothing, since its program has broken its own rules in a state that may be void.
+    pub in_doubt: bool,
     /// Functions outside that fail whenever it calls them.
     pub failing: Vec<CallStats>,
     /// What its rules say is wrong: the rows of `alarm`.
@@ -146,7 +150,11 @@ impl NodeStats {
                 );
             }
         }
-        self.alarms.iter().for_each(|why| say(why, why.clone()));
+        self.alarms.iter().for_each(|why| say(&format!("no more \"{why}\""), why.clone()));
+        if self.in_doubt {
+            let text = "its program has broken its own rules in a state that may be void: it works on nothing until the nodes that it rests on say";
+            say("its program", text.into());
+        }
         // Then no log counts, however well its disk works.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
@@ -183,6 +191,10 @@ impl NodeStats {
         let slowest = self.peers.iter().filter(|peer| peer.connected).max_by_key(|peer| peer.queued_bytes);
         let queued = slowest.map_or(0, |peer| peer.queued_bytes);
         match (self.pressed, slowest, self.peers.iter().find(|peer| peer.pressed)) {
+            _ if self.full => {
+                let text = "it takes no requests, since it keeps `queue_bytes` of what is not certain: see which node is away, or whose disk is slow";
+                say("requests", text.into());
+            }
             (true, Some(peer), _) if queued > disk.waiting_bytes => {
                 let (name, bytes) = (&peer.node, size(queued));
                 say("requests", format!("no requests are taken, since {name} is slow: {bytes} wait for it"));
@@ -349,7 +361,7 @@ mod tests {
             stats.peers[0] = PeerStats { silent_ms: 5000, connected: false, arbiter: true, ..peer("b.0") };
         };
         check(&unvouched, &[("b.0", "it is the arbiter")]);
-        check(&|stats| stats.alarms = vec!["no leader".into()], &[("no leader", "no leader")]);
+        check(&|stats| stats.alarms = vec!["no leader".into()], &[("no more \"no leader\"", "no leader")]);
     }
 
     #[test]

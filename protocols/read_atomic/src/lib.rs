@@ -128,6 +128,9 @@ pub const ASTRAY: &str = "storage is not the one that this node began with: it h
 /// What a shim says that has other storage than most.
 pub const APART: &str = "this node has other storage than most: see which is right (ANABRANCH_STORAGE), and restart the nodes that have the wrong one";
 
+/// What a shim says whose storage works, and takes seconds.
+pub const SLOW: &str = "storage takes more than 3 s for a read and a write: look at it, and at the way there; stop this node if it is the only one";
+
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
@@ -141,7 +144,7 @@ pub fn full(room: u64) -> String {
 anabranch::protocol! {
     /// Read-atomic transactions: versions first, then the record that makes all of them visible.
     protocol read_atomic;
-    use crate::{APART, ASTRAY, LOADS, Refusal, SEEKS, age_ms, full, later, lost, read_on, settled_before, size, unfit};
+    use crate::{APART, ASTRAY, LOADS, Refusal, SEEKS, SLOW, age_ms, full, later, lost, read_on, settled_before, size, unfit};
 
     type Txn = u128;                                 // drawn by the client
     type Version = (u64, u128);                      // (0, 0): what was there before, or nothing
@@ -169,7 +172,7 @@ anabranch::protocol! {
     request recorded_at(txn: Txn) -> (time: Option<u64>) else Refusal at shim;
     request figures() -> (commits: u64, kept: u64, superseded: u64, lag_ms: u64) else Refusal at collector;
 
-    call attend() -> (name: Option<u128>) at shim;
+    call attend(asked_ms: u64) -> (name: Option<u128>) at shim;
     call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
     call write(version: Version => pairs: Vec<(String, Bytes)>) -> () at shim;
     call record(version: Version => keys: Vec<String>) -> () at shim;
@@ -223,18 +226,18 @@ anabranch::protocol! {
         timer probe every survey_every;
         greet(me, None) @ c <~ start(_), collector(c);
         expected(max(name)) <+ welcome(name);
-        attend() <~ welcome(_), !home(_);
+        attend(now_ms()) <~ welcome(_), !home(_);
         on probe(), found(now) {
-            attend() <~;
+            attend(now_ms()) <~;
             greet(me, now) @ c <~ collector(c);
             uses(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
         }
-        found(max(name)) <+ attend.done(name);
+        found(max(name)) <+ attend.done(_, name);
         table cut_off(=> why: String);
-        cut_off(max(why)) <+ attend.failed(why), !attend.done(_);
-        cut_off(_) <- attend.done(_);
+        cut_off(max(why)) <+ attend.failed(_, why), !attend.done(..);
+        cut_off(_) <- attend.done(..);
         timer reprobe every 100ms..1s while cut_off(_);
-        attend() <~ reprobe();
+        attend(now_ms()) <~ reprobe();
         // Where shims differ all the same, most of them are right; and among as many, those with the collector.
         table beside(by: shim => name: u128, since: u64);
         timer outdated(by: shim, since: u64) after survey_every * 3 while beside(by, _, since);
@@ -247,7 +250,10 @@ anabranch::protocol! {
         unwell(why) <= cut_off(why);
         unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
         unwell(String::from(APART)) <= outvoted(name), found(Some(name)), !cut_off(_);
+        var took(ms: u64) = 0;
+        took(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, _);
         view alarm(why: String);
+        alarm(String::from(SLOW)) <= took(ms), !cut_off(_), if ms > 3000;
         alarm(format!("it takes no transactions: {why}")) <= unwell(why);
         alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
         alarm(String::from(LOADS)) <= loading(_), !ready(_);
@@ -256,7 +262,7 @@ anabranch::protocol! {
         table ready(yes: bool);
         table loading(after: Version);
         timer reload(after: Version) every 1s..5s while loading(after);
-        on attend.done(Some(name)), !home(_), if expected[].unwrap_or(name) == name {
+        on attend.done(_, Some(name)), !home(_), if expected[].unwrap_or(name) == name {
             home(max(name)) <+;
             loading((0, 0)) <=;
             list((0, 0)) <~;
@@ -492,7 +498,16 @@ anabranch::protocol! {
         table apart(who: shim);
         apart(s) <= greet(s, Some(other)), named(name), if other != name;
         apart(s) <- greet(s, Some(name)), named(name);
+        table greeted(who: shim => at: u64);
+        table missing(who: shim);
+        timer overdue(who: shim, at: u64) after survey_every * 5 while greeted(who, at);
+        greeted(s, 0) <= start(_), shim(s);
+        greeted(s, now_ms()) <+ greet(s, _);
+        missing(s) <= overdue(s, _), !greet(s, _);
+        missing(s) <- greet(s, _);
         view alarm(why: String);
+        alarm(format!("nothing is deleted from storage until shim.{} is back; to do without it, or without empty seats, change `instances`", s.index())) <=
+            missing(s);
         alarm(String::from(ASTRAY)) <= astray(_);
         alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= apart(s), !astray(_);
 

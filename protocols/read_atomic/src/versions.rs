@@ -408,11 +408,19 @@ impl Versions {
     }
 
     /// The version that a transaction has committed.
+    ///
+    /// # Errors
+    /// If there is none and storage takes no writes: the record may be among those that it has begun and holds back, as for a standby.
     pub async fn find(&self, txn: u128) -> io::Result<Option<Version>> {
+        let [_, shims] = signs();
+        let takes = match self.name().await? {
+            Some(_) => self.storage.write(vec![(shims, Bytes::default())]).await,
+            None => Ok(()),
+        };
         let mut after = commits();
         loop {
             let names = self.storage.list(commits(), after, PAGE).await?;
-            let Some(last) = names.last() else { return Ok(None) };
+            let Some(last) = names.last() else { return takes.map(|()| None) };
             let mut versions = names.iter().filter_map(|name| version(name.strip_prefix(&commits())?));
             if let Some(found) = versions.find(|version| version.1 == txn) {
                 return Ok(Some(found));
@@ -612,7 +620,7 @@ pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'stat
     equip(
         protocol,
         [
-            function("attend", versions, |v, (): ()| Box::pin(async move { v.attend().await })),
+            function("attend", versions, |v, _: u64| Box::pin(async move { v.attend().await })),
             function("claim", versions, |v, first: bool| Box::pin(async move { v.claim(first).await })),
             function("fetch", versions, |v, (key, version): (String, Version)| {
                 Box::pin(async move {

@@ -535,6 +535,36 @@ fn postgres() {
     }
 }
 
+/// A record may be among the writes that it holds back.
+#[test]
+fn nothing_is_unrecorded_while_storage_takes_no_writes() {
+    struct Held(Memory);
+    impl Storage for Held {
+        fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
+            self.0.read(names)
+        }
+        fn change(&self, _: Vec<Change>) -> Answer<'_, ()> {
+            Box::pin(std::future::ready(Err(std::io::Error::other("no standby"))))
+        }
+        fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
+            self.0.list(prefix, after, most)
+        }
+    }
+    let storage = Held(Memory::default());
+    storage.0.all().insert(format!("{OWN}name"), "abc".into());
+    assert!(runtime().block_on(Versions::new(Arc::new(storage), 0).find(7)).is_err());
+}
+
+#[test]
+fn the_collector_says_for_whom_deletion_waits() {
+    let mut service = service(&[("survey_every", 100)]);
+    service.nodes().crash(NodeIndex(1));
+    let waits = "nothing is deleted from storage until shim.1 is back; to do without it, or without empty seats, change `instances`";
+    alarms(&service, 2, &[waits]);
+    service.nodes().restart(NodeIndex(1)).expect("restart");
+    alarms(&service, 2, &[]);
+}
+
 /// Storage crashes between the versions of a commit and its record, and comes back without them.
 #[test]
 fn no_record_is_left_without_its_versions() {

@@ -197,7 +197,8 @@ impl World {
 #[test]
 fn what_was_told_stands_and_what_survives_fits_together() {
     let mut cut_off = 0;
-    for seed in 0..300 {
+    let seeds = std::env::var("SEEDS").map_or(300, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
         let (wrong, times) = World::new(seed, Fault::None).run();
         assert_eq!(wrong, None, "seed {seed}");
         cut_off += times;

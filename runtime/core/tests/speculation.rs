@@ -438,6 +438,33 @@ fn a_barrier_says_when_quick_answers_are_certain() {
     assert_eq!(passed(&mut town, 0), [(2, true)]);
 }
 
+/// The back has heard that the front's record is stable, and has had nothing to write since.
+#[test]
+fn what_was_certain_is_not_awaited_again_after_a_crash() {
+    let mut town = relay();
+    note(&mut town, 0);
+    for _ in 0..10 {
+        (0..3).for_each(|node| town.sync(node));
+        town.pass(200);
+    }
+    town.kill(0);
+    let log = town.kill(BACK);
+    restart(&mut town, BACK, 2, log, Vec::new());
+    assert_eq!(town.host(BACK).rests_on().next(), None);
+}
+
+#[test]
+fn what_is_certain_is_forgotten_before_there_is_no_room() {
+    let mut town = town(Relay::default(), &["front", "back"], |town| town.limits.queue_bytes = 20_000);
+    for _ in 0..100 {
+        (0..10).for_each(|_| send(&mut town, 0, &[0]));
+        town.pass(100);
+        (0..3).for_each(|node| town.sync(node));
+        town.pass(100);
+        assert_eq!(answers(&mut town, 0).len(), 10);
+    }
+}
+
 /// The front is under group commit from its next start on.
 #[test]
 fn nobody_waits_for_the_word_of_a_node_that_speculates_no_more() {

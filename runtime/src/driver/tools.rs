@@ -71,6 +71,8 @@ impl Driver {
                 busy_ms: store.busy_for().as_millis() as u64,
             }),
             pressed: self.host.is_pressed(),
+            full: self.host.is_full(),
+            in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
             alarms: self.alarms(),
             counters,

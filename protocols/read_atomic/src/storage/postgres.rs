@@ -7,6 +7,7 @@ use super::{Answer, Change, Moves, PATIENCE, Storage};
 use anabranch::Bytes;
 use std::collections::HashMap;
 use std::io::{self, Error, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio_postgres::config::Host;
@@ -37,6 +38,8 @@ pub struct Postgres {
     /// Made anew when it has broken.
     connection: Mutex<Option<Connection>>,
     writes: bool,
+    /// Whether it has found or made the table.
+    begun: AtomicBool,
     moves: Moves,
 }
 
@@ -85,7 +88,13 @@ impl Postgres {
         let config = url.parse::<Config>().map_err(|e| {
             Error::new(ErrorKind::InvalidInput, format!("the URL of PostgreSQL: {}", why(&e)))
         })?;
-        let postgres = Postgres { config, connection: Mutex::new(None), writes, moves: Moves::default() };
+        let postgres = Postgres {
+            config,
+            connection: Mutex::new(None),
+            writes,
+            begun: AtomicBool::new(false),
+            moves: Moves::default(),
+        };
         // Without a key this is refused, though it changes nothing. Whatever else is wrong may pass, and is told when something is written.
         let (names, values) = (Vec::<String>::new(), Vec::<Vec<u8>>::new());
         let nothing =
@@ -125,7 +134,11 @@ impl Postgres {
             "do $$ begin if to_regclass('anabranch') is null then \
              create table if not exists anabranch {COLUMNS}; end if; end $$"
         );
-        client.batch_execute(&table).await.map_err(failed)?;
+        // One that goes away later was renamed or dropped: commits in a new one would be lost when it is put back.
+        if !self.begun.load(Ordering::Relaxed) {
+            client.batch_execute(&table).await.map_err(failed)?;
+            self.begun.store(true, Ordering::Relaxed);
+        }
         let has = client.query_one(HAS, &[]).await.map_err(failed)?;
         if !matches!(has.get(1), "name text, value bytea" | "name character varying, value bytea") {
             let all: Option<&str> = has.get(0);
@@ -156,7 +169,7 @@ impl Postgres {
             Ok((open, result))
         };
         let (open, result) = self.moves.wait(talk).await.map_err(|e| self.named(e))?;
-        // What is wrong may be this connection's alone: it is read-only, or leads to a standby. And who dials makes the table anew.
+        // What is wrong may be this connection's alone: it is read-only, or leads to a standby.
         *connection = result.is_ok().then_some(open);
         result.map_err(|e| self.named(failed(e)))
     }

@@ -159,8 +159,11 @@ impl Speculation {
         }
         for (node, cut) in cuts.iter().filter_map(|cut| read(cut).ok()) {
             // A deployment may have shrunk since.
-            let Some(known) = self.known.get_mut(node as usize) else { continue };
-            known.hear(cut.clone());
+            if node as usize >= self.known.len() {
+                continue;
+            }
+            // It may have died before it went back itself.
+            self.learn(node, cut.clone());
             self.arbiter.cuts.insert(node, cut);
             self.arbiter.writes = true;
         }

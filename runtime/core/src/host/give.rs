@@ -182,7 +182,7 @@ impl<O: Outside> Host<O> {
         let leaves = !self.events.ends.is_empty()
             || !self.calls.ends.is_empty()
             || peers.chain(clients).any(|stream| stream.open_len() > 0);
-        let decides = self.speculation.as_ref().is_some_and(|speculation| speculation.arbiter.writes());
+        let decides = self.speculation.as_ref().is_some_and(|speculation| speculation.writes());
         if !self.record.is_empty() || decides || leaves && self.outside.contested() {
             self.note_points();
             self.counters.log_records += 1;
@@ -410,12 +410,17 @@ impl<O: Outside> Host<O> {
             self.little_at = now;
         }
         // So is a node that cannot forget what it took, since another one's log is behind.
-        let waiting = |peer: &super::Peer| peer.stream.queued() - peer.stream.due();
-        let kept = self.speculation.as_ref().map_or(0, |speculation| {
-            speculation.journal.len() + self.peers.iter().map(waiting).sum::<usize>()
-        });
-        self.behind = unstable > limit || kept > self.config.limits.queue_bytes;
+        self.behind = unstable > limit || self.is_full();
         slow || self.behind && helps(self.stable_at, self.little_at)
+    }
+
+    /// Whether it keeps as much as it may of what is not certain.
+    pub fn is_full(&self) -> bool {
+        let waiting = |peer: &super::Peer| peer.stream.queued() - peer.stream.due();
+        self.speculation.as_ref().is_some_and(|speculation| {
+            speculation.journal.len() + self.peers.iter().map(waiting).sum::<usize>()
+                > self.config.limits.queue_bytes
+        })
     }
 
     fn tell_pressure(&mut self) {

@@ -28,6 +28,7 @@ impl<O: Outside> Host<O> {
         }
         self.forget_clients(now);
         self.cut_off_silent(now);
+        self.speculation.iter_mut().for_each(|speculation| speculation.assure());
         if self.speculation.is_none() && self.appended > self.stable {
             // Nothing may wait for it.
             self.outside.sync();

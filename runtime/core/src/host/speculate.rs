@@ -19,7 +19,7 @@
 
 use super::arbiter::{Arbiter, Breach, read};
 use super::journal::{Journal, State};
-use super::{Exit, Host, Link, Outside, With};
+use super::{Exit, Host, Limits, Link, Outside, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node};
 use crate::session::frame::{Header, Kind};
@@ -80,6 +80,8 @@ pub(super) struct Speculation {
     turn: usize,
     /// The log's last record says that the state rests on others.
     unsure: bool,
+    /// That is no longer so, and the next round is to say it: else the node would wait for them again after a crash.
+    assures: bool,
     settled: Option<u64>,
     breach: Option<Breach>,
     /// For breaches: what the state rested on before, and what was not understood at once.
@@ -120,6 +122,7 @@ impl Speculation {
             journal,
             barriers: Vec::new(),
             unsure,
+            assures: false,
             settled: None,
             breach,
             before: Points::default(),
@@ -127,6 +130,16 @@ impl Speculation {
         };
         speculation.recall(&cuts);
         speculation
+    }
+
+    /// Whether a round needs a record though it has changed nothing.
+    pub fn writes(&self) -> bool {
+        self.assures || self.arbiter.writes()
+    }
+
+    /// From time to time: has the log say that the state is certain by now, if no record has come that does.
+    pub fn assure(&mut self) {
+        self.assures = self.unsure && self.on.is_empty();
     }
 
     /// Whether this is the rule that it breaks.
@@ -379,7 +392,7 @@ impl<O: Outside> Host<O> {
     /// Adds to a round's record what the state after it rests on.
     pub(super) fn note_points(&mut self) {
         let Some(speculation) = &mut self.speculation else { return };
-        speculation.unsure = !speculation.on.is_empty();
+        (speculation.unsure, speculation.assures) = (!speculation.on.is_empty(), false);
         if speculation.unsure {
             push_note(&mut self.record, &Note::On(speculation.on.clone()));
         }
@@ -500,9 +513,14 @@ impl<O: Outside> Host<O> {
         Ok(())
     }
 
+    /// Whether the program has broken its own rules in a state that may be void.
+    pub fn is_in_doubt(&self) -> bool {
+        self.speculation.as_ref().is_some_and(|speculation| speculation.broken.is_some())
+    }
+
     /// Whether nothing is worked on until such a fault is judged.
     pub(super) fn stands_still(&self) -> bool {
-        self.leaves || self.speculation.as_ref().is_some_and(|speculation| speculation.broken.is_some())
+        self.leaves || self.is_in_doubt()
     }
 
     /// Goes back to the state before it took the first thing that rests on something lost, if there is any. Between taking things in and
@@ -587,6 +605,8 @@ impl<O: Outside> Host<O> {
     pub(super) fn advance(&mut self) {
         let Some(speculation) = &mut self.speculation else { return };
         let wanted = self.outside.wants_snapshot();
+        // With `queue_bytes` in the journal the node takes no more.
+        let Limits { snapshot_bytes, queue_bytes, .. } = self.config.limits;
         if let Some(next) = speculation.journal.next() {
             let untold = |held: &super::Held| held.record <= next.record && !held.events.ends.is_empty();
             if next.record > self.stable || !speculation.certain(&next.on) || self.held.iter().any(untold) {
@@ -602,7 +622,7 @@ impl<O: Outside> Host<O> {
                 self.outside.snapshot(base.node.fork(), base.record);
                 self.counters.snapshots += 1;
             }
-        } else if wanted || speculation.journal.len() as u64 > self.config.limits.snapshot_bytes {
+        } else if wanted || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4) {
             speculation.journal.propose(State {
                 node: self.node.fork(),
                 own: self.self_inbox.clone(),
