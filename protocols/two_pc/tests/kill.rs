@@ -246,6 +246,16 @@ impl Harness {
         asked.and_then(|mut control| control.rows(table)).expect("rows")
     }
 
+    /// Whether nothing waits in a node that it has now.
+    fn has_told(&self, node: NodeIndex) -> bool {
+        let version = &self.versions[node.0 as usize];
+        let mut control =
+            Control::connect(version.as_ref(), self.cluster.deployment(), node).expect("it runs");
+        // What has waited for less than a millisecond shows no lag yet.
+        std::thread::sleep(Duration::from_millis(5));
+        control.stats().expect("stats").lag_ms == 0
+    }
+
     /// Waits until every request has ended and nothing is under way any more.
     fn settle(&mut self, round: u64) {
         let until = Instant::now() + Duration::from_secs(60);
@@ -259,7 +269,10 @@ impl Harness {
         loop {
             let left: Vec<(NodeIndex, &str, usize)> =
                 tables.iter().map(|&(node, table)| (node, table, self.rows(node, table).len())).collect();
-            if left.iter().all(|&(_, _, rows)| rows == 0) {
+            // Tables change at once, and the application is told when that is on the disks.
+            if left.iter().all(|&(_, _, rows)| rows == 0)
+                && (1..=PARTICIPANTS).all(|i| self.has_told(NodeIndex(i)))
+            {
                 return;
             }
             assert!(Instant::now() < until, "round {round}: transactions do not end: {left:?}");
