@@ -363,7 +363,11 @@ mod tests {
         }
         let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
         let [(_, clock), (_, waits)] = &troubles(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
-        assert!(clock.contains("days behind") && waits.ends_with("wait for it"), "{clock}; {waits}");
+        assert!(
+            clock.contains("days behind")
+                && waits.ends_with("; answers that rest on its last changes wait for it"),
+            "{clock}; {waits}"
+        );
     }
 
     #[test]
