@@ -72,7 +72,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         let down = launchers.flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect());
         let troubles = troubles(&rows, &down);
-        let well = troubles.is_empty() && rows.iter().all(Row::ready);
+        let well = is_well(&rows, &troubles);
         if !well && start.elapsed() < wait {
             continue;
         }
@@ -259,6 +259,12 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     troubles
 }
 
+/// Warnings do not count: they may last, and whoever upgrades one node after the other waits for this.
+fn is_well(rows: &[Row], troubles: &Troubles) -> bool {
+    let warns = |text| rows.iter().filter_map(Row::stats).any(|stats| stats.warnings.contains(text));
+    rows.iter().all(Row::ready) && troubles.iter().all(|(_, text)| warns(text))
+}
+
 /// What there is to say of a node's clock, if it tells it. Machines that keep sessions go by clocks, and so do leases.
 fn skewed(clock_ms: u64) -> Option<String> {
     let (off, how) = match SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(clock_ms)) {
@@ -368,6 +374,19 @@ mod tests {
                 && waits.ends_with("; answers that rest on its last changes wait for it"),
             "{clock}; {waits}"
         );
+    }
+
+    #[test]
+    fn a_warning_is_shown_and_fails_nothing() {
+        for alarms in [vec![], vec!["no leader".to_string()]] {
+            let mut rows = [up("a.0", &[])];
+            if let State::Up(stats) = &mut rows[0].state {
+                (stats.warnings, stats.alarms) = (vec!["it grows".into()], alarms.clone());
+            }
+            let troubles = troubles(&rows, &BTreeMap::new());
+            assert!(screen("p", &rows, &troubles).contains("a.0: it grows"));
+            assert_eq!(is_well(&rows, &troubles), alarms.is_empty());
+        }
     }
 
     #[test]

@@ -828,10 +828,10 @@ impl Relation {
     pub fn carried(&self, column: &str) -> usize {
         self.columns.iter().position(|c| c.name == column).expect("a timer's rows carry their durations")
     }
-    /// Whether it is `alarm(why: String)`, whose rows the node shows to whoever runs it.
+    /// Whether it is `alarm(why: String)` or `warning(why: String)`, whose rows the node shows to whoever runs it.
     pub fn is_alarm(&self) -> bool {
         let kept = matches!(self.kind, RelationKind::Table | RelationKind::View) && !self.ghost;
-        kept && self.name == "alarm" && self.columns.len() == 1
+        kept && matches!(&*self.name, "alarm" | "warning") && self.columns.len() == 1
     }
     /// Whether rows last for one tick only.
     pub fn is_event(&self) -> bool {

@@ -348,6 +348,8 @@ impl Driver {
                         store.supersede(by);
                     }
                     let Exit::CutOff { record } = exit else { return exit };
+                    // A disk that hangs may keep this process from ever saying why it ends.
+                    tracing::warn!(node = %self.name, "was cut off, and ends as soon as its disk has noted that");
                     let ended = self.host.outside.store.map_or(Ok(()), |store| store.end_at(record));
                     return ended.map_or_else(Exit::Store, |()| exit);
                 }

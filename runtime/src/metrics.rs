@@ -54,6 +54,8 @@ pub struct NodeStats {
     pub failing: Vec<CallStats>,
     /// What its rules say is wrong: the rows of `alarm`.
     pub alarms: Vec<String>,
+    /// What they say somebody should see to, though the node serves: the rows of `warning`.
+    pub warnings: Vec<String>,
     /// What it counted.
     pub counters: Counters,
 }
@@ -80,6 +82,8 @@ pub struct PeerStats {
     pub arbiter: bool,
     /// Whether the arbiter, which alone tells this, has cut it off.
     pub cut_off: bool,
+    /// Whether it has told the arbiter that its disk hangs.
+    pub stuck: bool,
 }
 
 /// The disk of a node's log.
@@ -117,7 +121,13 @@ impl PeerStats {
     /// What follows for the others from its being away: the end of a sentence, or nothing.
     pub fn missed(&self) -> &'static str {
         match self {
+            PeerStats { arbiter: true, connected: true, silent_ms: ..SLOW_MS, .. } => {
+                "; it is the arbiter, and cuts nobody off meanwhile; answers that rest on its last changes wait for it"
+            }
             PeerStats { arbiter: true, .. } => "; it is the arbiter, so all answers wait for it",
+            PeerStats { cut_off: true, stuck: true, .. } => {
+                "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder"
+            }
             PeerStats { cut_off: true, .. } => {
                 "; it was cut off, and the others go on without its last changes"
             }
@@ -150,7 +160,10 @@ impl NodeStats {
                 );
             }
         }
-        self.alarms.iter().for_each(|why| say(&format!("no more \"{why}\""), why.clone()));
+        self.alarms
+            .iter()
+            .chain(&self.warnings)
+            .for_each(|why| say(&format!("no more \"{why}\""), why.clone()));
         if self.in_doubt {
             let text = "its program has broken its own rules in a state that may be void: it works on nothing until the nodes that it rests on say";
             say("its program", text.into());
@@ -241,6 +254,7 @@ impl NodeStats {
         put("anabranch_uptime_seconds", "gauge", &[("", &seconds(self.uptime_ms))]);
         put("anabranch_pressed", "gauge", &[("", &u8::from(self.pressed))]);
         put("anabranch_alarms", "gauge", &[("", &self.alarms.len())]);
+        put("anabranch_warnings", "gauge", &[("", &self.warnings.len())]);
         put("anabranch_lag_seconds", "gauge", &[("", &seconds(self.lag_ms))]);
         if let Some(disk) = &self.disk {
             put("anabranch_disk_waiting_bytes", "gauge", &[("", &disk.waiting_bytes)]);

@@ -162,7 +162,11 @@ impl Client {
 
     /// Whether the shim of a transaction has not answered.
     fn silent(&self, id: Id) -> &AtomicBool {
-        &self.silent[instance_of(id.0.route(), self.silent.len() as u32) as usize]
+        &self.silent[self.shim_of(id)]
+    }
+
+    fn shim_of(&self, id: Id) -> usize {
+        instance_of(id.0.route(), self.silent.len() as u32) as usize
     }
 
     /// Leaves the shim of a transaction alone until it takes transactions.
@@ -171,18 +175,26 @@ impl Client {
             return;
         }
         let (shims, silent) = (self.briefly(), Arc::downgrade(&self.silent));
+        let shim = self.shim_of(id);
         tokio::spawn(async move {
+            let (began, mut told) = (Instant::now(), false);
             // Nobody needs to know when there is no client any more.
             while let Some(silent) = silent.upgrade() {
                 let client = Client { shims: shims.clone(), silent };
                 // Not that one itself: it would go on without what it had written.
-                let same = |other: &Id| std::ptr::eq(client.silent(*other), client.silent(id));
+                let same = |other: &Id| client.shim_of(*other) == shim;
                 let trial = std::iter::repeat_with(Id::draw).find(same).expect("there is no end of them");
-                if shims.begin(trial.0).await.is_ok() {
+                let Err(error) = shims.begin(trial.0).await.map_err(Error::from) else {
                     client.silent(id).store(false, Ordering::Relaxed);
+                    if told {
+                        tracing::info!("shim.{shim} takes transactions again");
+                    }
                     // It ends by itself, too.
                     let _ = shims.abort(trial.0).await;
                     return;
+                };
+                if began.elapsed() > TRYING && !std::mem::replace(&mut told, true) {
+                    tracing::warn!("shim.{shim} takes no transactions: {error}");
                 }
                 drop(client);
                 tokio::time::sleep(PAUSE).await;

@@ -110,7 +110,8 @@ pub fn unfit(key: &str) -> Option<String> {
 /// What is said of a value that was committed and is not there.
 pub fn lost(key: &str) -> String {
     format!(
-        "it took a value of {key:?} and has none now: what it acknowledged was lost, or has just been replaced; if this lasts, restart the nodes"
+        "storage took a value of {key:?} and has none now: see that all nodes have the same storage; if so, write the key anew, or restart \
+         all nodes after a crash of storage"
     )
 }
 
@@ -129,7 +130,7 @@ pub const ASTRAY: &str = "storage is not the one that this node began with: it h
 pub const APART: &str = "this node has other storage than most: see which is right (ANABRANCH_STORAGE), and restart the nodes that have the wrong one";
 
 /// What a shim says whose storage works, and takes seconds.
-pub const SLOW: &str = "storage takes more than 3 s for a read and a write: look at it, and at the way there; stop this node if it is the only one";
+pub const SLOW: &str = "storage takes more than 3 s for a read and a write: look at it, and at the way there; if other nodes do not say so, stop this one";
 
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {
@@ -172,7 +173,7 @@ anabranch::protocol! {
     request recorded_at(txn: Txn) -> (time: Option<u64>) else Refusal at shim;
     request figures() -> (commits: u64, kept: u64, superseded: u64, lag_ms: u64) else Refusal at collector;
 
-    call attend(asked_ms: u64) -> (name: Option<u128>) at shim;
+    call attend(asked_ms: u64) -> (name: Option<u128>, refused: Option<String>) at shim;
     call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
     call write(version: Version => pairs: Vec<(String, Bytes)>) -> () at shim;
     call record(version: Version => keys: Vec<String>) -> () at shim;
@@ -232,7 +233,7 @@ anabranch::protocol! {
             greet(me, now) @ c <~ collector(c);
             uses(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
         }
-        found(max(name)) <+ attend.done(_, name);
+        found(max(name)) <+ attend.done(_, name, _);
         table cut_off(=> why: String);
         cut_off(max(why)) <+ attend.failed(_, why), !attend.done(..);
         cut_off(_) <- attend.done(..);
@@ -251,9 +252,12 @@ anabranch::protocol! {
         unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
         unwell(String::from(APART)) <= outvoted(name), found(Some(name)), !cut_off(_);
         var took(ms: u64) = 0;
-        took(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, _);
+        var refused(why: Option<String>) = None;
+        took(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, ..);
+        refused(max(why)) <+ attend.done(_, _, why);
         view alarm(why: String);
-        alarm(String::from(SLOW)) <= took(ms), !cut_off(_), if ms > 3000;
+        alarm(String::from(SLOW)) <= took(ms), refused(None), !cut_off(_), if ms > 3000;
+        alarm(format!("its commits wait, since storage takes no writes: {why}")) <= refused(Some(why)), !cut_off(_);
         alarm(format!("it takes no transactions: {why}")) <= unwell(why);
         alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
         alarm(String::from(LOADS)) <= loading(_), !ready(_);
@@ -262,7 +266,7 @@ anabranch::protocol! {
         table ready(yes: bool);
         table loading(after: Version);
         timer reload(after: Version) every 1s..5s while loading(after);
-        on attend.done(_, Some(name)), !home(_), if expected[].unwrap_or(name) == name {
+        on attend.done(_, Some(name), _), !home(_), if expected[].unwrap_or(name) == name {
             home(max(name)) <+;
             loading((0, 0)) <=;
             list((0, 0)) <~;
@@ -365,6 +369,12 @@ anabranch::protocol! {
         refuse get(req, Refusal::Again) <~ got(req, key, version, None), if version.0 > 0, !newest(key, version);
         refuse get(req, Refusal::Storage(lost(&key))) <~ got(req, key, version, None), if version.0 > 0, newest(key, version);
         waits(req, ..) <- got(req, ..);
+        table lacks(key: String, version: Version);
+        lacks(key, version) <= got(_, key, version, None), if version.0 > 0, newest(key, version);
+        lacks(key, version) <- got(_, key, version, Some(_));
+        lacks(key, version) <- probe(), lacks(key, version), !newest(key, version);
+        view lacking(min(key)) <= lacks(key, _);
+        alarm(lost(&key)) <= lacking(key);
         event unread(key: String, version: Version, why: Refusal);
         unread(key, version, Refusal::Unfit(why)) <= fetch.done(key, version, Err(why));
         unread(key, version, Refusal::Storage(why)) <= fetch.failed(key, version, why);
@@ -505,9 +515,10 @@ anabranch::protocol! {
         greeted(s, now_ms()) <+ greet(s, _);
         missing(s) <= overdue(s, _), !greet(s, _);
         missing(s) <- greet(s, _);
-        view alarm(why: String);
-        alarm(format!("nothing is deleted from storage until shim.{} is back; to do without it, or without empty seats, change `instances`", s.index())) <=
+        view warning(why: String);
+        warning(format!("nothing is deleted from storage until shim.{} is back; to do without it, or without empty seats, change `instances`", s.index())) <=
             missing(s);
+        view alarm(why: String);
         alarm(String::from(ASTRAY)) <= astray(_);
         alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= apart(s), !astray(_);
 

@@ -268,15 +268,15 @@ impl Versions {
         self.name().await
     }
 
-    /// The same for a shim, which leaves a sign that it is at work.
-    pub async fn attend(&self) -> io::Result<Option<u128>> {
+    /// The same for a shim, which leaves a sign that it is at work; and why storage took none, as one that is full and can still be read.
+    pub async fn attend(&self) -> io::Result<(Option<u128>, Option<String>)> {
         let (began, [_, shims]) = (Instant::now(), signs());
-        let found = self.name().await?;
-        // Storage that is full takes none, and can still be read.
-        if found.is_some() && self.storage.write(vec![(shims, Bytes::default())]).await.is_ok() {
+        let Some(name) = self.name().await? else { return Ok((None, None)) };
+        let signed = self.storage.write(vec![(shims, Bytes::default())]).await;
+        if signed.is_ok() {
             *self.signed.lock().unwrap_or_else(PoisonError::into_inner) = Some(began);
         }
-        Ok(found)
+        Ok((Some(name), signed.err().map(|error| error.to_string())))
     }
 
     /// Whether storage was exported while this process was paused or cut off. An export waits for signs, so after a recent one nobody need ask.
@@ -295,13 +295,8 @@ impl Versions {
             return Ok(Some(value));
         }
         let value = self.storage.read(vec![name.clone()]).await?.pop().flatten();
-        match &value {
-            Some(value) if version.0 > 0 => self.cache().put(name, value.clone()),
-            // Nodes give up a version before it is deleted, so they hardly ever ask for one that has just gone.
-            None if version.0 > 0 => {
-                drop(self.has_lost(&format!("a value of {key:?} that it had acknowledged")))
-            }
-            _ => {}
+        if let Some(value) = value.clone().filter(|_| version.0 > 0) {
+            self.cache().put(name, value);
         }
         Ok(value)
     }
@@ -412,15 +407,13 @@ impl Versions {
     /// # Errors
     /// If there is none and storage takes no writes: the record may be among those that it has begun and holds back, as for a standby.
     pub async fn find(&self, txn: u128) -> io::Result<Option<Version>> {
-        let [_, shims] = signs();
-        let takes = match self.name().await? {
-            Some(_) => self.storage.write(vec![(shims, Bytes::default())]).await,
-            None => Ok(()),
-        };
+        let (_, refused) = self.attend().await?;
         let mut after = commits();
         loop {
             let names = self.storage.list(commits(), after, PAGE).await?;
-            let Some(last) = names.last() else { return takes.map(|()| None) };
+            let Some(last) = names.last() else {
+                return refused.map_or(Ok(None), |why| Err(io::Error::other(why)));
+            };
             let mut versions = names.iter().filter_map(|name| version(name.strip_prefix(&commits())?));
             if let Some(found) = versions.find(|version| version.1 == txn) {
                 return Ok(Some(found));

@@ -7,6 +7,7 @@ use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, instance_of};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
+use anabranch::metrics::NodeStats;
 use anabranch::{Bytes, Data};
 use anabranch_read_atomic::client::{Client, Error, Transaction};
 use anabranch_read_atomic::http;
@@ -550,9 +551,34 @@ fn nothing_is_unrecorded_while_storage_takes_no_writes() {
             self.0.list(prefix, after, most)
         }
     }
-    let storage = Held(Memory::default());
+    let storage = Arc::new(Held(Memory::default()));
     storage.0.all().insert(format!("{OWN}name"), "abc".into());
-    assert!(runtime().block_on(Versions::new(Arc::new(storage), 0).find(7)).is_err());
+    assert!(runtime().block_on(Versions::new(storage.clone(), 0).find(7)).is_err());
+    // It is tried for seconds, and is not slow.
+    let service = Service::start(storage, 1, 0).expect("start");
+    alarms(&service, 0, &["its commits wait, since storage takes no writes: no standby"]);
+}
+
+#[test]
+fn a_value_that_is_lost_is_told_until_it_is_written_anew() {
+    let storage = Arc::new(Memory::default());
+    let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(100));
+    let service = Service::start_with(storage.clone(), 1, 0, quick).expect("start");
+    let runtime = runtime();
+    let client = runtime.block_on(service.client()).expect("connect");
+    let write = async || {
+        let transaction = client.begin().await.expect("begin");
+        put(&transaction, &[("a", "1")]).await;
+        transaction.commit().await.expect("commit");
+    };
+    runtime.block_on(write());
+    storage.all().retain(|name, _| !name.ends_with("/a"));
+    let read = runtime.block_on(async { client.begin().await?.get("a").await });
+    let lost = anabranch_read_atomic::lost("a");
+    assert_eq!(read, Err(Error::Storage(lost.clone())));
+    alarms(&service, 0, &[&lost]);
+    runtime.block_on(write());
+    alarms(&service, 0, &[]);
 }
 
 #[test]
@@ -560,9 +586,10 @@ fn the_collector_says_for_whom_deletion_waits() {
     let mut service = service(&[("survey_every", 100)]);
     service.nodes().crash(NodeIndex(1));
     let waits = "nothing is deleted from storage until shim.1 is back; to do without it, or without empty seats, change `instances`";
-    alarms(&service, 2, &[waits]);
+    // An empty seat is missed for ever, and must not keep the collector from being ready.
+    says(&service, 2, &[], &[waits]);
     service.nodes().restart(NodeIndex(1)).expect("restart");
-    alarms(&service, 2, &[]);
+    says(&service, 2, &[], &[]);
 }
 
 /// Storage crashes between the versions of a commit and its record, and comes back without them.
@@ -677,12 +704,23 @@ fn a_shim_with_other_storage_is_outvoted() {
 /// Waits until a node's alarms are these.
 #[track_caller]
 fn alarms(service: &Service, node: u32, expected: &[&str]) {
+    until(service, node, |stats| stats.alarms == expected);
+}
+
+/// The same for its warnings, too.
+#[track_caller]
+fn says(service: &Service, node: u32, alarms: &[&str], warnings: &[&str]) {
+    until(service, node, |stats| stats.alarms == alarms && stats.warnings == warnings);
+}
+
+#[track_caller]
+fn until(service: &Service, node: u32, holds: impl Fn(&NodeStats) -> bool) {
     let mut control =
         Control::connect(read_atomic::protocol(), service.deployment(), NodeIndex(node)).expect("connect");
     let began = Instant::now();
     loop {
-        let said = control.stats().expect("stats").alarms;
-        if said == expected {
+        let said = control.stats().expect("stats");
+        if holds(&said) {
             return;
         }
         assert!(began.elapsed() < Duration::from_secs(30), "{said:?}");

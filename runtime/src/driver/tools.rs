@@ -74,12 +74,13 @@ impl Driver {
             full: self.host.is_full(),
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
-            alarms: self.alarms(),
+            alarms: self.said("alarm"),
+            warnings: self.said("warning"),
             counters,
         }
     }
 
-    fn alarms(&self) -> Vec<String> {
+    fn said(&self, view: &str) -> Vec<String> {
         let text = |row: Value| match &row {
             Value::Tuple(columns) => match &columns[..] {
                 [Value::Str(why)] => Some(why.to_string()),
@@ -87,7 +88,7 @@ impl Driver {
             },
             _ => None,
         };
-        self.host.node().some_rows("alarm", 0, ALARMS).into_iter().flatten().filter_map(text).collect()
+        self.host.node().some_rows(view, 0, ALARMS).into_iter().flatten().filter_map(text).collect()
     }
 
     fn rows(&self, name: &str, skip: usize, shape: &str, brief: bool) -> Vec<u8> {
@@ -137,6 +138,7 @@ fn peer(seen: &Seen<'_>) -> PeerStats {
         awaited: seen.awaited,
         arbiter: seen.arbiter,
         cut_off: seen.cut_off,
+        stuck: seen.stuck,
     }
 }
 

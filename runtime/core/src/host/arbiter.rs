@@ -99,7 +99,12 @@ impl Arbiter {
 
     /// Whether this node has cut off another one, which has not come back since.
     pub fn has_cut_off(&self, node: u32) -> bool {
-        self.cuts.contains_key(&node)
+        self.cuts.contains_key(&node) && !self.pending.contains(&node)
+    }
+
+    /// Whether the last that a node has reported is that its disk hangs.
+    pub fn is_stuck(&self, node: u32) -> bool {
+        self.stuck.contains(&node)
     }
 
     /// Whether nobody may hear of this node's log yet.
@@ -197,6 +202,7 @@ impl Speculation {
             return Ok(Some(if self.breaks(Breach::Stale) { vouches(&said) } else { about(peer, known) }));
         }
         self.arbiter.cuts.remove(&peer);
+        self.arbiter.stuck.remove(&peer);
         self.arbiter.heard.insert(peer);
         self.learn(peer, said);
         Ok(Some(vouches(&self.known[peer as usize])))
@@ -268,19 +274,11 @@ impl<O: Outside> Host<O> {
             if !arbiter.decides {
                 return;
             }
-            let stuck = arbiter.stuck.remove(&peer);
-            if (stuck || silent >= arbiter.after)
+            if (arbiter.is_stuck(peer) || silent >= arbiter.after)
                 && arbiter.heard.contains(&peer)
                 && !self.peers[peer as usize].absent
             {
-                let why = if stuck { "its disk hangs" } else { "it is silent" };
                 speculation.cut_off(peer);
-                let record = speculation.arbiter.cuts[&peer].stable;
-                tracing::warn!(
-                    node = %self.name(), peer = %self.peer_name(peer), silent_ms = silent.as_millis() as u64,
-                    "cut off after record {record} of its log, since {why}: the others go on without what it did later"
-                );
-                self.counters.cut_off += 1;
             }
         }
     }
@@ -293,8 +291,14 @@ impl<O: Outside> Host<O> {
             for node in std::mem::take(&mut arbiter.pending) {
                 let Some(speculation) = &mut self.speculation else { return };
                 let cut = speculation.arbiter.cuts[&node].clone();
-                let said = about(node, &cut);
+                let (said, record) = (about(node, &cut), cut.stable);
+                let why = if speculation.arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
                 speculation.learn(node, cut);
+                tracing::warn!(
+                    node = %self.name(), peer = %self.peer_name(node),
+                    "cut off after record {record} of its log, since {why}: the others go on without what it did later"
+                );
+                self.counters.cut_off += 1;
                 self.tell_all(&said);
             }
         }
@@ -342,7 +346,7 @@ impl<O: Outside> Host<O> {
             self.leaves = true;
             return Ok(());
         }
-        if let Some(cut) = arbiter.cuts.get(&node).filter(|_| !arbiter.pending.contains(&node)) {
+        if let Some(cut) = arbiter.cuts.get(&node).filter(|_| arbiter.has_cut_off(node)) {
             let ends = cut.ends.clone();
             self.vacate(node, ends);
             return Ok(());

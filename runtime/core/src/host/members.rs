@@ -16,6 +16,9 @@ use crate::session::frame::{Header, Kind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// Who supersedes a node whose seat was changed.
+pub(super) const DEPLOYMENT: &str = "the deployment";
+
 impl<O: Outside> Host<O> {
     /// Which seats are empty, and where nodes are that have moved.
     pub fn directory(&self) -> &Directory {
@@ -78,7 +81,7 @@ impl<O: Outside> Host<O> {
         }
         self.ready |= self.has_met_all();
         match left || self.config.incarnation < self.config.directory.since(me) {
-            true => Err(Exit::Superseded { by: "the deployment".into() }),
+            true => Err(Exit::Superseded { by: DEPLOYMENT.into() }),
             false => Ok(()),
         }
     }

@@ -828,6 +828,7 @@ impl<O: Outside> Host<O> {
             awaited: self.waits_for().any(|other| other == node.0),
             arbiter: arbiter.is_some_and(|arbiter| arbiter.other() == Some(node.0)),
             cut_off: arbiter.is_some_and(|arbiter| arbiter.has_cut_off(node.0)),
+            stuck: arbiter.is_some_and(|arbiter| arbiter.is_stuck(node.0)),
             absent: peer.absent,
         }
     }
@@ -859,6 +860,8 @@ pub struct Seen<'a> {
     pub arbiter: bool,
     /// This node, the arbiter, has cut it off.
     pub cut_off: bool,
+    /// It has told this node, the arbiter, that its disk hangs.
+    pub stuck: bool,
     /// The deployment has no such node now.
     pub absent: bool,
 }
@@ -868,6 +871,9 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
         match self {
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
             Exit::GivenUp { by } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
+            Exit::Superseded { by } if by == members::DEPLOYMENT => f.write_str(
+                "this node was removed, or goes on at another address (`anabranch member`): stop whatever starts it here again",
+            ),
             Exit::Superseded { by } => {
                 write!(
                     f,
