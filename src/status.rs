@@ -24,6 +24,9 @@ const SILENT: Duration = Duration::from_secs(3);
 /// A clock that is so far from this machine's is told.
 const SKEW: Duration = Duration::from_secs(60);
 
+/// How it begins that nobody listens; a node that refuses to talk needs no start.
+const NOTHING: &str = "nothing at";
+
 type Answer = std::result::Result<NodeStats, String>;
 
 /// Runs the command.
@@ -119,7 +122,7 @@ fn ask(path: &Path, protocol: &'static dyn Protocol, node: NodeIndex, tell: &Sen
 fn words(error: AskError) -> String {
     match error {
         AskError::Connect(ConnectError::Unreachable { node, reason }) => {
-            format!("nothing at {node}: {reason}")
+            format!("{NOTHING} {node}: {reason}")
         }
         error => error.to_string(),
     }
@@ -236,6 +239,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                     "it ended, and `deploy` keeps starting it again, which helps when this is mended: {how}"
                 ));
             }
+            (State::Down(error), None) if !error.starts_with(NOTHING) => say(error.clone()),
             (State::Down(error), None) => {
                 say(format!("{error}; start it, or see what the log of whoever supervises it says"));
             }
@@ -286,8 +290,10 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     let mixed = versions.len() > 1;
     // During an upgrade each row has its own.
     let version = versions.first().filter(|_| !mixed).map_or(String::new(), |v| format!(", version {v}"));
+    let arbiter = up.iter().flat_map(|stats| &stats.peers).find(|peer| peer.arbiter);
+    let arbiter = arbiter.map_or(String::new(), |peer| format!(", arbiter {}", peer.node));
     let mut out = format!(
-        "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}\n\n",
+        "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n\n",
         rows.iter().filter(|row| row.ready()).count(),
         rows.len(),
         rows.iter().filter_map(|row| row.rate).sum::<u64>(),

@@ -178,7 +178,7 @@ impl NodeStats {
                     "{name} fell too far behind, and messages to it were dropped: it must be restarted"
                 );
                 say(name, text);
-            } else if !peer.connected && peer.silent_ms >= SLOW_MS {
+            } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
                 let refused = match &self.counters.refused_reason {
                     reason if reason.is_empty() => String::new(),
                     reason => format!(" (the last connection refused: {reason})"),

@@ -175,12 +175,12 @@ anabranch::protocol! {
 
     call attend(asked_ms: u64) -> (name: Option<u128>, refused: Option<String>) at shim;
     call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
-    call write(version: Version => pairs: Vec<(String, Bytes)>) -> () at shim;
-    call record(version: Version => keys: Vec<String>) -> () at shim;
+    call write(version: Version => home: Option<u128>, pairs: Vec<(String, Bytes)>) -> () at shim;
+    call record(version: Version => home: Option<u128>, keys: Vec<String>) -> () at shim;
     call list(after: Version) -> (found: Records) at shim;
     call find(txn: Txn) -> (version: Option<Version>) at shim;
     call claim(first: bool) -> (name: Option<u128>) at collector;
-    call survey(after: Version, awaited: Vec<Version>) -> (found: Records) at collector;
+    call survey(after: Version, awaited: Vec<Version>) -> (found: Records, refused: Option<String>) at collector;
     call erase(version: Version => keys: Vec<String>, by: Vec<Version>) -> () at collector;
     call sweep(before: u64) -> (removed: u64) at collector;
 
@@ -403,10 +403,10 @@ anabranch::protocol! {
         attempt(txn, version) <= again(txn), committing(txn, version);
         event batch(txn: Txn, version: Version => pairs: Vec<(String, Bytes)>);
         batch(txn, version, collect((key, value))) <= attempt(txn, version), buffer(txn, key, value);
-        write(version, pairs) <~ batch(_, version, pairs);
+        write(version, home[], pairs) <~ batch(_, version, pairs);
         event stored(txn: Txn, version: Version => keys: Vec<String>);
         stored(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);
-        record(version, keys) <~ stored(_, version, keys);
+        record(version, home[], keys) <~ stored(_, version, keys);
         event recorded(txn: Txn, version: Version => keys: Vec<String>);
         recorded(txn, version, collect(key)) <= record.done((_, txn)), committing(txn, version), buffer(txn, key, _);
         learned(version, keys) <= recorded(_, version, keys);
@@ -543,7 +543,7 @@ anabranch::protocol! {
         }
         survey(after, awaits[].unwrap_or_default()) <~ look(), cursor(_, after);
         event page_of(whole: bool, after: Version, found: Records);
-        page_of(whole, after, found) <= survey.done(after, _, found), cursor(whole, after);
+        page_of(whole, after, found) <= survey.done(after, _, found, _), cursor(whole, after);
         event moved(whole: bool, to: Version);
         moved(whole, read_on(after, &found, whole, overlap)) <= page_of(whole, after, found);
         cursor(whole, max(to)) <+ moved(whole, to);
@@ -607,7 +607,8 @@ anabranch::protocol! {
         table trouble(why: String);                  // that looking at storage meets
         trouble(why) <= survey.failed(_, _, why);
         trouble(String::from(ASTRAY)) <= look(), astray(_);
-        trouble(_) <- survey.done(..), !astray(_);
+        trouble(why) <= survey.done(_, _, _, Some(why));
+        trouble(_) <- survey.done(_, _, _, None), !astray(_);
         view worst(max(why)) <= trouble(why);
         reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !worst(_), commits_heard(n), lag(ms);
         refuse figures(req, Refusal::Storage(why)) <~ figures(req), worst(why);

@@ -40,6 +40,11 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>
 /// A name and its new value; none if it is to be removed.
 pub type Change = (String, Option<Bytes>);
 
+/// Storage that is full still takes such changes, which make room: they are kept apart from writes, and do not fail with them.
+fn only_removes(changes: &[Change]) -> bool {
+    changes.iter().all(|(_, value)| value.is_none())
+}
+
 /// An engine. Names are text without a zero byte; they sort by their bytes.
 ///
 /// What has been written and acknowledged is found by every later read and listing, and survives crashes of this process and,
@@ -62,7 +67,7 @@ pub trait Storage: Send + Sync + 'static {
     fn trouble(&self) -> Option<String> {
         None
     }
-    /// Whether a write has failed lately: a server may have started again, and lack what it had just acknowledged.
+    /// Whether anything has failed lately: a server may have started again, and lack what it had just acknowledged.
     fn faltered(&self) -> bool {
         false
     }
@@ -148,6 +153,7 @@ pub struct Patient {
     storage: Arc<dyn Storage>,
     reads: Health,
     writes: Health,
+    deletes: Health,
 }
 
 /// Whether something works.
@@ -178,7 +184,7 @@ impl Patient {
     /// The same storage, tried again and again.
     pub fn new(storage: Arc<dyn Storage>) -> Patient {
         let health = |what| Health { what, fails: Mutex::default(), faltered: Mutex::default() };
-        Patient { storage, reads: health("reads"), writes: health("writes") }
+        Patient { storage, reads: health("reads"), writes: health("writes"), deletes: health("deletes") }
     }
 }
 
@@ -233,8 +239,14 @@ impl Storage for Patient {
         fails.as_ref().filter(|(_, at, _)| at.elapsed() < STILL).map(|(.., why)| why.clone())
     }
     fn faltered(&self) -> bool {
-        let at = self.writes.faltered.lock().unwrap_or_else(PoisonError::into_inner);
-        at.is_some_and(|at| at.elapsed() < LATELY)
+        // Whatever comes first meets the crash.
+        [&self.reads, &self.writes, &self.deletes].iter().any(|health| {
+            health
+                .faltered
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .is_some_and(|at| at.elapsed() < LATELY)
+        })
     }
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         Box::pin(self.reads.attempts(0, move || self.storage.read(names.clone())))
@@ -244,7 +256,8 @@ impl Storage for Patient {
         let anew = |name: &str| name.strip_prefix(OWN).is_some_and(|rest| !rest.contains('/'));
         let new = changes.iter().filter(|(name, _)| !anew(name));
         let bytes = new.filter_map(|(_, value)| value.as_ref()).map(|value| value.len()).sum();
-        Box::pin(self.writes.attempts(bytes, move || self.storage.change(changes.clone())))
+        let health = if only_removes(&changes) { &self.deletes } else { &self.writes };
+        Box::pin(health.attempts(bytes, move || self.storage.change(changes.clone())))
     }
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
         Box::pin(self.reads.attempts(0, move || self.storage.list(prefix.clone(), after.clone(), most)))

@@ -5,6 +5,7 @@
 //! | `anabranch/data/VERSION/KEY` | a version of a key | when its transaction commits |
 //! | `anabranch/commit/VERSION` | the keys that the transaction wrote | when storage has all of them: then it has happened |
 //! | `anabranch/name` | a random number, by which nodes know that they have the same storage | when a collector finds none |
+//! | `anabranch/void` | commits that were under way at an export: their records do not count | by [`Versions::export`] |
 //! | `anabranch/shims` | nothing: an export sees by it that shims are at work | every few seconds |
 //! | `anabranch/alive` | whose collector is at work | every few seconds, which also shows whether storage takes anything |
 //! | `KEY` | what was there before | never, but by [`Versions::export`] |
@@ -43,6 +44,11 @@ fn alive() -> String {
 /// See [`Versions::claim`].
 fn name() -> String {
     format!("{OWN}name")
+}
+
+/// See [`Versions::close`].
+fn void() -> String {
+    format!("{OWN}void")
 }
 
 /// What nodes write again and again while they are at work: the collector, and shims.
@@ -102,11 +108,13 @@ pub struct Versions {
     surveys: AtomicU64,
     /// What the collector leaves under [`alive`].
     me: Bytes,
-    /// When a shim last began to leave a sign that storage took.
-    signed: Mutex<Option<Instant>>,
+    /// In which storage a shim has last left a sign, and when it began to.
+    signed: Mutex<Option<(u128, Instant)>>,
     /// Whether a commit that was acknowledged is not there.
     forgot: AtomicBool,
-    /// Whether the log says that storage has lost something, …
+    /// Whether another service has been seen.
+    met: AtomicBool,
+    /// Whether the log says that storage has lost something.
     lost: AtomicBool,
     /// In so many surveys there must be no sign of others until they are taken to have gone.
     shared: AtomicU64,
@@ -201,6 +209,7 @@ impl Versions {
             me: format!("{:016x}", RandomState::new().hash_one(0)).into(),
             signed: Mutex::default(),
             forgot: AtomicBool::new(false),
+            met: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             shared: AtomicU64::new(0),
         }
@@ -250,7 +259,7 @@ impl Versions {
     }
 
     /// The name of this storage, if it has one.
-    async fn name(&self) -> io::Result<Option<u128>> {
+    pub async fn name(&self) -> io::Result<Option<u128>> {
         let Some(text) = self.storage.read(vec![name()]).await?.pop().flatten() else { return Ok(None) };
         let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
         let wrong =
@@ -274,15 +283,27 @@ impl Versions {
         let Some(name) = self.name().await? else { return Ok((None, None)) };
         let signed = self.storage.write(vec![(shims, Bytes::default())]).await;
         if signed.is_ok() {
-            *self.signed.lock().unwrap_or_else(PoisonError::into_inner) = Some(began);
+            *self.signed.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, began));
         }
         Ok((Some(name), signed.err().map(|error| error.to_string())))
     }
 
-    /// Whether storage was exported while this process was paused or cut off. An export waits for signs, so after a recent one nobody need ask.
-    async fn is_exported(&self) -> io::Result<bool> {
+    /// Fails unless storage has this name: it may have been exported while this process was paused or cut off. An export waits for signs, so
+    /// after a recent one nobody need ask.
+    async fn is_at(&self, home: Option<u128>) -> io::Result<()> {
         let signed = *self.signed.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(signed.is_some_and(|at| at.elapsed() >= SIGNS) && self.name().await?.is_none())
+        let lately = signed.is_some_and(|(name, at)| Some(name) == home && at.elapsed() < SIGNS);
+        if lately || self.name().await? == home { Ok(()) } else { Err(io::Error::other(ASTRAY)) }
+    }
+
+    /// Commits whose records do not count.
+    async fn void(&self) -> io::Result<Vec<Version>> {
+        let Some(value) = self.storage.read(vec![void()]).await?.pop().flatten() else {
+            return Ok(Vec::new());
+        };
+        let wrong =
+            |error: WireError| format!("{} holds nothing that an export has written: {error}", void());
+        Vec::decode_all(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, wrong(error)))
     }
 
     /// A version of a key. What was there before may be changed by others, so it is not kept in memory.
@@ -301,12 +322,15 @@ impl Versions {
         Ok(value)
     }
 
-    /// Writes what a transaction wrote. Nobody sees it before its record is there.
-    pub async fn write(&self, version: Version, pairs: Vec<(String, Bytes)>) -> io::Result<()> {
+    /// Writes what a transaction wrote, into the storage of this name. Nobody sees it before its record is there.
+    pub async fn write(
+        &self,
+        version: Version,
+        home: Option<u128>,
+        pairs: Vec<(String, Bytes)>,
+    ) -> io::Result<()> {
         let _under_way = UnderWay::new(&self.writes);
-        if self.is_exported().await? {
-            return Err(io::Error::other(ASTRAY));
-        }
+        self.is_at(home).await?;
         let named: Vec<_> = pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
         self.storage.write(named.clone()).await?;
         let mut cache = self.cache();
@@ -315,20 +339,15 @@ impl Versions {
     }
 
     /// Makes it happen.
-    pub async fn record(&self, version: Version, keys: Vec<String>) -> io::Result<()> {
+    pub async fn record(&self, version: Version, home: Option<u128>, keys: Vec<String>) -> io::Result<()> {
         let _under_way = UnderWay::new(&self.writes);
         let mut value = Vec::new();
         keys.encode(&mut value);
         let (name, value) = (record_name(version), Bytes::from(value));
-        if self.is_exported().await? {
-            return Err(io::Error::other(ASTRAY));
-        }
+        self.is_at(home).await?;
         self.storage.write(vec![(name.clone(), value.clone())]).await?;
-        // Nobody would read it there; and whoever moves in again would take it for newer than what was written directly since.
-        if self.is_exported().await? {
-            self.forget(&[(version, keys)]).await?;
-            return Err(io::Error::other(ASTRAY));
-        }
+        // An export that has not seen it has made it void.
+        self.is_at(home).await?;
         self.cache().put(name, value);
         if self.storage.faltered() { self.mend(version, &keys).await } else { Ok(()) }
     }
@@ -359,6 +378,8 @@ impl Versions {
                 // Left out, it could be half of what somebody sees: nothing goes on before a person has looked.
                 found.push(read_record(name, &value).inspect_err(|error| tracing::error!("{error}"))?);
             }
+            let void = self.void().await?;
+            found.retain(|(version, _)| !void.contains(version));
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -366,8 +387,12 @@ impl Versions {
     }
 
     /// The same for the collector, which asks all the time: that shows whether storage takes anything, and whether it still has what it
-    /// acknowledged. `awaited` must be there, the oldest first.
-    pub async fn survey(&self, after: Version, awaited: Vec<Version>) -> io::Result<Records> {
+    /// acknowledged. `awaited` must be there, the oldest first. Gives why storage takes no writes, too: deleting may be what helps then.
+    pub async fn survey(
+        &self,
+        after: Version,
+        awaited: Vec<Version>,
+    ) -> io::Result<(Records, Option<String>)> {
         let awaited = awaited.into_iter().take(AWAITED).map(record_name);
         let mut found = self.storage.read(awaited.chain([alive()]).collect()).await?;
         let last = found.pop().flatten();
@@ -377,12 +402,18 @@ impl Versions {
         let forgot = self.forgot.load(Ordering::Relaxed);
         // Until it has taken that, it is asked each time. Who slept while storage was exported leaves nothing there.
         let surveys = self.surveys.load(Ordering::Relaxed);
-        if surveys.is_multiple_of(REFRESH) && !forgot {
-            self.storage.write(vec![(alive(), self.me.clone())]).await?;
+        // Another service is the likely cause of a loss, and has to be told of for as long as it runs.
+        let signs = !forgot || self.met.load(Ordering::Relaxed);
+        if surveys.is_multiple_of(REFRESH)
+            && signs
+            && let Err(error) = self.storage.write(vec![(alive(), self.me.clone())]).await
+        {
+            return Ok((self.list(after).await?, Some(error.to_string())));
         }
         self.surveys.fetch_add(1, Ordering::Relaxed);
         // An older copy of storage has the sign of an earlier collector.
-        let others = surveys > REFRESH && !forgot && last.is_some_and(|last| last != self.me);
+        let others = surveys > REFRESH && signs && last.is_some_and(|last| last != self.me);
+        self.met.fetch_or(others, Ordering::Relaxed);
         let before = self.shared.load(Ordering::Relaxed);
         let left = if others { GONE } else { before.saturating_sub(1) };
         self.shared.store(left, Ordering::Relaxed);
@@ -396,10 +427,13 @@ impl Versions {
                 return Err(io::Error::other(SHARED));
             }
         }
-        if forgot {
-            return Err(self.has_lost("transactions that it had acknowledged, or they were exported, or a node has other storage than the rest"));
+        match (forgot, signs) {
+            (false, _) => Ok((self.list(after).await?, None)),
+            (true, true) => Err(self.has_lost("transactions, which another service that used it may have deleted")),
+            (true, false) => Err(self.has_lost(
+                "transactions that it had acknowledged, or they were exported, or a node has other storage than the rest",
+            )),
         }
-        self.list(after).await
     }
 
     /// The version that a transaction has committed.
@@ -415,8 +449,12 @@ impl Versions {
                 return refused.map_or(Ok(None), |why| Err(io::Error::other(why)));
             };
             let mut versions = names.iter().filter_map(|name| version(name.strip_prefix(&commits())?));
-            if let Some(found) = versions.find(|version| version.1 == txn) {
-                return Ok(Some(found));
+            if let Some(found) = versions.rfind(|version| version.1 == txn) {
+                // In this order: an export takes the name away before it decides what is void.
+                self.name().await?.ok_or_else(|| io::Error::other(ASTRAY))?;
+                if !self.void().await?.contains(&found) {
+                    return Ok(Some(found));
+                }
             }
             after = last.clone();
         }
@@ -470,9 +508,6 @@ impl Versions {
 
     /// Writes the newest value of each key under the key itself, and then deletes all transactions. Gives the number of keys.
     ///
-    /// Versions without a record stay until they are old, as in [`Versions::sweep`]: a node that was paused amid a commit may still write that
-    /// record, and would name values that nobody has.
-    ///
     /// # Errors
     /// If nodes still use this storage.
     pub async fn export(&self) -> io::Result<u64> {
@@ -490,7 +525,7 @@ impl Versions {
             );
             records.extend(found);
         }
-        let seen = records.last().map_or((0, 0), |(version, _)| *version);
+        let seen: BTreeSet<Version> = records.iter().map(|(version, _)| *version).collect();
         // Those of which nothing is newest go first, and the others in their order: whoever is interrupted leaves no older value newest.
         let (last, first): (Records, Records) =
             records.into_iter().partition(|(version, keys)| keys.iter().any(|key| newest[key] == *version));
@@ -526,13 +561,13 @@ impl Versions {
         if used {
             tokio::time::sleep(SIGNS.saturating_sub(began.elapsed())).await;
         }
-        if self.is_signed().await? || !self.list(seen).await?.is_empty() {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let settled = micros(now.saturating_sub(SETTLED));
+        if self.is_signed().await? || !self.close(&seen, settled).await? {
             return Err(io::Error::other(
                 "nodes still use this storage, and nothing was deleted\n  help: stop them, and export again",
             ));
         }
-        // A node that was paused until now takes no transactions when it misses this.
-        self.storage.remove(vec![name()]).await?;
         for some in first.chunks(PAGE) {
             self.forget(some).await?;
         }
@@ -547,9 +582,37 @@ impl Versions {
             self.forget(some).await?;
             rest = others;
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.sweep(micros(now.saturating_sub(SETTLED))).await?;
+        self.sweep(settled).await?;
         Ok(keys.len() as u64)
+    }
+
+    /// Sees to it that no commit ever counts but these, unless there is another one already: then nothing is changed.
+    ///
+    /// A node that misses the name begins and acknowledges none. But a record may be on its way, and would count for newer than what
+    /// is exported: so those that have versions and no record are noted as void, until they are `settled`.
+    async fn close(&self, seen: &BTreeSet<Version>, settled: u64) -> io::Result<bool> {
+        let named = self.storage.read(vec![name()]).await?.pop().flatten();
+        self.storage.remove(vec![name()]).await?;
+        let (mut after, mut begun) = (data(), BTreeSet::new());
+        loop {
+            let names = self.storage.list(data(), after, PAGE).await?;
+            let Some(last) = names.last() else { break };
+            after = last.clone();
+            let versions = names.iter().filter_map(|name| version(name.strip_prefix(&data())?));
+            begun.extend(versions.filter(|version| !seen.contains(version)));
+        }
+        let before = self.void().await?;
+        let others = begun.iter().filter(|version| !before.contains(version));
+        if self.storage.read(others.copied().map(record_name).collect()).await?.iter().any(Option::is_some) {
+            self.storage.change(vec![(name(), named)]).await?;
+            return Ok(false);
+        }
+        self.storage.remove(before.into_iter().map(record_name).collect()).await?;
+        let young: Vec<Version> = begun.into_iter().filter(|version| version.0 >= settled).collect();
+        let mut value = Vec::new();
+        young.encode(&mut value);
+        self.storage.change(vec![(void(), (!young.is_empty()).then(|| value.into()))]).await?;
+        Ok(true)
     }
 
     async fn is_signed(&self) -> io::Result<bool> {
@@ -626,11 +689,11 @@ pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'stat
                     }
                 })
             }),
-            function("write", versions, |v, (version, pairs): (Version, Pairs)| {
-                Box::pin(async move { v.write(version, pairs).await })
+            function("write", versions, |v, (version, home, pairs): (Version, Option<u128>, Pairs)| {
+                Box::pin(async move { v.write(version, home, pairs).await })
             }),
-            function("record", versions, |v, (version, keys): (Version, Keys)| {
-                Box::pin(async move { v.record(version, keys).await })
+            function("record", versions, |v, (version, home, keys): (Version, Option<u128>, Keys)| {
+                Box::pin(async move { v.record(version, home, keys).await })
             }),
             function("list", versions, |v, after: Version| Box::pin(async move { v.list(after).await })),
             function("survey", versions, |v, (after, awaited): (Version, Vec<Version>)| {

@@ -17,7 +17,7 @@ use anabranch_read_atomic::versions::Versions;
 use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -161,7 +161,14 @@ fn all_over(storage: Arc<dyn Storage>) {
         // One that never ended, and one whose node is paused and writes its record later.
         let [dead, paused] = [(1, 1), (u64::MAX, 1)];
         for version in [dead, paused] {
-            versions.write(version, vec![("half".into(), Bytes::from("2"))]).await.expect("written");
+            versions
+                .write(
+                    version,
+                    versions.name().await.expect("named"),
+                    vec![("half".into(), Bytes::from("2"))],
+                )
+                .await
+                .expect("written");
         }
         assert_eq!(versions.export().await.expect("export"), 3, "k, l, and what came over HTTP");
         assert_eq!(storage.read(vec!["k".into()]).await.expect("read"), [bytes("1")]);
@@ -249,8 +256,14 @@ fn a_record_that_comes_long_after_its_time_is_found() {
         all_know(&client, "k", "1").await;
         let late = (at - 3_600_000_000, 77);
         let versions = service.versions();
-        versions.write(late, vec![("late".into(), Bytes::from("there"))]).await.expect("written");
-        versions.record(late, vec!["late".into()]).await.expect("recorded");
+        versions
+            .write(late, versions.name().await.expect("named"), vec![("late".into(), Bytes::from("there"))])
+            .await
+            .expect("written");
+        versions
+            .record(late, versions.name().await.expect("named"), vec!["late".into()])
+            .await
+            .expect("recorded");
         all_know(&client, "late", "there").await;
     });
 }
@@ -265,8 +278,18 @@ fn a_shim_that_hears_nobody_reads_storage() {
     (1..3).for_each(|node| drop(service.nodes().crash(NodeIndex(node))));
     runtime.block_on(async {
         let versions = service.versions();
-        versions.write((7, 7), vec![("untold".into(), Bytes::from("there"))]).await.expect("written");
-        versions.record((7, 7), vec!["untold".into()]).await.expect("recorded");
+        versions
+            .write(
+                (7, 7),
+                versions.name().await.expect("named"),
+                vec![("untold".into(), Bytes::from("there"))],
+            )
+            .await
+            .expect("written");
+        versions
+            .record((7, 7), versions.name().await.expect("named"), vec!["untold".into()])
+            .await
+            .expect("recorded");
         all_know(&client, "untold", "there").await;
     });
 }
@@ -490,6 +513,23 @@ fn redis() {
         let read = runtime().block_on(async { service.client().await?.begin().await?.get("basket").await });
         assert!(matches!(read, Err(Error::Unfit(_))), "{read:?}");
     }
+    // Full of what is superseded, it is mended only by deleting, while commits go on trying.
+    let storage = connect(&url).expect("connected");
+    let versions = Versions::new(storage.clone(), 0);
+    runtime().block_on(async {
+        let (home, key) = (versions.name().await.expect("named"), || vec!["old".to_string()]);
+        versions.write((1, 1), home, vec![("old".into(), "1".into())]).await.expect("written");
+        versions.record((1, 1), home, key()).await.expect("recorded");
+        if cli(&["config", "set", "maxmemory", "1"]) {
+            let (found, refused) = versions.survey((0, 0), vec![]).await.expect("it can be read");
+            assert!(found.contains(&((1, 1), key())) && refused.is_some_and(|why| why.contains("OOM")));
+            let more = storage.write(vec![("more".into(), "1".into())]);
+            let (more, erased) = tokio::join!(more, versions.erase((1, 1), key(), vec![]));
+            assert!(more.is_err() && erased.is_ok(), "{erased:?}");
+            assert_eq!(versions.fetch("old".into(), (1, 1)).await.expect("read"), None);
+            cli(&["config", "set", "maxmemory", "0"]);
+        }
+    });
     let wrong = connect(&format!("redis://:secret@127.0.0.1:{}", server.port));
     assert!(wrong.is_err_and(|error| error.to_string().contains("AUTH")), "a password where there is none");
     if cli(&["config", "set", "requirepass", "a/b"]) {
@@ -598,13 +638,13 @@ fn no_record_is_left_without_its_versions() {
     let storage = Arc::new(Moody::default());
     let versions = Versions::new(Arc::new(Patient::new(storage.clone())), 1 << 20);
     runtime().block_on(async {
-        versions.write((1, 1), vec![("a".into(), "new".into())]).await.expect("it takes it");
+        versions.write((1, 1), None, vec![("a".into(), "new".into())]).await.expect("it takes it");
         let written = storage.list(OWN.into(), String::new(), 10).await.expect("listed");
         storage.remove(written.clone()).await.expect("now it is lost");
         storage.down.store(true, Ordering::Relaxed);
         // The first attempt is made before the second future runs.
         let back = async { storage.down.store(false, Ordering::Relaxed) };
-        tokio::join!(versions.record((1, 1), vec!["a".into()]), back).0.expect("it is back");
+        tokio::join!(versions.record((1, 1), None, vec!["a".into()]), back).0.expect("it is back");
         assert_eq!(storage.read(written).await.expect("it answers"), [Some(Bytes::from("new"))]);
     });
 }
@@ -617,8 +657,8 @@ fn nothing_is_deleted_that_lost_commits_replaced() {
     runtime.block_on(async {
         let key = || vec!["a".to_string()];
         for (version, value) in [((1, 1), "old"), ((2, 2), "new")] {
-            versions.write(version, vec![("a".into(), value.into())]).await.expect("it takes it");
-            versions.record(version, key()).await.expect("it takes it");
+            versions.write(version, None, vec![("a".into(), value.into())]).await.expect("it takes it");
+            versions.record(version, None, key()).await.expect("it takes it");
         }
         versions.erase((2, 2), key(), vec![]).await.expect("now it is lost");
         assert!(versions.erase((1, 1), key(), vec![(2, 2)]).await.is_err());
@@ -783,18 +823,33 @@ fn a_shim_without_storage_takes_no_transactions() {
     runtime.block_on(service.client()).expect("it is well again");
 }
 
-/// A node sleeps amid a commit while storage is exported.
+/// A node sleeps amid a commit while storage is exported, and others move in again.
 #[test]
 fn nothing_is_committed_after_an_export() {
     let storage = Arc::new(Memory::default());
-    let node = Versions::new(storage.clone(), 0);
+    let versions = || Versions::new(storage.clone(), 0);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_micros() as u64;
     runtime().block_on(async {
-        node.claim(true).await.expect("named");
+        let node = versions();
+        let home = node.claim(true).await.expect("named");
+        let write = |version| node.write(version, home, vec![("a".into(), "late".into())]);
+        let record = |version| node.record(version, home, vec!["a".into()]);
+        write((now, 1)).await.expect("written");
+        record((now, 1)).await.expect("recorded");
+        // As if that were still on its way.
+        let late = storage.all().keys().find(|name| name.contains("commit/")).cloned().expect("a record");
+        let late = storage.all().remove_entry(&late).expect("a record");
+        assert_eq!(versions().export().await.expect("nobody is at work"), 0);
+        storage.all().extend([late]);
+        assert!(node.find(1).await.is_err());
+
+        let next = versions();
+        next.claim(true).await.expect("named anew");
         node.attend().await.expect("signed");
-        let write = |version| node.write(version, vec![("a".into(), "late".into())]);
-        write((1, 1)).await.expect("written");
-        Versions::new(storage.clone(), 0).export().await.expect("nobody is at work");
-        assert!(node.record((1, 1), vec!["a".into()]).await.is_err() && write((2, 2)).await.is_err());
+        assert!(record((now, 1)).await.is_err() && write((now, 2)).await.is_err());
+        assert_eq!(next.list((0, 0)).await.expect("listed"), []);
+        assert_eq!(next.find(1).await.expect("looked for"), None);
+        assert_eq!(next.export().await.expect("nobody is at work"), 0);
     });
-    assert_eq!(storage.all().keys().next(), None);
+    assert!(!storage.all().keys().any(|name| name == "a" || name.contains("commit/")));
 }

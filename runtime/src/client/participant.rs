@@ -84,7 +84,7 @@ impl<S: State> Participant<S> {
         &mut self,
         work: impl AsyncFnOnce(Client, &mut S) -> T,
     ) -> Result<Unsure<T>, ParticipantError<S::Error>> {
-        let value = work(self.thread.0.clone(), &mut self.state).await;
+        let value = self.thread.0.lend(|client| work(client, &mut self.state)).await;
         let on = self.thread.0.rest_on(Points::default()).await?;
         self.version += 1;
         self.state.persist(self.version, &encode(&on)).map_err(ParticipantError::State)?;
@@ -118,7 +118,7 @@ async fn go_back<S: State>(
     for (version, on) in versions.into_iter().rev() {
         // What cannot be read was not written here.
         let Ok(on) = Points::decode(&mut Reader::new(&on)) else { continue };
-        let thread = client.speculate().await?;
+        let thread = Thread(client.quick().await?);
         thread.0.rest_on(on).await?;
         if thread.0.barrier().await? {
             state.restore(version).map_err(ParticipantError::State)?;

@@ -16,7 +16,7 @@ use rustc_hash::FxHashMap;
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -34,6 +34,8 @@ pub struct Client {
     requests: Arc<Vec<RequestInfo>>,
     timeout: Duration,
     session: u64,
+    /// If it hears answers at once: for as long as this lives it may ask. So none of them gets past a barrier by a handle that was kept.
+    pub(super) lease: Option<Weak<()>>,
 }
 
 /// What handles want of the task.
@@ -97,13 +99,24 @@ impl Client {
             closed: false,
         };
         tokio::spawn(task.run());
-        Client { calls, requests, timeout, session }
+        Client { calls, requests, timeout, session, lease: None }
     }
 
     /// Another client, with a session of its own, which hears answers at once though they may be taken back.
     pub(super) async fn quick(&self) -> Result<Client, ConnectError> {
+        if self.lease.is_some() {
+            return Err(
+                io::Error::other("this client is a thread's, and a participant needs a plain one").into()
+            );
+        }
         let core = self.ask(Ask::Speculate).await??;
         Ok(Client::begin(core, self.requests.clone(), self.timeout, None))
+    }
+
+    /// Has work ask through a handle that is good until the work is done.
+    pub(super) async fn lend<W: Future>(&self, work: impl FnOnce(Client) -> W) -> W::Output {
+        let lease = Arc::new(());
+        work(Client { lease: Some(Arc::downgrade(&lease)), ..self.clone() }).await
     }
 
     /// Waits until it is known whether all that it was answered so far stands.
@@ -142,6 +155,11 @@ impl Client {
         args: Bytes,
         route: Option<u64>,
     ) -> Result<Bytes, CallError<Bytes>> {
+        if self.lease.as_ref().is_some_and(|lease| lease.strong_count() == 0) {
+            return Err(CallError::NotSent(
+                "this client was given to work in a thread, which has ended".into(),
+            ));
+        }
         let (answer, answered) = oneshot::channel();
         let call = Call { tag, args, route, timeout: self.timeout, answer };
         if self.calls.send(Ask::Call(call)).await.is_err() {

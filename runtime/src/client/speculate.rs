@@ -48,16 +48,16 @@ impl std::error::Error for Undone {}
 
 impl Client {
     /// Begins a thread of work whose answers come at once, with connections of its own. Where nodes do not speculate, answers are certain when
-    /// they come.
+    /// they come. Within a thread's work it gives that same thread.
     pub async fn speculate(&self) -> Result<Thread, ConnectError> {
-        Ok(Thread(self.quick().await?))
+        Ok(Thread(if self.lease.is_some() { self.clone() } else { self.quick().await? }))
     }
 }
 
 impl Thread {
-    /// Lets work ask what it wants. It must not tell anybody what it hears.
+    /// Lets work ask what it wants. It must not tell anybody what it hears. The client that it is given asks nothing once it is done.
     pub async fn run<W: Future>(&self, work: impl FnOnce(Client) -> W) -> Unsure<W::Output> {
-        Unsure { value: work(self.0.clone()).await, thread: self.clone() }
+        Unsure { value: self.0.lend(work).await, thread: self.clone() }
     }
 }
 
@@ -65,7 +65,7 @@ impl<T> Unsure<T> {
     /// Goes on with what there is.
     pub async fn then<W: Future>(self, work: impl FnOnce(Client, T) -> W) -> Unsure<W::Output> {
         let Unsure { value, thread } = self;
-        Unsure { value: work(thread.0.clone(), value).await, thread }
+        Unsure { value: thread.0.lend(|client| work(client, value)).await, thread }
     }
 
     /// Waits until everything that was answered so far in this thread is certain, and gives the value; or says that something was taken back. That

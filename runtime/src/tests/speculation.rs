@@ -95,6 +95,17 @@ fn a_barrier_covers_all_that_was_answered() {
             Ok::<(), CallError<Bytes>>(())
         });
         assert_eq!(asked.await.barrier().await, Ok(Ok(())));
+
+        // A thread within it would not rest on what this one has heard; and a client that is kept would give answers past any barrier.
+        let kept = thread.run(async |client| {
+            let inner = client.speculate().await.expect("a thread");
+            let session = inner.run(async |client| client.session()).await.barrier().await;
+            assert_eq!(session, Ok(client.session()));
+            client
+        });
+        let kept = kept.await.barrier().await.expect("certain");
+        let asked = kept.call_raw(ASK, Bytes::copy_from_slice(&20u64.to_le_bytes()), None).await;
+        assert!(matches!(asked, Err(CallError::NotSent(_))), "{asked:?}");
     });
     cluster.stop();
 }

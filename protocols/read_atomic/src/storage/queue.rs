@@ -1,6 +1,6 @@
 //! For engines that do one thing at a time: what is asked of one while it is busy goes to it as one batch.
 
-use super::{Answer, Change, Storage};
+use super::{Answer, Change, Storage, only_removes};
 use anabranch::Bytes;
 use std::collections::BTreeMap;
 use std::io::{self, Error, ErrorKind};
@@ -107,11 +107,24 @@ async fn read(engine: Arc<impl Storage>, names: Vec<String>) -> io::Result<Vec<R
     Ok(values)
 }
 
+fn changes(writer: Arc<impl Storage>) -> Queue<Change, ()> {
+    Queue::new(move |changes| {
+        let writer = writer.clone();
+        Box::pin(async move {
+            let results = vec![(); changes.len()];
+            // Of several changes of a name the last one counts.
+            let last: BTreeMap<String, Option<Bytes>> = changes.into_iter().collect();
+            writer.change(last.into_iter().collect()).await.map(|()| results)
+        })
+    })
+}
+
 /// An engine over the network. Reads do not wait for writes: each have a connection.
 pub(super) struct Queued {
     reads: Queue<String, Read>,
     lists: Queue<(String, String, usize), Vec<String>>,
     changes: Queue<Change, ()>,
+    removals: Queue<Change, ()>,
 }
 
 impl Queued {
@@ -131,15 +144,8 @@ impl Queued {
                     Ok(found)
                 })
             }),
-            changes: Queue::new(move |changes| {
-                let writer = writer.clone();
-                Box::pin(async move {
-                    let results = vec![(); changes.len()];
-                    // Of several changes of a name the last one counts.
-                    let last: BTreeMap<String, Option<Bytes>> = changes.into_iter().collect();
-                    writer.change(last.into_iter().collect()).await.map(|()| results)
-                })
-            }),
+            changes: changes(writer.clone()),
+            removals: changes(writer),
         }
     }
 }
@@ -153,7 +159,7 @@ impl Storage for Queued {
         })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        self.changes.change(changes)
+        if only_removes(&changes) { &self.removals } else { &self.changes }.change(changes)
     }
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
         let found = self.lists.ask(vec![(prefix, after, most)], 0);

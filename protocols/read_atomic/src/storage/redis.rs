@@ -3,7 +3,7 @@
 //! One connection, for one request at a time. Redis keeps no order among names: those of the shim stand in a sorted set as well,
 //! and `MULTI` has both changed, or neither.
 
-use super::{Answer, Change, Moves, OWN, Storage};
+use super::{Answer, Change, Moves, OWN, Storage, only_removes};
 use crate::http::decoded;
 use anabranch::Bytes;
 use std::fmt::Display;
@@ -265,26 +265,31 @@ impl Storage for Redis {
             }
         }
         let names = NAMES.as_bytes();
-        let all = [
-            (vec![&b"MSET"[..]], set),
-            (vec![b"ZADD", names], add),
-            (vec![b"DEL"], delete),
-            (vec![b"ZREM", names], forget),
-        ];
-        let mut commands = vec![command([&b"MULTI"[..]])];
-        let used = all.into_iter().filter(|(_, words)| !words.is_empty());
-        commands.extend(used.map(|(verb, words)| command(verb.into_iter().chain(words))));
-        commands.push(command([&b"EXEC"[..]]));
+        let some = |verb: &[&[u8]], words: Vec<&[u8]>| {
+            (!words.is_empty()).then(|| command(verb.iter().copied().chain(words)))
+        };
+        // A full server refuses all that stands within MULTI, and deleting is what makes room.
+        let mut commands: Vec<_> =
+            [some(&[b"DEL"], delete), some(&[b"ZREM", names], forget)].into_iter().flatten().collect();
+        if let Some(set) = some(&[b"MSET"], set) {
+            let all = [
+                Some(command([&b"MULTI"[..]])),
+                Some(set),
+                some(&[b"ZADD", names], add),
+                Some(command([&b"EXEC"[..]])),
+            ];
+            commands.extend(all.into_iter().flatten());
+        }
         Box::pin(async move {
-            match self.ask(commands).await?.pop() {
-                // A command that fails within does not undo the others: all are repeated.
-                Some(Reply::List(results)) => {
-                    match results.into_iter().find(|r| matches!(r, Reply::Failed(_))) {
-                        Some(failed) => Err(self.failed(ErrorKind::Other, format!("{failed:?}"))),
-                        None => Ok(()),
-                    }
-                }
-                other => Err(malformed(&format!("{other:?} for EXEC"))),
+            let results = match self.ask(commands).await?.pop() {
+                Some(Reply::List(results)) => results,
+                _ if only_removes(&changes) => return Ok(()),
+                other => return Err(malformed(&format!("{other:?} for EXEC"))),
+            };
+            // A command that fails within does not undo the others: all are repeated.
+            match results.into_iter().find(|r| matches!(r, Reply::Failed(_))) {
+                Some(failed) => Err(self.failed(ErrorKind::Other, format!("{failed:?}"))),
+                None => Ok(()),
             }
         })
     }

@@ -264,6 +264,14 @@ impl Speculation {
         let own = self.known[self.me as usize].incarnation;
         let verdict = |point: &Point| match (point.node, point.incarnation) == (self.me, own) {
             true if point.record > stable => Verdict::Open,
+            // Nodes keep what they took from a life whose folder is lost. A client is not told that it stands.
+            _ if self
+                .known
+                .get(point.node as usize)
+                .is_some_and(|known| known.end(point.incarnation) == WHOLE) =>
+            {
+                Verdict::Lost
+            }
             _ => self.verdict(point),
         };
         on.iter().map(verdict).max().unwrap_or(Verdict::Certain)
