@@ -145,16 +145,21 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
         }
         versions.export().await
     };
+    let undone = |why: &dyn Display| {
+        failure(format!(
+            "{why}\n  help: the export is not done: run it again before anybody reads storage directly"
+        ))
+    };
     let exported = tokio::select! {
         keys = exported => keys,
         // At its end it removes the mark.
-        _ = replaced(storage.as_ref(), &me, false) => return Err(failure(
-            "the export is not done: another process serves or exports this storage now\n  help: stop whatever starts the service again, and export again",
+        _ = replaced(storage.as_ref(), &me, false) => return Err(undone(
+            &"another process serves or exports this storage now\n  help: stop whatever starts the service again",
         )),
     };
     // This process serves nobody, and the next one need not wait for it.
     let removed = storage.remove(vec![mark()]).await;
-    let keys = exported.map_err(failure)?;
+    let keys = exported.map_err(|error| undone(&error))?;
     println!("{keys} keys have their newest values under their own names");
     removed.map_err(failure)?;
     if !storage.list(OWN.into(), String::new(), 1).await.map_err(failure)?.is_empty() {

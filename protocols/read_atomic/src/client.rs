@@ -81,7 +81,7 @@ impl From<CallError<Refusal>> for Error {
             CallError::Refused(Refusal::Storage(why)) => Error::Storage(why),
             CallError::Refused(Refusal::Unfit(why)) => Error::Unfit(why),
             CallError::Refused(Refusal::Starting) => Error::Unavailable(
-                "the node has just started, and has not read storage yet; if that lasts, its log says why"
+                "the node has not found and read its storage yet; if that lasts, its log and `anabranch status` say why"
                     .into(),
             ),
             CallError::NotSent(why) => Error::Unavailable(why),

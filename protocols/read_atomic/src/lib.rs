@@ -180,15 +180,17 @@ anabranch::protocol! {
     call list(after: Version) -> (found: Records) at shim;
     call find(txn: Txn) -> (version: Option<Version>) at shim;
     call claim(first: bool) -> (name: Option<u128>) at collector;
-    call survey(after: Version, awaited: Vec<Version>) -> (found: Records, refused: Option<String>) at collector;
+    call survey(name: u128, after: Version, awaited: Vec<Version>) -> (found: Records, refused: Option<String>) at collector;
     call erase(version: Version => keys: Vec<String>, by: Vec<Version>) -> () at collector;
     call sweep(before: u64) -> (removed: u64) at collector;
 
     message greet(by: shim, name: Option<u128>) to collector;
     message uses(by: shim, name: u128) to shim;
     message welcome(name: u128) to shim;
-    message learn(version: Version, keys: Vec<String>) to shim;
-    message committed(version: Version, keys: Vec<String>, by: shim) to collector;
+    message hello(by: shim) to shim;
+    // With the name of the storage that has it: elsewhere its values are not.
+    message learn(name: u128, version: Version, keys: Vec<String>) to shim;
+    message tell(name: u128, version: Version, keys: Vec<String>, by: shim) to collector;
     message may_go(from: collector, version: Version, keys: Vec<String>) to shim;
     message went(txn: Txn, by: shim) to collector;
 
@@ -200,7 +202,7 @@ anabranch::protocol! {
         var clock(at: Max<u64>);
         event learned(version: Version, keys: Vec<String>);
         event fresh(txn: Txn, version: Version, keys: Vec<String>);
-        learned(version, keys) <= learn(version, keys);
+        learned(version, keys) <= learn(name, version, keys), home(name);
         fresh(txn, (at, txn), keys) <= learned((at, txn), keys), counts(txn), !old commits(txn, ..);
         on fresh(txn, version, keys) {
             commits(txn, version, keys) <=;
@@ -233,6 +235,8 @@ anabranch::protocol! {
             greet(me, now) @ c <~ collector(c);
             uses(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
         }
+        hello(me) @ s <~ start(_), shim(s), if s != me;
+        uses(me, name) @ s <~ hello(s), found(Some(name));
         found(max(name)) <+ attend.done(_, name, _);
         table cut_off(=> why: String);
         cut_off(max(why)) <+ attend.failed(_, why), !attend.done(..);
@@ -477,9 +481,9 @@ anabranch::protocol! {
         table outbox(version: Version => keys: Vec<String>);
         timer gossip every gossip_every;
         outbox(version, keys) <= recorded(_, version, keys);
-        on gossip(), outbox(version, keys) {
-            committed(version, keys, me) @ c <~ collector(c);
-            learn(version, keys) @ s <~ shim(s), if s != me, !stale(_, version);
+        on gossip(), outbox(version, keys), home(name) {
+            tell(name, version, keys, me) @ c <~ collector(c);
+            learn(name, version, keys) @ s <~ shim(s), if s != me, !stale(_, version);
             outbox(version, _) <-;
         }
 
@@ -502,7 +506,6 @@ anabranch::protocol! {
         named(max(name)) <+ claim.done(_, Some(name)), !named(_);
         astray(name) <= claim.done(_, now), named(name), if now != Some(name);
         astray(name) <- claim.done(_, Some(name));
-        on claim.failed(..) {}
         welcome(name) @ s <~ new named(name), shim(s);
         welcome(name) @ s <~ greet(s, _), named(name);
         table apart(who: shim);
@@ -525,6 +528,7 @@ anabranch::protocol! {
         table known(txn: Txn => version: Version, keys: Vec<String>);
         table top(key: String, version: Max<Version>);
         var latest(at: Max<u64>);
+        event committed(version, keys, by) <= tell(name, version, keys, by), named(name);
         event heard(txn: Txn, version: Version, keys: Vec<String>);
         heard(txn, (at, txn), keys) <= committed((at, txn), keys, _), !old known(txn, ..);
         on heard(txn, version, keys) {
@@ -541,13 +545,13 @@ anabranch::protocol! {
             cursor(false, (0, 0)) <=;
             cursor(true, (0, 0)) <=;
         }
-        survey(after, awaits[].unwrap_or_default()) <~ look(), cursor(_, after);
+        survey(name, after, awaits[].unwrap_or_default()) <~ look(), cursor(_, after), named(name);
         event page_of(whole: bool, after: Version, found: Records);
-        page_of(whole, after, found) <= survey.done(after, _, found, _), cursor(whole, after);
+        page_of(whole, after, found) <= survey.done(_, after, _, found, _), cursor(whole, after);
         event moved(whole: bool, to: Version);
         moved(whole, read_on(after, &found, whole, overlap)) <= page_of(whole, after, found);
         cursor(whole, max(to)) <+ moved(whole, to);
-        survey(last, Vec::new()) <~ page_of(false, _, found), let Some((last, _)) = found.last().cloned();
+        survey(name, last, Vec::new()) <~ page_of(false, _, found), named(name), let Some((last, _)) = found.last().cloned();
         heard(txn, (at, txn), keys) <= page_of(_, _, found), for ((at, txn), keys) in found, !old known(txn, ..);
 
         // Storage may come back with less than it had acknowledged, and take new commits at once. So whatever a shim has told of is awaited
@@ -565,8 +569,8 @@ anabranch::protocol! {
         table knows(txn: Txn, who: shim);
         untold(txn) <= heard(txn, _, _);
         knows(txn, by) <= committed((_, txn), _, by), !old known(txn, ..);
-        on look(), untold(txn) {
-            learn(version, keys) @ s <~ known(txn, version, keys), !spare(txn, version), shim(s), !knows(txn, s);
+        on look(), untold(txn), named(name) {
+            learn(name, version, keys) @ s <~ known(txn, version, keys), !spare(txn, version), shim(s), !knows(txn, s);
             untold(txn) <-;
             knows(txn, _) <-;
         }
@@ -604,14 +608,15 @@ anabranch::protocol! {
         event delay(ms: u64);
         delay(age_ms(now_ms(), at)) <= committed((at, _), _, _);
         lag(max(ms)) <+ delay(ms);
-        table trouble(why: String);                  // that looking at storage meets
-        trouble(why) <= survey.failed(_, _, why);
-        trouble(String::from(ASTRAY)) <= look(), astray(_);
-        trouble(why) <= survey.done(_, _, _, Some(why));
-        trouble(_) <- survey.done(_, _, _, None), !astray(_);
-        view worst(max(why)) <= trouble(why);
-        reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !worst(_), commits_heard(n), lag(ms);
-        refuse figures(req, Refusal::Storage(why)) <~ figures(req), worst(why);
+        table trouble(=> why: String);               // that the last look at storage has met
+        event met(why: String);
+        met(why) <= survey.failed(_, _, _, why);
+        met(why) <= survey.done(_, _, _, _, Some(why));
+        met(why) <= claim.failed(_, why), !named(_);
+        trouble(max(why)) <+ met(why);
+        trouble(_) <- survey.done(..), !met(_);
+        reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !trouble(_), commits_heard(n), lag(ms);
+        refuse figures(req, Refusal::Storage(why)) <~ figures(req), trouble(why);
 
         // Versions whose transaction never got its record.
         timer clean every 600s;

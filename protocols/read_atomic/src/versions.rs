@@ -46,6 +46,15 @@ fn name() -> String {
     format!("{OWN}name")
 }
 
+/// The name that stands there.
+fn named(value: Option<Bytes>) -> io::Result<Option<u128>> {
+    let Some(text) = value else { return Ok(None) };
+    let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
+    let wrong =
+        || format!("{} holds no name that a node has written: delete it, and restart all nodes", name());
+    number.map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, wrong()))
+}
+
 /// See [`Versions::close`].
 fn void() -> String {
     format!("{OWN}void")
@@ -260,11 +269,7 @@ impl Versions {
 
     /// The name of this storage, if it has one.
     pub async fn name(&self) -> io::Result<Option<u128>> {
-        let Some(text) = self.storage.read(vec![name()]).await?.pop().flatten() else { return Ok(None) };
-        let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
-        let wrong =
-            || format!("{} holds no name that a node has written: delete it, and restart all nodes", name());
-        number.map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, wrong()))
+        named(self.storage.read(vec![name()]).await?.pop().flatten())
     }
 
     /// The same for the collector, which gives storage a name the `first` time if it has none.
@@ -390,17 +395,22 @@ impl Versions {
     /// acknowledged. `awaited` must be there, the oldest first. Gives why storage takes no writes, too: deleting may be what helps then.
     pub async fn survey(
         &self,
+        home: u128,
         after: Version,
         awaited: Vec<Version>,
     ) -> io::Result<(Records, Option<String>)> {
         let awaited = awaited.into_iter().take(AWAITED).map(record_name);
-        let mut found = self.storage.read(awaited.chain([alive()]).collect()).await?;
+        let mut found = self.storage.read(awaited.chain([alive(), name()]).collect()).await?;
+        // What other storage lacks says nothing of the right one, which may come back.
+        if named(found.pop().flatten())? != Some(home) {
+            return Err(io::Error::other(ASTRAY));
+        }
         let last = found.pop().flatten();
         // Storage that comes back empty, or with an older copy, does not say so, and nodes would go on with what they remember. For good: what
         // came since does not bring it back.
         self.forgot.fetch_or(found.contains(&None), Ordering::Relaxed);
         let forgot = self.forgot.load(Ordering::Relaxed);
-        // Until it has taken that, it is asked each time. Who slept while storage was exported leaves nothing there.
+        // Until it has taken that, it is asked each time.
         let surveys = self.surveys.load(Ordering::Relaxed);
         // Another service is the likely cause of a loss, and has to be told of for as long as it runs.
         let signs = !forgot || self.met.load(Ordering::Relaxed);
@@ -429,10 +439,12 @@ impl Versions {
         }
         match (forgot, signs) {
             (false, _) => Ok((self.list(after).await?, None)),
-            (true, true) => Err(self.has_lost("transactions, which another service that used it may have deleted")),
-            (true, false) => Err(self.has_lost(
-                "transactions that it had acknowledged, or they were exported, or a node has other storage than the rest",
-            )),
+            (true, true) => {
+                Err(self.has_lost("transactions, which another service that used it may have deleted"))
+            }
+            (true, false) => {
+                Err(self.has_lost("transactions that it had acknowledged, or a node has a copy of it"))
+            }
         }
     }
 
@@ -531,16 +543,11 @@ impl Versions {
             records.into_iter().partition(|(version, keys)| keys.iter().any(|key| newest[key] == *version));
         let keys: Vec<(String, Version)> =
             newest.into_iter().filter(|(key, _)| !key.starts_with(OWN)).collect();
-        // Nothing is written over what cannot be read.
-        let unread = |error: io::Error| {
-            let help = "a transaction has written this key: give what is there another name, or delete it, and export again";
-            io::Error::new(error.kind(), format!("{error}\n  help: {help}"))
-        };
+        self.are_free(&keys).await?;
         let (mut rest, mut portion, mut lost) = (&keys[..], 1, Vec::new());
         while !rest.is_empty() {
             let (some, others) = rest.split_at(portion.min(rest.len()));
             rest = others;
-            self.storage.read(some.iter().map(|(key, _)| key.clone()).collect()).await.map_err(unread)?;
             let names = some.iter().map(|(key, version)| data_name(key, *version)).collect();
             let values = self.storage.read(names).await?;
             let bytes: usize = values.iter().flatten().map(|value| value.len()).sum();
@@ -554,7 +561,7 @@ impl Versions {
         if let Some(first) = lost.first() {
             return Err(io::Error::other(format!(
                 "storage has lost what was committed of {} keys, {first:?} among them; the others are under their own names, and nothing was \
-                 deleted\n  help: start a node, write those keys anew, and export again",
+                 deleted\n  help: start a node, and write those keys anew",
                 lost.len()
             )));
         }
@@ -565,7 +572,7 @@ impl Versions {
         let settled = micros(now.saturating_sub(SETTLED));
         if self.is_signed().await? || !self.close(&seen, settled).await? {
             return Err(io::Error::other(
-                "nodes still use this storage, and nothing was deleted\n  help: stop them, and export again",
+                "nodes still use this storage, and nothing was deleted\n  help: stop them",
             ));
         }
         for some in first.chunks(PAGE) {
@@ -586,12 +593,38 @@ impl Versions {
         Ok(keys.len() as u64)
     }
 
+    /// Nothing is written over what cannot be read, such as a list: fails if there is that under some of these keys.
+    async fn are_free(&self, keys: &[(String, Version)]) -> io::Result<()> {
+        let unread = async |keys: &[(String, Version)]| match self
+            .storage
+            .read(keys.iter().map(|(key, _)| key.clone()).collect())
+            .await
+        {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Some(error.to_string())),
+            read => read.map(|_| None),
+        };
+        let mut wrong = Vec::new();
+        // Few at a time, since values may be large.
+        for some in keys.chunks(32) {
+            if unread(some).await?.is_some() {
+                for one in some.chunks(1) {
+                    wrong.extend(unread(one).await?);
+                }
+            }
+        }
+        if wrong.is_empty() {
+            return Ok(());
+        }
+        let help = "transactions have written these keys: give what is there other names, or delete it";
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("{}\n  help: {help}", wrong.join("\n"))))
+    }
+
     /// Sees to it that no commit ever counts but these, unless there is another one already: then nothing is changed.
     ///
     /// A node that misses the name begins and acknowledges none. But a record may be on its way, and would count for newer than what
     /// is exported: so those that have versions and no record are noted as void, until they are `settled`.
     async fn close(&self, seen: &BTreeSet<Version>, settled: u64) -> io::Result<bool> {
-        let named = self.storage.read(vec![name()]).await?.pop().flatten();
+        let was = self.storage.read(vec![name()]).await?.pop().flatten();
         self.storage.remove(vec![name()]).await?;
         let (mut after, mut begun) = (data(), BTreeSet::new());
         loop {
@@ -604,7 +637,7 @@ impl Versions {
         let before = self.void().await?;
         let others = begun.iter().filter(|version| !before.contains(version));
         if self.storage.read(others.copied().map(record_name).collect()).await?.iter().any(Option::is_some) {
-            self.storage.change(vec![(name(), named)]).await?;
+            self.storage.change(vec![(name(), was)]).await?;
             return Ok(false);
         }
         self.storage.remove(before.into_iter().map(record_name).collect()).await?;
@@ -696,8 +729,8 @@ pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'stat
                 Box::pin(async move { v.record(version, home, keys).await })
             }),
             function("list", versions, |v, after: Version| Box::pin(async move { v.list(after).await })),
-            function("survey", versions, |v, (after, awaited): (Version, Vec<Version>)| {
-                Box::pin(async move { v.survey(after, awaited).await })
+            function("survey", versions, |v, (home, after, awaited): (u128, Version, Vec<Version>)| {
+                Box::pin(async move { v.survey(home, after, awaited).await })
             }),
             function("find", versions, |v, txn: u128| Box::pin(async move { v.find(txn).await })),
             function("erase", versions, |v, (version, keys, by): (Version, Keys, Vec<Version>)| {

@@ -517,11 +517,12 @@ fn redis() {
     let storage = connect(&url).expect("connected");
     let versions = Versions::new(storage.clone(), 0);
     runtime().block_on(async {
-        let (home, key) = (versions.name().await.expect("named"), || vec!["old".to_string()]);
+        let (home, key) = (versions.claim(true).await.expect("named"), || vec!["old".to_string()]);
         versions.write((1, 1), home, vec![("old".into(), "1".into())]).await.expect("written");
         versions.record((1, 1), home, key()).await.expect("recorded");
         if cli(&["config", "set", "maxmemory", "1"]) {
-            let (found, refused) = versions.survey((0, 0), vec![]).await.expect("it can be read");
+            let (found, refused) =
+                versions.survey(home.expect("a name"), (0, 0), vec![]).await.expect("it can be read");
             assert!(found.contains(&((1, 1), key())) && refused.is_some_and(|why| why.contains("OOM")));
             let more = storage.write(vec![("more".into(), "1".into())]);
             let (more, erased) = tokio::join!(more, versions.erase((1, 1), key(), vec![]));
@@ -793,6 +794,11 @@ fn nobody_serves_other_storage_than_the_rest() {
         runtime.block_on(storage.change(vec![(name, right)])).expect("changed");
         (0..2).for_each(|node| alarms(&service, node, &[]));
         assert_eq!(begin(), Ok(()));
+        let began = Instant::now();
+        while let Err(error) = runtime.block_on(client.figures()) {
+            assert!(began.elapsed() < Duration::from_secs(30), "it is mended: {error}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }
 

@@ -255,6 +255,9 @@ fn a_newcomer_takes_part() {
 #[derive(Clone, Default)]
 struct Strict(BTreeMap<u64, u64>);
 
+/// The key for which a function of its says so, by a panic.
+const PANICS: u64 = 2;
+
 impl Behaviour for Strict {
     fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
         cx.log(args);
@@ -264,6 +267,7 @@ impl Behaviour for Strict {
     fn message(&mut self, cx: &mut Cx<'_>, body: &[u8]) {
         let [session, number, key, value] = words(body)[..] else { panic!("four words") };
         if self.0.insert(key, value).is_some_and(|other| other != value) {
+            assert!(key != PANICS, "two values for one key");
             cx.broken = Some(Broken { message: "two values for one key".into() });
         }
         cx.log(&body[16..]);
@@ -280,35 +284,39 @@ impl Behaviour for Strict {
 /// The back holds what one front has lost, and takes from the other what came instead. That is no fault of the program.
 #[test]
 fn a_fault_in_a_void_state_is_void() {
-    let mut town = town(Strict::default(), &["front", "back"], |_| {});
-    send(&mut town, 0, &[1, 10]);
-    town.pass(20);
-    send(&mut town, 1, &[1, 20]);
-    town.pass(20);
-    assert_eq!(noted(&mut town, BACK), [10], "{:?}", town.ended);
-    let log = town.kill(0);
-    restart(&mut town, 0, 2, log, Vec::new());
-    assert_eq!(noted(&mut town, BACK), [20], "{:?}", town.ended);
-    (1..3).for_each(|node| town.sync(node));
-    let [answer] = &answers(&mut town, 1)[..] else { panic!("one answer") };
-    assert!(answer.outcome.is_ok(), "{answer:?}");
+    for key in [1, PANICS] {
+        let mut town = town(Strict::default(), &["front", "back"], |_| {});
+        send(&mut town, 0, &[key, 10]);
+        town.pass(20);
+        send(&mut town, 1, &[key, 20]);
+        town.pass(20);
+        assert_eq!(noted(&mut town, BACK), [10], "{:?}", town.ended);
+        let log = town.kill(0);
+        restart(&mut town, 0, 2, log, Vec::new());
+        assert_eq!(noted(&mut town, BACK), [20], "{:?}", town.ended);
+        (1..3).for_each(|node| town.sync(node));
+        let [answer] = &answers(&mut town, 1)[..] else { panic!("one answer") };
+        assert!(answer.outcome.is_ok(), "{answer:?}");
+    }
 }
 
 /// If nothing was lost it is one, and said as soon as that is known.
 #[test]
 fn a_fault_in_a_certain_state_ends_the_node() {
-    let mut town = town(Strict::default(), &["front", "back"], |_| {});
-    send(&mut town, 0, &[1, 10]);
-    town.pass(20);
-    send(&mut town, 1, &[1, 20]);
-    town.pass(300);
-    town.sync(0);
-    town.pass(300);
-    assert!(town.ended.is_empty(), "{:?}", town.ended);
-    town.sync(1);
-    town.pass(20);
-    let [(BACK, reason)] = &town.ended[..] else { panic!("{:?}", town.ended) };
-    assert!(reason.contains("two values for one key"), "{reason}");
+    for key in [1, PANICS] {
+        let mut town = town(Strict::default(), &["front", "back"], |_| {});
+        send(&mut town, 0, &[key, 10]);
+        town.pass(20);
+        send(&mut town, 1, &[key, 20]);
+        town.pass(300);
+        town.sync(0);
+        town.pass(300);
+        assert!(town.ended.is_empty(), "{:?}", town.ended);
+        town.sync(1);
+        town.pass(20);
+        let [(BACK, reason)] = &town.ended[..] else { panic!("{:?}", town.ended) };
+        assert!(reason.contains("two values for one key"), "{reason}");
+    }
 }
 
 /// Fronts pass numbers on; the back has each called outside, and tells the archive, which answers.

@@ -748,7 +748,7 @@ impl<O: Outside> Host<O> {
                 self.seed = look.seed().unwrap_or(self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15));
                 let args = TickArgs { now_ms, seed: self.seed };
                 look.before(&*self.node);
-                let result = self.node.tick(&args, &mut self.out);
+                let result = self.tick(&args);
                 look.after(&args, &result, &mut self.out, &*self.node);
                 result?;
                 if let Some(speculation) = &mut self.speculation {

@@ -21,12 +21,13 @@ use super::arbiter::{Arbiter, Breach, read};
 use super::journal::{Journal, State};
 use super::{Exit, Host, Limits, Link, Outside, With};
 use crate::log::{Note, Past, push_note};
-use crate::node::{Broken, Node};
+use crate::node::{Broken, Node, TickArgs};
 use crate::session::frame::{Header, Kind};
 use crate::session::points::{Barrier, Known, Point, Points, Verdict, WHOLE, push_head};
 use crate::wire::{WireError, put_varint};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 /// A frame has room for so many points.
@@ -480,6 +481,20 @@ impl<O: Outside> Host<O> {
                 speculation.turn = asked;
             }
         }
+    }
+
+    /// Runs a tick. A function that panics in a state which may be void has only broken the program's rules, as two values for a key do.
+    pub(super) fn tick(&mut self, args: &TickArgs) -> Result<(), Broken> {
+        let mut tick = || self.node.tick(args, &mut self.out);
+        if self.speculation.as_ref().is_none_or(|speculation| speculation.on.is_empty()) {
+            return tick();
+        }
+        // What it leaves is not used: the node is made anew from the journal.
+        catch_unwind(AssertUnwindSafe(tick)).unwrap_or_else(|panic| {
+            let said =
+                panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+            Err(Broken { message: format!("a function panicked: {}", said.unwrap_or("it did not say why")) })
+        })
     }
 
     /// The program broke its own rules. Where the state may be void that says nothing yet: the round is taken back, and its inputs wait.
