@@ -918,7 +918,7 @@ pub struct ReadAtomic {
     #[arg(long, conflicts_with_all = ["storage", "nodes", "join", "export", "anomalies", "overhead", "curves"])]
     pub status: bool,
     /// End the service that uses this storage, if there is one; write the newest value of each key under the key itself, for those who read
-    /// storage directly
+    /// storage directly; delete what is the nodes' own
     #[arg(long, conflicts_with_all = ["anomalies", "overhead"])]
     pub export: bool,
     /// Serve nobody; write 1, 5 and 10 keys so many times, straight to storage and through a node, and print how long that takes. It

@@ -98,8 +98,9 @@ impl fmt::Display for StoreError {
             StoreError::Unsettled(arbiter) => write!(
                 f,
                 "it last ran with `cut_off`, and ended before {arbiter}, the arbiter, had vouched for its last changes: the others may have gone \
-                 on without them\n  help: start all nodes once more with `durability` and `cut_off` as they were, stop them at once when \
-                 all are ready, and change the file then"
+                 on without them\n  help: start all nodes once more with `durability` and `cut_off` as this one last had them, stop them at once when \
+                 all are ready, and change the file then\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
+                 remove the file `{ARBITER}` in this node's folder"
             ),
             StoreError::Rescaling(data) => write!(
                 f,

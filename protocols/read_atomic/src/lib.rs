@@ -510,7 +510,7 @@ anabranch::protocol! {
         welcome(name) @ s <~ greet(s, _), named(name);
         table apart(who: shim);
         apart(s) <= greet(s, Some(other)), named(name), if other != name;
-        apart(s) <- greet(s, Some(name)), named(name);
+        apart(s) <- greet(s, found), named(name), if found.unwrap_or(name) == name;
         table greeted(who: shim => at: u64);
         table missing(who: shim);
         timer overdue(who: shim, at: u64) after survey_every * 5 while greeted(who, at);

@@ -243,7 +243,7 @@ fn who_leaves_says_where_its_log_ends() {
         town.host(FRONT).change(FRONT, None).expect("it may leave");
         serve(&mut town, 500);
         let [(FRONT, why)] = &town.ended[..] else { panic!("{:?}", town.ended) };
-        assert!(why.contains("it was removed"), "{why}");
+        assert!(why.contains("this node was removed"), "{why}");
         let directory: Directory = town.host(ARBITER).directory().clone();
         assert!(directory.is_absent(FRONT));
 

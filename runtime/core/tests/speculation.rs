@@ -105,6 +105,28 @@ fn messages_leave_at_once_and_answers_when_all_logs_are_stable() {
     assert_eq!(answers(&mut town, 0).len(), 1);
 }
 
+/// The back is asked to end while the front goes on sending, and its disk is always a little behind.
+#[test]
+fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
+    let mut town = relay();
+    let began = town.now;
+    town.host(BACK).stop(began);
+    for n in 0.. {
+        (0..3).for_each(|node| town.sync(node));
+        send(&mut town, 0, &[n]);
+        town.pass(20);
+        let now = town.now;
+        if town.host(BACK).drained(now) {
+            break;
+        }
+    }
+    assert!(town.host(BACK).is_certain() && town.now - began < Duration::from_secs(2));
+    town.kill(BACK);
+    town.sync(0);
+    town.pass(20);
+    assert_eq!(town.host(0).rests_on().count(), 0);
+}
+
 /// A front loses its disk. The back has kept what it took in its journal, with what that rested on then, and a client has heard of it.
 #[test]
 fn what_was_answered_outlives_a_lost_disk() {

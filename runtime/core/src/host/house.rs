@@ -13,6 +13,8 @@ const CLIENT_GRACE: Duration = Duration::from_secs(60);
 /// An orderly end waits for silence of this length, and for its outputs for no longer than that.
 const QUIET: Duration = Duration::from_millis(60);
 const LAST_WAIT: Duration = Duration::from_secs(3);
+/// See [`Host::has_finished`].
+const LAST_WORK: Duration = Duration::from_secs(1);
 
 impl<O: Outside> Host<O> {
     pub(super) fn house(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
@@ -139,6 +141,13 @@ impl<O: Outside> Host<O> {
         }
     }
 
+    /// Whether a node that speculates, and is to end, takes no more messages and works on nothing. Others that never fall silent would keep
+    /// it from being certain, and then wait for its last records until it is back.
+    pub(super) fn has_finished(&self) -> bool {
+        self.speculation.is_some()
+            && self.stopping.is_some_and(|since| self.now.saturating_sub(since) >= LAST_WORK)
+    }
+
     /// In an orderly end: whether everything has been handed out. Then connections are closed in good order.
     pub fn drained(&mut self, now: Duration) -> bool {
         let Some(since) = self.stopping else { return false };
@@ -147,9 +156,11 @@ impl<O: Outside> Host<O> {
         let clients =
             self.clients.iter().flatten().all(|client| client.link.is_none() || written(&client.stream));
         let sent = self.links.iter().flatten().all(|link| !link.conn.blocked);
-        let idle = self.self_inbox.is_empty() && !self.node.has_input() && self.held.is_empty();
-        let idle = idle && self.is_certain();
-        let quiet = now.saturating_sub(self.quiet_since) > QUIET;
+        let idle = self.held.is_empty() && self.is_certain();
+        let quiet = self.self_inbox.is_empty()
+            && !self.node.has_input()
+            && now.saturating_sub(self.quiet_since) > QUIET;
+        let quiet = quiet || self.has_finished();
         // Others that end, too, need the arbiter's word for their last records.
         let needed = self.speculation.as_ref().is_some_and(|speculation| {
             let waits = |peer: u32| speculation.with(peer) && self.connection(peer).is_some();
@@ -157,10 +168,13 @@ impl<O: Outside> Host<O> {
         });
         let done = peers && clients && sent && idle && quiet && !needed;
         if !done && now.saturating_sub(since) < LAST_WAIT {
+            if let Some(on) = self.speculation.as_ref().map(|speculation| speculation.on.clone()) {
+                self.wait_for(self.appended, &on);
+            }
             return false;
         }
         if !self.is_certain() {
-            tracing::warn!(node = %self.name(), "ends before its last changes are certain: start it with the same `durability` and `cut_off`");
+            tracing::warn!(node = %self.name(), "ends before its last changes are certain, and others may wait for them: start it with the same `durability` and `cut_off`");
         }
         self.make_certain();
         for number in 0..self.links.len() {

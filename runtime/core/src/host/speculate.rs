@@ -312,10 +312,10 @@ pub(super) fn about(node: u32, known: &Known) -> Vec<u8> {
 }
 
 impl<O: Outside> Host<O> {
-    /// The nodes whose logs hold up what this one has to say to clients.
+    /// The nodes whose logs hold up what this one has to say to clients next.
     pub fn waits_for(&self) -> impl Iterator<Item = u32> {
         let on = self.speculation.iter().flat_map(|speculation| {
-            let held = self.held.iter().flat_map(|held| held.on.iter());
+            let held = self.held.front().into_iter().flat_map(|held| held.on.iter());
             let asked = speculation.barriers.iter().flat_map(|(_, barrier)| barrier.on.iter());
             held.chain(asked).filter(|point| speculation.verdict(point) == Verdict::Open)
         });
@@ -543,7 +543,7 @@ impl<O: Outside> Host<O> {
 
     /// Whether nothing is worked on until such a fault is judged.
     pub(super) fn stands_still(&self) -> bool {
-        self.leaves || self.is_in_doubt()
+        self.leaves || self.is_in_doubt() || self.has_finished()
     }
 
     /// Goes back to the state before it took the first thing that rests on something lost, if there is any. Between taking things in and

@@ -223,6 +223,8 @@ impl<O: Outside> Host<O> {
                 (With::Greeted(peer) | With::Node(peer), Kind::Reject) => {
                     return Err(End::RefusedBy(peer, Refusal::decode(payload)));
                 }
+                // They are lost with this node, as those that come a moment later.
+                (With::Node(_), Kind::Messages) if self.has_finished() => {}
                 (With::Node(peer), kind) => {
                     let state = &mut self.peers[peer as usize];
                     state.pressed = header.pressed;
