@@ -1,4 +1,4 @@
-//! Small random worlds in which nodes that speculate lose power, hang, and come back. What clients were told stands, and what survives fits together;
+//! Small random worlds in which nodes that speculate lose power, hang, lose sight of each other, and come back. What clients and barriers called certain stands, and what survives fits together;
 //! and a node that breaks a rule on purpose is caught.
 
 #[allow(dead_code)]
@@ -14,6 +14,8 @@ use town::mock::{ASK, Mock, Relay};
 
 const NODES: u32 = 3;
 const BACK: u32 = 2;
+/// The client that speculates; each front has a plain one, too.
+const THREAD: usize = 2;
 
 /// What is wrong with the nodes of a world.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +53,8 @@ struct World {
     down: [Option<Vec<Vec<u8>>>; NODES as usize],
     next: u64,
     answered: BTreeSet<u64>,
+    /// What the thread has heard, in order; a barrier is numbered by how much of it that covers.
+    heard: Vec<u64>,
     cut_off: u64,
 }
 
@@ -70,10 +74,13 @@ impl World {
             down: [const { Some(Vec::new()) }; 3],
             next: 0,
             answered: BTreeSet::new(),
+            heard: Vec::new(),
             cut_off: 0,
         };
         (0..NODES).for_each(|node| world.start(node));
         (0..2).for_each(|front| _ = world.town.client(7 + front));
+        world.town.quick = true;
+        world.town.client(9);
         world.pass(100);
         world
     }
@@ -102,9 +109,28 @@ impl World {
             self.down[node as usize] = Some(log);
             self.cut_off += 1;
         }
-        for client in &mut self.town.clients {
+        self.follow_thread();
+        for client in &mut self.town.clients[..THREAD] {
             let done = client.done.drain(..).filter(|done| done.outcome.is_ok());
             self.answered.extend(done.map(|done| done.token));
+        }
+    }
+
+    /// It waits at a barrier after each answer, and is followed by another thread when one was taken back.
+    fn follow_thread(&mut self) {
+        let thread = &mut self.town.clients[THREAD];
+        for done in std::mem::take(&mut thread.done).into_iter().filter(|done| done.outcome.is_ok()) {
+            self.heard.push(done.token);
+            thread.barrier(self.heard.len() as u64);
+        }
+        let (passed, session) = (std::mem::take(&mut thread.passed), thread.session());
+        for (covered, _) in passed.iter().filter(|(_, certain)| *certain) {
+            self.answered.extend(&self.heard[..*covered as usize]);
+        }
+        if passed.iter().any(|(_, certain)| !certain) {
+            self.heard.clear();
+            self.town.clients.pop();
+            self.town.client(session + 1);
         }
     }
 
@@ -119,12 +145,12 @@ impl World {
         desk.stable = desk.stable.saturating_add(most).min(last);
     }
 
-    fn ask(&mut self, front: u32) {
+    fn ask(&mut self, client: usize, front: u32) {
         let route = (0..).find(|&route| instance_of(route, 2) == front).map(u64::from);
         let (now, number) = (self.town.now, self.next);
         self.next += 1;
         let patience = Duration::from_secs(30);
-        self.town.clients[front as usize].submit(ASK, &number.to_le_bytes(), route, number, patience, now);
+        self.town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, patience, now);
     }
 
     fn happens(&mut self) {
@@ -139,9 +165,18 @@ impl World {
             4..6 => self.town.still.retain(|other| *other != node),
             6 => self.pass(700),
             7..20 => self.sync(node, false),
+            20 if self.town.apart.is_empty() => {
+                let other = (node + 1) % NODES;
+                self.town.part(node, other);
+            }
+            20 => self.town.apart.clear(),
+            21..26 => {
+                let front = self.dice.below(2) as u32;
+                self.ask(THREAD, front);
+            }
             _ => {
                 let front = self.dice.below(2) as u32;
-                self.ask(front);
+                self.ask(front as usize, front);
             }
         }
         let ms = self.dice.below(20);
@@ -172,9 +207,11 @@ impl World {
     fn run(mut self) -> (Option<String>, u64) {
         (0..150).for_each(|_| self.happens());
         self.town.still.clear();
-        self.rest(3000);
+        self.town.apart.clear();
+        // A connection that carries nothing is given up after five seconds.
+        self.rest(7000);
         let last = self.next;
-        (0..2).for_each(|front| self.ask(front));
+        (0..2).for_each(|front| self.ask(front as usize, front));
         self.rest(2000);
         let odd = |(_, why): &&(u32, String)| !why.contains("was silent for too long");
         if let Some((node, why)) = self.town.ended.iter().find(odd) {

@@ -353,7 +353,7 @@ impl<O: Outside> Host<O> {
         }
         Err(format!(
             "{name} cannot leave while it is down: others may rest on its log, and only it knows where that ends. Start it once more, \
-             or, if its disk is lost, `anabranch replace` it, and remove it then"
+             and remove it then; before that start, `anabranch member move` it if its machine is lost, and `anabranch replace` it if its disk is"
         ))
     }
 

@@ -265,6 +265,8 @@ impl Speculation {
         let own = self.known[self.me as usize].incarnation;
         let verdict = |point: &Point| match (point.node, point.incarnation) == (self.me, own) {
             true if point.record > stable => Verdict::Open,
+            // The arbiter may yet end an earlier life before its disk does.
+            _ if point.node == self.me && self.arbiter.is_unheard() => Verdict::Open,
             // Nodes keep what they took from a life whose folder is lost. A client is not told that it stands.
             _ if self
                 .known

@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, IoSlice};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ type Ends = Vec<(u64, u64)>;
 pub struct Half {
     pub bytes: VecDeque<u8>,
     pub closed: bool,
+    /// What is written gets nowhere.
+    broken: bool,
     /// So many bytes may wait to be read; 0: any number.
     pub room: usize,
 }
@@ -51,6 +53,9 @@ impl Sock for Pipe {
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
         let half = &mut self.halves.borrow_mut()[1 - self.side];
         let all: usize = from.iter().map(|slice| slice.len()).sum();
+        if half.broken {
+            return Ok(all);
+        }
         let most = if half.room == 0 { all } else { half.room.saturating_sub(half.bytes.len()).min(all) };
         if most == 0 && all > 0 {
             return Err(ErrorKind::WouldBlock.into());
@@ -154,6 +159,8 @@ pub struct Town {
     pub quick: bool,
     /// Who never reaches whom.
     pub apart: Vec<(u32, u32)>,
+    /// Connections between nodes.
+    wires: Vec<((u32, u32), Weak<RefCell<[Half; 2]>>)>,
     /// By node; who was started again comes last.
     pub hosts: Vec<(u32, Host<Desk>)>,
     pub clients: Vec<Client<Pipe>>,
@@ -172,6 +179,7 @@ impl Town {
         let (limits, now, directory) = (Limits::default(), Duration::ZERO, Directory::default());
         let (committing, apart) = (Vec::new(), Vec::new());
         Town {
+            wires: Vec::new(),
             protocol,
             layout,
             limits,
@@ -279,6 +287,17 @@ impl Town {
         }
     }
 
+    /// Two nodes hear nothing of each other from now on, and are not told so.
+    #[allow(dead_code)]
+    pub fn part(&mut self, one: u32, other: u32) {
+        let both = [(one, other), (other, one)];
+        self.apart.extend(both);
+        let wires = self.wires.iter().filter(|(ends, _)| both.contains(ends));
+        for halves in wires.filter_map(|(_, halves)| halves.upgrade()) {
+            halves.borrow_mut().iter_mut().for_each(|half| half.broken = true);
+        }
+    }
+
     /// A millisecond passes.
     pub fn turn(&mut self) {
         self.now += Duration::from_millis(1);
@@ -305,7 +324,10 @@ impl Town {
             (0..20).for_each(|link| host.ready(link, true, now));
             let ended = host.round(now, now.as_millis() as u64, &mut ()).err();
             let reached = |(to, _): &(u32, Pipe)| !self.apart.contains(&(*node, *to));
-            dialled.extend(std::mem::take(&mut host.outside.dialled).into_iter().filter(reached));
+            for (to, pipe) in std::mem::take(&mut host.outside.dialled).into_iter().filter(reached) {
+                self.wires.push(((*node, to), Rc::downgrade(&pipe.halves)));
+                dialled.push((to, pipe));
+            }
             match ended {
                 Some(exit) => {
                     let (node, text) = (*node, exit.to_string());
