@@ -71,6 +71,22 @@ fn the_passbook_goes_back_with_the_office() {
             assert!(!sold.contains_key(&next), "seat {next} was given out twice");
             certain = sold;
         }
+
+        // Nodes that speculate no more can say nothing of what it once rested on.
+        let sale = program.act(async |client: Client, passbook: &mut Passbook| {
+            passbook.sell(seats::Client(client).draw().await.expect("drawn"), "the last").expect("sold");
+        });
+        let sale = sale.await.expect("kept");
+        assert_eq!(program.settle(sale).await.expect("known"), Ok(()));
+        let sold = program.state().sold().expect("rows");
+        drop(program);
+        let plain = Deployment::local(protocol.as_ref(), &[1]);
+        let plain = LocalCluster::start(protocol.clone(), plain).expect("start");
+        let client = Client::connect(protocol.as_ref(), plain.deployment()).await.expect("connect");
+        let passbook = Passbook::open(&folder.join("passbook")).expect("a passbook");
+        let program = Participant::open(&client, passbook).await.expect("what was settled stands");
+        assert_eq!(program.state().sold().expect("rows"), sold);
+        plain.stop();
     });
     cluster.stop();
     let _ = std::fs::remove_dir_all(&folder);

@@ -127,7 +127,9 @@ impl World {
         for (covered, _) in passed.iter().filter(|(_, certain)| *certain) {
             self.answered.extend(&self.heard[..*covered as usize]);
         }
-        if passed.iter().any(|(_, certain)| !certain) {
+        // Now and then also when all is certain: a new one is not known to all nodes at once.
+        let ends = |&(covered, certain): &(u64, bool)| !certain || covered == 3 && self.heard.len() == 3;
+        if passed.iter().any(ends) {
             self.heard.clear();
             self.town.clients.pop();
             self.town.client(session + 1);

@@ -40,7 +40,7 @@ pub enum ParticipantError<E> {
     Client(ConnectError),
     /// Its state cannot be kept, or brought back.
     State(E),
-    /// None of its versions stands: a node has lost its disk, with what even the first one rests on.
+    /// None of its versions stands, though the oldest that is kept rests on nothing: [`State::versions`] does not give what was persisted.
     Nothing,
 }
 
@@ -50,7 +50,7 @@ impl<E: fmt::Display> fmt::Display for ParticipantError<E> {
             ParticipantError::Client(error) => write!(f, "{error}"),
             ParticipantError::State(error) => write!(f, "the state cannot be kept, or brought back: {error}"),
             ParticipantError::Nothing => f.write_str(
-                "a node has lost its disk, and every version that is kept rests on it: begin with an empty state",
+                "no version of the state stands: see that `versions` gives all that were persisted and not pruned, with their bytes",
             ),
         }
     }
@@ -99,9 +99,8 @@ impl<S: State> Participant<S> {
         if unsure.thread.0.session() != self.thread.0.session() {
             return Ok(Err(Undone)); // it has gone back since
         }
-        let version = self.version;
         if self.thread.0.barrier().await? {
-            self.state.prune(version).map_err(ParticipantError::State)?;
+            self.version = make_certain(&mut self.state, self.version).map_err(ParticipantError::State)?;
             return Ok(Ok(unsure.value));
         }
         (self.thread, self.version) = go_back(&self.client, &mut self.state).await?;
@@ -121,12 +120,20 @@ async fn go_back<S: State>(
         let thread = Thread(client.quick().await?);
         thread.0.rest_on(on).await?;
         if thread.0.barrier().await? {
-            state.restore(version).map_err(ParticipantError::State)?;
-            state.prune(version).map_err(ParticipantError::State)?;
-            return Ok((thread, version));
+            return Ok((thread, make_certain(state, version).map_err(ParticipantError::State)?));
         }
     }
     Err(ParticipantError::Nothing)
+}
+
+/// Goes on from a version that stands, and keeps it as one that rests on nothing: nodes may not be able to say so again, after a lost disk or
+/// a change of durability. Gives its number.
+fn make_certain<S: State>(state: &mut S, version: u64) -> Result<u64, S::Error> {
+    // An action that was dropped may have changed the state since.
+    state.restore(version)?;
+    state.persist(version + 1, &encode(&Points::default()))?;
+    state.prune(version + 1)?;
+    Ok(version + 1)
 }
 
 fn encode(points: &Points) -> Vec<u8> {

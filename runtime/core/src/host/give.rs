@@ -80,7 +80,9 @@ impl<O: Outside> Host<O> {
             let tag = usize::from(reply.request);
             client.waits |= kind == 2 || !self.config.early_answers.get(tag).is_some_and(|early| *early);
             let stream = &mut client.stream;
-            if client.speculates {
+            // Answers that were made before it said that it speculates have to wait, and all behind them.
+            client.at_once |= client.speculates && stream.open_len() == 0 && !stream.holds();
+            if client.at_once {
                 self.counters.frames_out += stream.headed(&self.head, self.pressed);
             }
             self.counters.frames_out += stream.put(Kind::Replies, &head, soft, self.pressed);
@@ -220,7 +222,7 @@ impl<O: Outside> Host<O> {
         let waits =
             |peer: &&u32| self.speculation.as_ref().is_none_or(|speculation| !speculation.with(**peer));
         let outside = self.dirty_peers.iter().filter(waits);
-        let held_back = |client: &&super::Client| !client.speculates && client.stream.holds();
+        let held_back = |client: &&super::Client| !client.at_once && client.stream.holds();
         let held = Held {
             round: self.counters.rounds,
             at: now,
@@ -310,7 +312,7 @@ impl<O: Outside> Host<O> {
         for &slot in &self.dirty_clients {
             let Some(client) = &mut self.clients[slot] else { continue };
             if client.stream.open_len() > 0 {
-                if client.speculates {
+                if client.at_once {
                     client.stream.rests_on(self.appended);
                 }
                 client.stream.close(self.pressed);

@@ -283,6 +283,7 @@ impl<O: Outside> Host<O> {
             read: (0, now),
             dirty: false,
             speculates: false,
+            at_once: false,
             waits: false,
         };
         let slot = self.free_clients.pop().unwrap_or_else(|| {

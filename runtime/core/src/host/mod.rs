@@ -362,8 +362,10 @@ struct Client {
     /// The last frame that it has acknowledged, and when it was last seen to read, or to have nothing to read.
     read: (u64, Duration),
     dirty: bool,
-    /// It hears answers at once, and what they rest on.
+    /// It has said that it wants answers at once, and its requests say what they rest on.
     speculates: bool,
+    /// Its answers say what they rest on, and leave at once.
+    at_once: bool,
     /// Among its answers that have not left is one that waits for the disk.
     waits: bool,
 }

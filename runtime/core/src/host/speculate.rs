@@ -354,7 +354,7 @@ impl<O: Outside> Host<O> {
             }
         }
         for &slot in &self.dirty_clients {
-            if let Some(client) = self.clients[slot].as_mut().filter(|client| client.speculates) {
+            if let Some(client) = self.clients[slot].as_mut().filter(|client| client.at_once) {
                 client.stream.release_all();
             }
         }
