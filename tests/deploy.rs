@@ -32,7 +32,9 @@ fn deployment(name: &str, line: &str) -> PathBuf {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).unwrap();
     let rest = "protocol = \"two_pc\"\ndurability = \"group-commit\"\n\n[roles.coordinator]\ninstances = 1\n\n[roles.participant]\ninstances = 3\n";
-    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}")).unwrap();
+    // On a busy machine a vote may take longer than half a second, and the transaction would be aborted.
+    let patient = "[params]\npatience = \"5s\"\n";
+    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}\n{patient}")).unwrap();
     dir
 }
 

@@ -108,19 +108,19 @@ fn messages_leave_at_once_and_answers_when_all_logs_are_stable() {
 /// The back has its answer for a new thread before it knows that this is one, so the answer does not say what it rests on.
 #[test]
 fn an_answer_that_was_made_for_a_plain_client_waits() {
-    let mut town = relay();
+    let mut town = town(Strict::default(), &["front", "back"], |_| {});
     town.still.push(BACK);
     town.quick = true;
     let thread = town.client(9);
-    ask(&mut town, thread, 0, &[1]);
+    ask(&mut town, thread, 0, &[11, 0]);
     town.pass(50);
     town.still.clear();
     town.pass(50);
-    ask(&mut town, thread, 0, &[2]);
+    ask(&mut town, thread, 0, &[12, 0]);
     assert!(answers(&mut town, thread).is_empty(), "no log is stable");
     (0..3).for_each(|node| town.sync(node));
     assert_eq!(answers(&mut town, thread).len(), 2);
-    ask(&mut town, thread, 0, &[3]);
+    ask(&mut town, thread, 0, &[13, 0]);
     assert_eq!(answers(&mut town, thread).len(), 1, "from now on at once");
 }
 

@@ -41,11 +41,14 @@ fn workload(protocol: &'static dyn Protocol, layout: Arc<Layout>) -> Workload {
     Workload::of(protocol, layout, Arc::new(generator))
 }
 
-/// So many transactions of each client.
-fn run(protocol: &'static dyn Protocol, faults: Faults, each: u32, options: Options) -> Report {
+/// So many transactions of each client, and so many milliseconds until shims tell each other.
+type Pace = (u32, u64);
+const BUSY: Pace = (4, 50);
+
+fn run(protocol: &'static dyn Protocol, faults: Faults, (each, gossip): Pace, options: Options) -> Report {
     let ms = |name: &str, ms| (name.to_string(), Value::Duration(Duration::from_millis(ms)));
     let params = BTreeMap::from([
-        ms("gossip_every", 50),
+        ms("gossip_every", gossip),
         ms("survey_every", 1000),
         ms("retention", 20),
         ms("remember", 100),
@@ -74,48 +77,49 @@ fn told(report: &Report) -> String {
 #[test]
 fn nobody_sees_half_of_an_update() {
     let options = Options { seeds: 25, ..Options::default() };
-    let report = run(read_atomic::protocol(), Faults::all(), 4, options);
+    let report = run(read_atomic::protocol(), Faults::all(), BUSY, options);
     assert!(report.pass(), "{report}\n{:?}\n{}", report.vacuous, told(&report));
 }
 
 #[test]
 fn without_faults_all_is_answered() {
     let options = Options { seeds: 10, ..Options::default() };
-    let report = run(read_atomic::protocol(), Faults::none(), 4, options);
+    let report = run(read_atomic::protocol(), Faults::none(), BUSY, options);
     assert!(report.failure.is_none(), "{report}\n{}", told(&report));
 }
 
 #[track_caller]
-fn found(protocol: &'static dyn Protocol, each: u32, property: &str) {
+fn found(protocol: &'static dyn Protocol, pace: Pace, property: &str) {
     // The first run that fails will do as it is.
     let options = Options { seeds: 2000, compare: 0, shrink: 0, ..Options::default() };
-    let report = run(protocol, Faults::all(), each, options);
+    let report = run(protocol, Faults::all(), pace, options);
     let failure = report.failure.as_ref().unwrap_or_else(|| panic!("nothing was found: {report}"));
     assert_eq!(failure.smallest().1.property, property, "{report}\n{failure}");
 }
 
 #[test]
 fn a_version_that_does_not_go_with_the_others_is_found() {
-    found(planted::takes_the_newest::read_atomic::protocol(), 4, "read atomicity");
+    found(planted::takes_the_newest::read_atomic::protocol(), BUSY, "read atomicity");
 }
 
 #[test]
 fn a_record_before_its_versions_is_found() {
-    found(planted::record_at_once::read_atomic::protocol(), 4, "read atomicity");
+    found(planted::record_at_once::read_atomic::protocol(), BUSY, "read atomicity");
 }
 
 #[test]
 fn deletion_without_every_shim_is_found() {
-    found(planted::deletes_too_soon::read_atomic::protocol(), 4, "too_soon");
+    found(planted::deletes_too_soon::read_atomic::protocol(), BUSY, "too_soon");
 }
 
 #[test]
 fn forgetting_what_is_read_is_found() {
-    found(planted::forgets_what_is_read::read_atomic::protocol(), 4, "read atomicity");
+    found(planted::forgets_what_is_read::read_atomic::protocol(), BUSY, "read atomicity");
 }
 
-/// A shim that dies before it has told the others of a commit. They would learn of the keys by a later one, so there are few.
+/// A shim that dies before it has told the others of a commit. They would learn of the keys by a later one, so there are few; and
+/// shims tell late, so that it does not take hundreds of runs until one dies in between.
 #[test]
 fn a_commit_that_not_all_hear_of_is_found() {
-    found(planted::tells_nobody_again::read_atomic::protocol(), 1, "in_step");
+    found(planted::tells_nobody_again::read_atomic::protocol(), (1, 2000), "in_step");
 }
