@@ -1,7 +1,7 @@
 //! Redis, over as much of its protocol as is needed.
 //!
 //! One connection, for one request at a time. Redis keeps no order among names: those of the shim stand in a sorted set as well,
-//! and `MULTI` has both changed, or neither.
+//! and `MULTI` has both written, or neither. A name is deleted first, and then taken from the set.
 
 use super::{Answer, Change, Moves, OWN, Storage, only_removes};
 use crate::http::decoded;
