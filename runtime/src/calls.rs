@@ -42,12 +42,15 @@ use anabranch_core::wire::WireError;
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, Semaphore};
 
 /// What a call may take, unless its function says otherwise.
 const BOUNDS: CallBounds = CallBounds { within: Duration::from_secs(30), at_once: 64, early: false };
@@ -264,148 +267,158 @@ struct Failing {
     why: String,
 }
 
-/// What fails, by name.
-type Fails = Arc<Mutex<BTreeMap<&'static str, Failing>>>;
-
 /// What has not been called for so long is forgotten when another call does as it should: it may well do so, too.
 const FORGOTTEN: Duration = Duration::from_secs(15);
 
 /// The calls of a running node. Dropping this gives them up.
 pub(crate) struct Calling {
-    made: UnboundedSender<Vec<u8>>,
-    answers: Receiver<(u64, Vec<u8>)>,
-    fails: Fails,
+    made: UnboundedSender<Batch>,
+    shared: Arc<Shared>,
+}
+
+/// What a node has in common with the tasks of its calls.
+struct Shared {
+    protocol: Arc<dyn Protocol>,
+    deployment: u64,
+    calls: Vec<CallInfo>,
+    /// By tag: what bounds the calls, and room for so many.
+    room: BTreeMap<u16, (CallBounds, Semaphore)>,
+    answers: Mutex<Vec<(u64, Vec<u8>)>>,
+    answered: Notify,
+    /// What fails, by name.
+    fails: Mutex<BTreeMap<&'static str, Failing>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Calling {
-    /// `None` if the node calls nobody. `wake` ends the node's wait when there is an answer.
+    /// `None` if the node calls nobody. `wake` ends the node's wait when there are answers.
     pub fn start(
         protocol: &Arc<dyn Protocol>,
         seat: Seat,
         deployment: u64,
         node: &str,
-        wake: impl Fn() + Clone + Send + 'static,
+        wake: impl Fn() + Send + 'static,
     ) -> io::Result<Option<Calling>> {
         let calls = protocol.calls();
         if !calls.iter().any(|call| call.role == seat.role) {
             return Ok(None);
         }
+        let room = |call: &CallInfo| {
+            let bounds = protocol.functions().map_or(BOUNDS, |functions| functions.bounds(call.name));
+            (call.tag, (bounds, Semaphore::new(bounds.at_once)))
+        };
+        let shared = Arc::new(Shared {
+            protocol: protocol.clone(),
+            deployment,
+            room: calls.iter().map(room).collect(),
+            calls,
+            answers: Mutex::default(),
+            answered: Notify::new(),
+            fails: Mutex::default(),
+        });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (made, rows) = unbounded_channel();
-        let (answer, answers) = channel();
-        let (protocol, fails) = (protocol.clone(), Fails::default());
-        let told = fails.clone();
+        let (made, batches) = unbounded_channel();
+        let theirs = shared.clone();
         std::thread::Builder::new().name(format!("{node}.calls")).spawn(move || {
-            runtime.block_on(carry_out(protocol, calls, deployment, rows, (answer, told), wake));
+            runtime.block_on(carry_out(theirs, batches, wake));
             // Whoever blocks a thread keeps it, and nobody waits.
             runtime.shutdown_background();
         })?;
-        Ok(Some(Calling { made, answers, fails }))
+        Ok(Some(Calling { made, shared }))
     }
 
     /// Begins calls.
     pub fn make(&self, calls: &Batch) {
-        let mut start = 0;
-        for &end in &calls.ends {
-            // The thread ends after this is dropped.
-            let _ = self.made.send(calls.bytes[start..end as usize].to_vec());
-            start = end as usize;
-        }
+        // The thread ends after this is dropped.
+        let _ = self.made.send(calls.clone());
     }
 
     /// The answers that have come since, as messages to the node, with the numbers of the calls in the order in which they began.
-    pub fn answers(&self) -> impl Iterator<Item = (u64, Vec<u8>)> + '_ {
-        self.answers.try_iter()
+    pub fn answers(&self) -> Vec<(u64, Vec<u8>)> {
+        std::mem::take(&mut locked(&self.shared.answers))
     }
 
     /// Calls that keep failing.
     pub fn failing(&self) -> Vec<CallStats> {
-        let fails = self.fails.lock().unwrap_or_else(PoisonError::into_inner);
         let told = |(name, failing): (&&str, &Failing)| CallStats {
             call: name.to_string(),
             failing_ms: (failing.last - failing.since).as_millis() as u64,
             why: failing.why.clone(),
         };
-        fails.iter().map(told).collect()
+        locked(&self.shared.fails).iter().map(told).collect()
     }
 }
 
 /// Carries out a node's calls until it ends.
 async fn carry_out(
-    protocol: Arc<dyn Protocol>,
-    calls: Vec<CallInfo>,
-    deployment: u64,
-    mut rows: UnboundedReceiver<Vec<u8>>,
-    (answers, fails): (Sender<(u64, Vec<u8>)>, Fails),
-    wake: impl Fn() + Clone + Send + 'static,
+    shared: Arc<Shared>,
+    mut batches: UnboundedReceiver<Batch>,
+    wake: impl Fn() + Send + 'static,
 ) {
-    let bounds = |name: &str| protocol.functions().map_or(BOUNDS, |functions| functions.bounds(name));
-    // Descriptions are large, and calls may be many.
-    let calls: Arc<[CallInfo]> = calls.into();
-    let room: BTreeMap<u16, Arc<Semaphore>> =
-        calls.iter().map(|call| (call.tag, Arc::new(Semaphore::new(bounds(call.name).at_once)))).collect();
-    let mut numbers = 0..;
-    while let Some(row) = rows.recv().await {
-        let number = numbers.next().expect("there is always another one");
-        let (call, key, args) = CallInfo::of(&calls, &row).expect("a node makes the calls that it declares");
-        let id = call.id(deployment, key).expect("a node understands its own calls");
-        let (name, tag, key, args) = (call.name, call.tag, key.to_vec(), args.to_vec());
-        let (room, within) = (room[&tag].clone(), bounds(name).within);
-        let (protocol, calls) = (protocol.clone(), calls.clone());
-        let (answers, fails, wake) = (answers.clone(), fails.clone(), wake.clone());
-        tokio::spawn(async move {
-            let _place = room.acquire_owned().await.expect("nobody closes it");
-            let begun = Instant::now();
-            let result = run(protocol, name, id, args, within).await;
-            if let Err(why) = &result {
-                tracing::debug!(call = name, id = %CallId(id), "failed: {why}");
-            }
-            note(&fails, name, begun, &result);
-            let call = calls.iter().find(|call| call.tag == tag).expect("it is one of them");
-            // If the node has ended, nobody hears.
-            let _ = answers.send((number, call.answer(&key, result.as_deref().map_err(String::as_str))));
+    // A task, so that it stands in line behind the calls that can go on now: those wake the node once, together.
+    let waking = shared.clone();
+    tokio::spawn(async move {
+        loop {
+            waking.answered.notified().await;
             wake();
-        });
+        }
+    });
+    let mut number = 0;
+    while let Some(batch) = batches.recv().await {
+        let mut start = 0;
+        for end in batch.ends {
+            tokio::spawn(shared.clone().answer(number, batch.bytes[start..end as usize].to_vec()));
+            (number, start) = (number + 1, end as usize);
+        }
     }
 }
 
-/// One that does as it should is the end of those that failed before.
-fn note(fails: &Fails, name: &'static str, begun: Instant, result: &Result<Vec<u8>, String>) {
-    let (mut fails, now) = (fails.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-    let Err(why) = result else {
-        fails.remove(name);
-        fails.retain(|_, failing| now - failing.last < FORGOTTEN);
-        return;
-    };
-    let since = fails.get(name).map_or(begun, |failing| failing.since);
-    fails.insert(name, Failing { since, last: now, why: why.clone() });
-}
-
-/// One call. A task of its own keeps a panic to itself.
-async fn run(
-    protocol: Arc<dyn Protocol>,
-    name: &'static str,
-    id: u128,
-    args: Vec<u8>,
-    within: Duration,
-) -> Result<Vec<u8>, String> {
-    let mut task = tokio::spawn(async move {
-        let called = match protocol.functions() {
-            Some(functions) => functions.call(name, id, &args),
-            None => return Err(format!("the program has no function `{name}`")),
-        };
-        called.await
-    });
-    match tokio::time::timeout(within, &mut task).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(error)) => Err(match error.try_into_panic() {
-            Ok(panic) => panicked(&*panic),
-            Err(error) => error.to_string(),
-        }),
-        Err(_) => {
-            task.abort();
-            Err(format!("no answer within {within:?}"))
+impl Shared {
+    /// One call, from its row to its answer.
+    async fn answer(self: Arc<Shared>, number: u64, row: Vec<u8>) {
+        let (call, key, args) =
+            CallInfo::of(&self.calls, &row).expect("a node makes the calls that it declares");
+        let id = call.id(self.deployment, key).expect("a node understands its own calls");
+        let (CallBounds { within, .. }, room) = &self.room[&call.tag];
+        let _place = room.acquire().await.expect("nobody closes it");
+        let begun = Instant::now();
+        // It is dropped after the answer has left, since that may panic, too.
+        let mut called = pin!(async {
+            let functions = self.protocol.functions();
+            let functions =
+                functions.ok_or_else(|| format!("the program has no function `{}`", call.name))?;
+            functions.call(call.name, id, args).await
+        });
+        let caught = poll_fn(|cx| {
+            let polled = catch_unwind(AssertUnwindSafe(|| called.as_mut().poll(cx)));
+            polled.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&*panic))))
+        });
+        let result = tokio::time::timeout(*within, caught).await;
+        let result = result.unwrap_or_else(|_| Err(format!("no answer within {within:?}")));
+        if let Err(why) = &result {
+            tracing::debug!(call = call.name, id = %CallId(id), "failed: {why}");
         }
+        self.note(call.name, begun, &result);
+        let answer = call.answer(key, result.as_deref().map_err(String::as_str));
+        let mut answers = locked(&self.answers);
+        if answers.is_empty() {
+            self.answered.notify_one();
+        }
+        answers.push((number, answer));
+    }
+
+    /// One that does as it should is the end of those that failed before.
+    fn note(&self, name: &'static str, begun: Instant, result: &Result<Vec<u8>, String>) {
+        let mut fails = locked(&self.fails);
+        let Err(why) = result else {
+            fails.retain(|other, failing| *other != name && failing.last.elapsed() < FORGOTTEN);
+            return;
+        };
+        let since = fails.get(name).map_or(begun, |failing| failing.since);
+        fails.insert(name, Failing { since, last: Instant::now(), why: why.clone() });
     }
 }
 

@@ -389,9 +389,7 @@ impl Driver {
         if self.accept_at.is_some_and(|at| at <= Instant::now()) {
             self.accept(now);
         }
-        let answers: Vec<(u64, Vec<u8>)> =
-            self.host.outside.calling.iter().flat_map(Calling::answers).collect();
-        for (call, answer) in answers {
+        for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
             if let Err(error) = self.host.answered(call, &answer) {
                 tracing::error!(node = %self.name, %error, "the answer to a call cannot be read, and is lost");
             }
