@@ -9,6 +9,11 @@ use anabranch_protocols::micro::{
 #[cfg(feature = "protocols")]
 use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
 
+/// Rules copy rows, and calls hand them to other threads: with the C library's allocator a third of a service's CPU time goes there.
+#[cfg(feature = "protocols")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[cfg(not(feature = "protocols"))]
 anabranch_cli::main!();
 

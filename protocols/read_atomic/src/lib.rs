@@ -204,6 +204,7 @@ anabranch::protocol! {
         event fresh(txn: Txn, version: Version, keys: Vec<String>);
         learned(version, keys) <= learn(name, version, keys), home(name);
         fresh(txn, (at, txn), keys) <= learned((at, txn), keys), counts(txn), !old commits(txn, ..);
+        fresh(txn, version, keys) <= recorded(txn, version, keys), !old commits(txn, ..);     // its clients may ask what became of it
         on fresh(txn, version, keys) {
             commits(txn, version, keys) <=;
             wrote(key, version) <= for key in keys;
@@ -219,7 +220,6 @@ anabranch::protocol! {
         told(version, keys) <= may_go(_, version, keys);
         counts(txn) <= told((_, txn), keys), for key in keys, !old newest(key, _);
         counts(txn) <= told((at, txn), keys), for key in keys, old newest(key, top), if top <= (at, txn);
-        counts(txn) <= recorded(txn, _, _);          // its clients may ask what became of it
 
         // Storage has a name, which a collector gave it. A shim begins where it finds the name that the collector has told it; if that is
         // away, any name will do. And it takes transactions for as long as it finds the same: else clients are better off elsewhere.
@@ -413,7 +413,6 @@ anabranch::protocol! {
         record(version, home[], keys) <~ stored(_, version, keys);
         event recorded(txn: Txn, version: Version => keys: Vec<String>);
         recorded(txn, version, collect(key)) <= record.done((_, txn)), committing(txn, version), buffer(txn, key, _);
-        learned(version, keys) <= recorded(_, version, keys);
         finished(txn, version) <= recorded(txn, version, _);
         finished(txn, version) <= attempt(txn, version), !buffer(txn, _, _);     // it has only read
 
@@ -478,22 +477,22 @@ anabranch::protocol! {
         }
 
         // Other shims need not hear of what is superseded already. The collector hears of all.
-        table outbox(version: Version => keys: Vec<String>);
+        table outbox(version: Version);
         timer gossip every gossip_every;
-        outbox(version, keys) <= recorded(_, version, keys);
-        on gossip(), outbox(version, keys), home(name) {
+        outbox(version) <= recorded(_, version, _);
+        on gossip(), outbox(version), let (_, txn) = version, commits(txn, _, keys), home(name) {
             tell(name, version, keys, me) @ c <~ collector(c);
-            learn(name, version, keys) @ s <~ shim(s), if s != me, !stale(_, version);
-            outbox(version, _) <-;
+            learn(name, version, keys) @ s <~ shim(s), if s != me, !stale(txn, version);
+            outbox(version) <-;
         }
 
         // Superseded: for each of its keys there is a newer version. It stays while somebody has read of it.
         view shown(version) <= newest(_, version);
         view stale(txn, version) <= commits(txn, version, _), !shown(version);
         timer expire(txn: Txn, version: Version) every retention while stale(txn, version);
-        on expire(txn, version), !read(_, _, version), !pick(_, _, _, version), !outbox(version, _) {
+        on expire(txn, version), !read(_, _, version), !pick(_, _, _, version), !outbox(version) {
             commits(txn, ..) <-;
-            wrote(_, version) <-;
+            wrote(key, version) <- commits(txn, _, keys), for key in keys;
         }
         went(txn, me) @ from <~ may_go(from, (_, txn), _), !commits(txn, ..), !committing(txn, _), !counts(txn);
     }

@@ -90,8 +90,16 @@ fn data() -> String {
     format!("{OWN}data/")
 }
 
-fn text((at, txn): Version) -> String {
-    format!("{at:016x}-{txn:032x}")
+/// A name in a folder of the nodes: a version, and what follows it. Each commit needs such names, and `format!` takes several times as long.
+fn versioned(folder: &str, (at, txn): Version, rest: [&str; 2]) -> String {
+    let mut text = [b'-'; 49];
+    let (time, number) = text.split_at_mut(16);
+    for (digits, value) in [(time, u128::from(at)), (&mut number[1..], txn)] {
+        for (place, digit) in digits.iter_mut().rev().enumerate() {
+            *digit = b"0123456789abcdef"[(value >> (4 * place)) as usize % 16];
+        }
+    }
+    [OWN, folder, str::from_utf8(&text).expect("they are digits"), rest[0], rest[1]].concat()
 }
 
 fn version(text: &str) -> Option<Version> {
@@ -100,11 +108,11 @@ fn version(text: &str) -> Option<Version> {
 }
 
 fn record_name(version: Version) -> String {
-    format!("{}{}", commits(), text(version))
+    versioned("commit/", version, ["", ""])
 }
 
 fn data_name(key: &str, version: Version) -> String {
-    if version.0 == 0 { key.to_string() } else { format!("{}{}/{key}", data(), text(version)) }
+    if version.0 == 0 { key.to_string() } else { versioned("data/", version, ["/", key]) }
 }
 
 /// Versions and commit records over an engine, with a cache.
@@ -337,7 +345,9 @@ impl Versions {
         let _under_way = UnderWay::new(&self.writes);
         self.is_at(home).await?;
         let named: Vec<_> = pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
-        self.storage.write(named.clone()).await?;
+        self.storage
+            .change(named.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect())
+            .await?;
         let mut cache = self.cache();
         named.into_iter().for_each(|(name, value)| cache.put(name, value));
         Ok(())
@@ -350,7 +360,7 @@ impl Versions {
         keys.encode(&mut value);
         let (name, value) = (record_name(version), Bytes::from(value));
         self.is_at(home).await?;
-        self.storage.write(vec![(name.clone(), value.clone())]).await?;
+        self.storage.change(vec![(name.clone(), Some(value.clone()))]).await?;
         // An export that has not seen it has made it void.
         self.is_at(home).await?;
         self.cache().put(name, value);
