@@ -170,6 +170,9 @@ impl Control {
                     return Err(AskError::Declined(String::from_utf8_lossy(message).into_owned()));
                 }
                 (Kind::Beat, _) => {}
+                (Kind::Bye, _) => {
+                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is stopping").into());
+                }
                 (kind, _) => return Err(AskError::Malformed(format!("{kind:?}"))),
             }
         }

@@ -178,6 +178,25 @@ fn a_client_from_the_future_is_not_heard() {
     assert!(reason.contains("clock is minutes ahead"), "{reason}");
 }
 
+/// The node that clients ask is an hour behind the two others, or ahead of them.
+#[test]
+fn one_wrong_clock_neither_keeps_clients_out_nor_lets_the_future_in() {
+    let hours = |n: u64| Duration::from_secs(3600 * n);
+    for wrong in [0, 2] {
+        let mut town = echo(&[1, 2]);
+        town.clocks = [(0, hours(wrong)), (1, hours(1)), (2, hours(1))].into();
+        let [right, ahead] = [1, 2].map(|n| {
+            let client = town.client(n);
+            town.clients[client].number_by_time(hours(n));
+            client
+        });
+        town.pass(50);
+        let mut answered =
+            |client: usize| town.ask(client, b"now?", 100).is_some_and(|(done, _)| done.outcome.is_ok());
+        assert_eq!((answered(right), answered(ahead)), (true, false), "with a clock at {wrong} h");
+    }
+}
+
 /// Clients that are too many are told so, and nodes still find their way.
 #[test]
 fn there_is_room_for_nodes_beside_clients() {

@@ -171,6 +171,7 @@ impl<O: Outside> Host<O> {
         link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
         self.introduce_directory(link);
         self.introduce_log(link);
+        self.introduce_clock(link);
         Ok(())
     }
 
@@ -192,6 +193,7 @@ impl<O: Outside> Host<O> {
         link.with = With::Node(peer);
         self.introduce_directory(link);
         self.introduce_log(link);
+        self.introduce_clock(link);
         self.met(peer, number, now);
         Ok(())
     }

@@ -21,6 +21,7 @@
 
 mod arbiter;
 pub mod client;
+mod clock;
 mod conn;
 mod counters;
 mod give;
@@ -344,6 +345,8 @@ struct Peer {
     complained: bool,
     /// Its seat is empty.
     absent: bool,
+    /// How far its clock was ahead of this node's when they last met, if it said so.
+    ahead_ms: Option<i64>,
 }
 
 /// A client, connected or gone a short while ago.
@@ -474,6 +477,8 @@ pub struct Host<O: Outside> {
     /// When this round began, and what the clock said then.
     now: Duration,
     clock_ms: u64,
+    /// How far that is behind the median of all nodes.
+    behind_ms: i64,
     quiet_since: Duration,
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
@@ -554,6 +559,7 @@ impl<O: Outside> Host<O> {
             head: Vec::new(),
             now,
             clock_ms: 0,
+            behind_ms: 0,
             pressed: false,
             behind: false,
             stopping: None,

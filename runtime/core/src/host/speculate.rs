@@ -23,7 +23,7 @@ use super::{Exit, Host, Limits, Link, Outside, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node, TickArgs};
 use crate::session::frame::{Header, Kind};
-use crate::session::points::{Barrier, Known, Point, Points, Verdict, WHOLE, push_head};
+use crate::session::points::{Barrier, Known, Point, Points, Verdict, push_head};
 use crate::wire::{WireError, put_varint};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,7 +158,7 @@ impl Speculation {
             // A client may rest on what a node did when it still speculated. Nobody can say any more whether that stands.
             Some(_) if !self.with(point.node) => Verdict::Lost,
             // Others may know that such a life was cut off. What was on its way to it is lost with the folder anyway.
-            Some(known) if point.node == self.me && known.end(point.incarnation) == WHOLE => Verdict::Lost,
+            Some(known) if point.node == self.me && known.is_replaced(point.incarnation) => Verdict::Lost,
             Some(known) => known.verdict(point.incarnation, point.record),
             None => Verdict::Lost,
         }
@@ -271,7 +271,7 @@ impl Speculation {
             _ if self
                 .known
                 .get(point.node as usize)
-                .is_some_and(|known| known.end(point.incarnation) == WHOLE) =>
+                .is_some_and(|known| known.is_replaced(point.incarnation)) =>
             {
                 Verdict::Lost
             }

@@ -12,7 +12,6 @@ use crate::session::frame::{FrameError, Header, Kind};
 use crate::session::hello::Refusal;
 use crate::session::points::{Barrier, MOST_HEAD, Points, Verdict};
 use crate::session::stream::{Accept, Stream};
-use crate::sessions::REMEMBERED_FOR;
 use crate::wire::{Reader, WireError};
 use std::borrow::Cow;
 use std::io::ErrorKind;
@@ -25,9 +24,6 @@ pub(super) const ACK_BYTES: usize = 256 << 10;
 
 /// After so many inputs the rest of a client's frames waits for the next round.
 const REQUESTS_AT_ONCE: u64 = 256;
-
-/// The numbers of requests may be so many microseconds ahead of this node's clock.
-const AHEAD: u64 = REMEMBERED_FOR.as_micros() as u64 / 2;
 
 /// Why a connection ends.
 pub(super) enum End {
@@ -273,7 +269,10 @@ impl<O: Outside> Host<O> {
                                 }
                             }
                         }
-                        Kind::Beat => acknowledged(&mut state.stream, &header)?,
+                        Kind::Beat => {
+                            acknowledged(&mut state.stream, &header)?;
+                            self.hear_clock(peer, payload);
+                        }
                         Kind::Stable => {
                             // The first that a node says which speculates, before any message.
                             let Some(speculation) = &mut self.speculation else {
@@ -406,6 +405,7 @@ impl<O: Outside> Host<O> {
         on: &Points,
         look: &mut L,
     ) -> Result<(), WireError> {
+        let latest = self.latest_number();
         let client = self.clients[slot].as_mut().expect("a link's client is known");
         let mut input = Reader::new(payload);
         let _waited_for = word(&mut input)?;
@@ -418,9 +418,8 @@ impl<O: Outside> Host<O> {
             let tag = u16::from_le_bytes(input.take(2)?.try_into().expect("two bytes"));
             let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
             let args = input.take(len as usize)?;
-            let latest = self.clock_ms.saturating_mul(1000).saturating_add(AHEAD);
-            if self.config.numbers_tell_time && number > latest {
-                return Err(WireError::Invalid("number: the client's clock is minutes ahead of this node's"));
+            if number > latest {
+                return Err(WireError::Invalid("number: the client's clock is minutes ahead of most nodes'"));
             }
             let resend = *self.config.resend.get(usize::from(tag)).ok_or(WireError::UnknownTag(tag))?;
             // A tick takes it once. Later ones take it again: what it was told may have died with whoever said it.

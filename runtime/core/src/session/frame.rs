@@ -44,7 +44,7 @@ pub enum Kind {
     Welcome = 2,
     /// The accepting side refuses, and closes.
     Reject = 3,
-    /// Header only: acknowledgement, pressure, sign of life.
+    /// Acknowledgement, pressure, sign of life. Only a node's first one may have a payload: its clock.
     Beat = 4,
     /// A batch of messages between nodes. Sequenced.
     Messages = 5,

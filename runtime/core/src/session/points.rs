@@ -168,6 +168,11 @@ impl Known {
         self.ends.iter().find(|(upto, _)| *upto >= incarnation).map_or(0, |(_, record)| *record)
     }
 
+    /// Whether an earlier incarnation's folder is lost, so that nobody can say where it ended.
+    pub fn is_replaced(&self, incarnation: u64) -> bool {
+        self.end(incarnation) == WHOLE
+    }
+
     /// Takes what the node says now. Whether an incarnation has ended that was not known to have.
     pub fn hear(&mut self, said: Known) -> bool {
         if said.incarnation < self.incarnation {
@@ -190,7 +195,7 @@ impl Known {
     /// Where the log ended for others, if `own`, which the node says itself, takes it to have gone on.
     pub fn cuts(&self, own: &Known) -> Option<u64> {
         let goes_on = |(upto, record): &&(u64, u64)| {
-            own.end(*upto) != WHOLE && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
+            !own.is_replaced(*upto) && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
         };
         self.ends.iter().filter(goes_on).map(|(_, record)| *record).min()
     }

@@ -169,6 +169,8 @@ pub struct Town {
     pub left: BTreeMap<u32, Vec<Vec<u8>>>,
     /// Nodes that are stopped: they do nothing, and are there.
     pub still: Vec<u32>,
+    /// By node: how far its clock is ahead of `now`.
+    pub clocks: BTreeMap<u32, Duration>,
     pub now: Duration,
 }
 
@@ -197,6 +199,7 @@ impl Town {
             ended,
             left: BTreeMap::new(),
             still: Vec::new(),
+            clocks: BTreeMap::new(),
             now,
         }
     }
@@ -322,7 +325,8 @@ impl Town {
                 continue;
             }
             (0..20).for_each(|link| host.ready(link, true, now));
-            let ended = host.round(now, now.as_millis() as u64, &mut ()).err();
+            let clock = now + self.clocks.get(node).copied().unwrap_or_default();
+            let ended = host.round(now, clock.as_millis() as u64, &mut ()).err();
             let reached = |(to, _): &(u32, Pipe)| !self.apart.contains(&(*node, *to));
             for (to, pipe) in std::mem::take(&mut host.outside.dialled).into_iter().filter(reached) {
                 self.wires.push(((*node, to), Rc::downgrade(&pipe.halves)));
