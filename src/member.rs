@@ -30,9 +30,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         MemberVerb::Remove { .. } => Change::Remove,
         MemberVerb::Move { address, .. } => Change::Move(resolve(address)?),
     };
-    if let Change::Remove = wanted {
-        count(protocol, &deployment, node, false)?;
-    }
+    let uncounted = matches!(wanted, Change::Remove) && !count(protocol, &deployment, node, false)?;
     let late = change(protocol, &deployment, node, wanted, PATIENCE).map_err(|error| match error {
         ChangeError::Impossible(why) => CommandError::usage(why),
         error => CommandError::failure(format!("{}: {error}", who.node)),
@@ -51,6 +49,11 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         Format::Json => println!("{}", json!({ "node": name, "address": address, "late": late })),
         Format::Text => {
             println!("{text}");
+            if uncounted {
+                println!(
+                    "to the protocol it is a node that is down: what needs all nodes of its role fails, or waits, until `member add` fills the seat"
+                );
+            }
             if !late.is_empty() {
                 println!("out of reach, and told when they are back: {}", late.join(", "));
             }
@@ -60,19 +63,21 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
 }
 
 /// Has a protocol that counts members, and not seats, count one more or one less. Its request `membership` takes a list of addresses for each
-/// role that it counts, and gives one; an empty list changes nothing.
+/// role that it counts, and gives one; an empty list changes nothing. Gives whether it counts this role so.
 fn count(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
     joins: bool,
-) -> Result<()> {
+) -> Result<bool> {
     let seat = deployment.layout().seat(node).expect("a node of the layout");
     let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
     let list = Schema::List(Box::new(Schema::Addr(role)));
     let requests = protocol.requests();
-    let Some(request) = requests.iter().find(|request| request.name == "membership") else { return Ok(()) };
-    let Some(place) = request.args.iter().position(|(_, schema)| *schema == list) else { return Ok(()) };
+    let Some(request) = requests.iter().find(|request| request.name == "membership") else {
+        return Ok(false);
+    };
+    let Some(place) = request.args.iter().position(|(_, schema)| *schema == list) else { return Ok(false) };
     let failed = |why: String| {
         let name = deployment.node_name(node);
         CommandError::failure(match joins {
@@ -97,7 +102,7 @@ fn count(
             return Err(failed("it is the only one whose vote counts\n  help: add another one first".into()));
         }
         wished[place] = Value::List(next.into());
-        client.call(request.name, &wished).await.map_err(|error| failed(error.to_string())).map(drop)
+        client.call(request.name, &wished).await.map_err(|error| failed(error.to_string())).map(|_| true)
     })
 }
 

@@ -408,7 +408,7 @@ impl Driver {
 
     fn accept(&mut self, now: Duration) {
         self.accept_at = None;
-        loop {
+        while self.host.make_room(now) {
             let accepted = match self.listener.accept() {
                 Ok((mut socket, _)) => self.host.accept(now, |world, link| {
                     // Without it the connection works, only slower.
@@ -422,11 +422,12 @@ impl Driver {
                 Err(error) => Err(error),
             };
             if let Err(error) = accepted {
-                // Out of descriptors, say. Those that are open go on, and the poller does not tell again of who waits.
+                // Out of descriptors, say. Those that are open go on.
                 tracing::warn!(node = %self.name, %error, "a connection could not be accepted: is the limit of open files too low?");
-                self.accept_at = Some(Instant::now() + ACCEPT_AGAIN);
-                return;
+                break;
             }
         }
+        // The poller does not tell again of who waits.
+        self.accept_at = Some(Instant::now() + ACCEPT_AGAIN);
     }
 }

@@ -7,13 +7,14 @@
 //! another has forgotten, and nobody would be told.
 
 use crate::deploy::{Deployment, Durability};
-use crate::storage;
-use crate::store::{self, Nodes, StoreError};
+use crate::storage::{self, LOCK};
+use crate::store::{self, Nodes, SUPERSEDED, StoreError};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, claim, incarnation, is_new};
 use anabranch_core::node::{Protocol, Seat, fate_of};
 use std::fmt;
-use std::path::PathBuf;
+use std::fs::{create_dir, remove_dir, rename};
+use std::path::{Path, PathBuf};
 
 /// Why a node cannot be replaced.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl From<DiskError> for ReplaceError {
 }
 
 /// Prepares a node's folder for a start without the state that it had, and those of the nodes that share its fate. None of them
-/// may run. What is still in a folder is moved aside; gives where to, for the node itself.
+/// may run. What is still in a folder is moved into a folder within it; gives where to, for the node itself.
 pub fn replace(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -80,32 +81,36 @@ pub fn replace(
     Ok(kept)
 }
 
-/// The same for one node, whose folder is locked.
+/// The same for one node, whose folder is locked. The folder itself stays: it may be a mount point, or a link to another disk.
 fn begin_anew(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     seat: Seat,
-    mut old: Box<dyn Disk>,
+    mut disk: Box<dyn Disk>,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     let node = deployment.seat_name(seat);
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let folder = deployment.node_dir(seat);
+    let own = |error| StoreError::Data(folder.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
-    let last = incarnation(&mut old).max(begun.later(&node));
-    let aside = match is_new(&mut old)? {
-        true => None,
-        false => {
-            let mut places = (1..).map(|n| deployment.data_dir.join(format!("{node}.lost-{n}")));
-            let free = places.find(|place| !place.exists()).expect("numbers do not end");
-            std::fs::rename(&folder, &free).map_err(data)?;
-            Some(free)
+    let last = incarnation(&mut disk).max(begun.later(&node));
+    let mut files = disk.list()?;
+    files.retain(|name| name != LOCK);
+    let mut places = (1..).map(|n| folder.join(format!("lost-{n}")));
+    let aside = places.find(|place| !place.exists()).expect("numbers do not end");
+    let empty = is_new(&mut disk)? && !folder.join(SUPERSEDED).exists();
+    let moved =
+        |from: &Path, to: &Path| files.iter().try_for_each(|name| rename(from.join(name), to.join(name)));
+    if !empty {
+        create_dir(&aside).and_then(|()| moved(&folder, &aside)).map_err(own)?;
+    }
+    if let Err(error) = claim(&mut disk, &store::identity(protocol, deployment, seat), last, true) {
+        // A full disk, say. The state may be whole, and the node can go on with it when there is room.
+        if !empty {
+            moved(&aside, &folder).and_then(|()| remove_dir(&aside)).map_err(own)?;
         }
-    };
-    let mut new = match &aside {
-        Some(_) => storage::open_disk(&folder)?,
-        None => old,
-    };
-    claim(&mut new, &store::identity(protocol, deployment, seat), last, true)?;
+        return Err(error.into());
+    }
     begun.add(&node, last).map_err(data)?;
-    Ok(aside)
+    Ok((!empty).then_some(aside))
 }

@@ -95,6 +95,9 @@ impl From<io::Error> for StartError {
 /// Listens at an address; port 0 means any free one.
 pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
     let bound = if address.port() == 0 { bind_free(address) } else { TcpListener::bind(address) };
+    // The queue is 128 long otherwise, and who does not get into it tries again after a second.
+    let bound =
+        bound.and_then(|listener| socket2::SockRef::from(&listener).listen(i32::MAX).map(|()| listener));
     bound.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => StartError::PortInUse { node: node.to_string(), address },
         _ => StartError::Bind { node: node.to_string(), address, error },
@@ -164,7 +167,16 @@ pub(crate) fn driver(
     // The log's thread is there before the loop that it wakes.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
     let mut opened = match deployment.durability {
-        Durability::Off => None,
+        Durability::Off => {
+            let folder = deployment.node_dir(seat);
+            if folder.join("node").exists() {
+                tracing::warn!(
+                    node = %name,
+                    "begins empty, since `durability` is off: what it has kept in {} is neither read nor changed", folder.display()
+                );
+            }
+            None
+        }
         Durability::GroupCommit | Durability::Speculative => {
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);

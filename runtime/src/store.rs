@@ -150,7 +150,7 @@ impl From<DiskError> for StoreError {
 pub(crate) const RESCALING: &str = "rescaling";
 
 /// In a node's folder: who knows a life of the node that is not in it.
-const SUPERSEDED: &str = "superseded";
+pub(crate) const SUPERSEDED: &str = "superseded";
 
 /// In a node's folder: the arbiter of its last life, if that had one.
 const ARBITER: &str = "arbiter";
@@ -268,9 +268,10 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub fn of(data: &Path) -> io::Result<Nodes> {
         let path = data.join("nodes");
-        let names = match fs::read_to_string(&path) {
+        let names = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read?,
+            // All nodes of a machine share it: a damaged line must not keep the others from starting.
+            read => String::from_utf8_lossy(&read?).into_owned(),
         };
         Ok(Nodes { path, names })
     }

@@ -1,6 +1,6 @@
 //! What becomes of a node's folder: another version of the program finds it, or nobody does.
 
-use anabranch::core::node::Protocol;
+use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
@@ -251,6 +251,26 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     assert_eq!(rows(&cluster, protocol.as_ref(), "store.0", "lost").len(), 1);
 }
 
+/// The folder is a link to another disk, and the list of nodes is damaged.
+#[test]
+fn a_replaced_node_stays_on_its_disk() {
+    let folder = Folder::new("linked");
+    let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
+    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
+    let start = || LocalCluster::start(protocol.clone(), deployment.clone()).expect("starts");
+    drop(start());
+    let seat = deployment.layout().seat(NodeIndex(0)).expect("a node");
+    let (link, volume) = (deployment.node_dir(seat), folder.0.join("volume"));
+    std::fs::rename(&link, &volume).expect("it has run");
+    std::os::unix::fs::symlink(&volume, &link).expect("a link");
+    let mut nodes = std::fs::read(folder.0.join("nodes")).expect("it has run");
+    nodes[0] |= 0x80;
+    std::fs::write(folder.0.join("nodes"), nodes).expect("it is there");
+    assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), Some(link.join("lost-1")));
+    assert_eq!(rows(&start(), protocol.as_ref(), &deployment.seat_name(seat), "lost").len(), 1);
+    assert!(link.is_symlink() && volume.join("node").exists() && volume.join("lost-1/node").exists());
+}
+
 /// To the protocol they are one node, which knows all that it knew or nothing.
 #[test]
 fn nodes_that_share_fate_are_replaced_together() {
@@ -266,6 +286,6 @@ fn nodes_that_share_fate_are_replaced_together() {
     std::fs::remove_dir_all(folder.0.join("store.0.1")).expect("the disk is lost");
     let seat = deployment.find_seat("store.0.1").expect("a node");
     assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), None);
-    assert!(folder.0.join("store.0.0.lost-1").join("node").exists(), "what the other knew is kept");
+    assert!(folder.0.join("store.0.0/lost-1").join("node").exists(), "what the other knew is kept");
     assert_eq!(lost(&start()), [1, 1]);
 }

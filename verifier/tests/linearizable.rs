@@ -131,15 +131,17 @@ fn one_sick_node_does_not_stop_the_others() {
     }
 }
 
-/// The other proposer still hears the leader, and reaches all acceptors.
+/// Of acceptors, or no replica. The other proposer still hears the leader, and reaches all.
 #[test]
 fn a_leader_that_reaches_no_majority_gives_way() {
-    let silence = |proposer| {
-        let (from, to) = (vec![proposer], vec![2, 3]);
-        longest_silence(FaultKind::Partition { from, to, both: true, broken: true, for_us: 9_500_000 }, 1)
-    };
-    let ms = silence(0).max(silence(1));
-    assert!((2000..8000).contains(&ms), "nobody is answered for {ms} ms");
+    for others in [vec![2, 3], vec![5, 6, 7]] {
+        let silence = |proposer| {
+            let (from, to) = (vec![proposer], others.clone());
+            longest_silence(FaultKind::Partition { from, to, both: true, broken: true, for_us: 9_500_000 }, 1)
+        };
+        let ms = silence(0).max(silence(1));
+        assert!((2000..8000).contains(&ms), "without {others:?} nobody is answered for {ms} ms");
+    }
 }
 
 /// Any node may lose its disk, among all other faults. The leader may be 40 slots ahead of the replicas, so that it has to wait.

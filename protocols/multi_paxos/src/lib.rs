@@ -224,7 +224,7 @@ anabranch::protocol! {
         top(b) <= heartbeat(b, _);
         top(b) <= outbid(b);
         on pulse(b), beats(n) {
-            heartbeat(b, n) @ p <~ proposer(p);
+            heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
             beats(n + 1) <+;
         }
         // Whoever was held up himself finds heartbeats waiting. Whoever knows of a ballot and has not heard its leader, as
@@ -234,7 +234,7 @@ anabranch::protocol! {
         stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
         stand(t) <= relearn(_), old leading(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
-        stand(t) <= audit(b), settled(low), stood(b, low, n), if n > low, old top(t);
+        stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
         event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
@@ -299,10 +299,17 @@ anabranch::protocol! {
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);
 
         // If they stand still behind him, what they need may have been lost on its way to all of them, and a new phase 1 finds
-        // it. Or he reaches no majority: then that phase does not end, his heartbeats stop, and another one tries.
+        // it. Or he does not reach them, or no majority of acceptors: so he falls silent, and lets the others try first.
         timer audit(b: Ballot) every 2s while leading(b);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0); // at the last audit
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
+        table paced(yes: bool);                      // since then; reads leave no other trace
+        paced(true) <= pace(..);
+        paced(_) <- audit(_);
+        table gave_way(=> ballot: Ballot);
+        gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
+        gave_way(b) <+ audit(b), !paced(_);
+        timer retry(b: Ballot) after 500ms while gave_way(b);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
         // he is heard, since he may be dead: then they are here when they are needed.
@@ -431,6 +438,9 @@ anabranch::protocol! {
         timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         lost(life) <- resume(life, high), kv.next(n), if n >= high;
+        view alarm(why: String);
+        alarm(String::from("it was replaced, and waits for its state from another replica: if none has it, restore a folder")) <=
+            lost(_);
 
         // Replicas answer in turn. One that has not reached where this one was three gossips ago may be dead: others answer
         // for it from now on, and have repeated what it may have left unanswered. `Sessions` answers that from its record.

@@ -130,15 +130,6 @@ anabranch::protocol! {
         timer election(beat: (Ballot, u64)) every 250ms..3s jitter 100ms while follows(beat);
         timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
         timer pulse(b: Ballot) every 50ms while leading(b);
-        on pulse(b), beats(n) {
-            heartbeat(b, n) @ p <~ proposer(p);
-            beats(n + 1) <+;
-        }
-
-        event stand(t) <= election(_), !heartbeat(..), old top(t);
-        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
-        stand(t) <= relearn(_), old leading(_), old top(t);
-
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
         table past(ballot: Ballot, by: acceptor, slot: u64 => voted: Ballot, value: Value);
         table remembers(ballot: Ballot, round: u64, by: acceptor);
@@ -148,15 +139,26 @@ anabranch::protocol! {
         table begun(ballot: Ballot => slot: u64);
         table lives(life: Id);
         table losses(ballot: Ballot, life: Id);
-        stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
-
         var newest(members: Max<Members>);
         durable var members(now: Max<Members>);
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
         timer audit(b: Ballot) every 2s while leading(b);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
-        stand(t) <= audit(b), settled(low), stood(b, low, n), if n > low, old top(t);
+        table paced(yes: bool);
+        table gave_way(=> ballot: Ballot);
+        on pulse(b), beats(n) {
+            heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
+            beats(n + 1) <+;
+        }
+
+        event stand(t) <= election(_), !heartbeat(..), old top(t);
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
+        stand(t) <= relearn(_), old leading(_), old top(t);
+        stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
+
+        timer retry(b: Ballot) after 500ms while gave_way(b);
+        stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
         event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
@@ -201,6 +203,10 @@ anabranch::protocol! {
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
+        paced(true) <= pace(..);
+        paced(_) <- audit(_);
+        gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
+        gave_way(b) <+ audit(b), !paced(_);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
@@ -387,6 +393,10 @@ anabranch::protocol! {
         timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         lost(life) <- resume(life, high), kv.next(n), if n >= high;
+
+        view alarm(why: String);
+        alarm(String::from("it was replaced, and waits for its state from another replica: if none has it, restore a folder")) <=
+            lost(_);
 
         table others(by: replica, upto: Max<u64>);
         others(r, n) <= progress(r, n);

@@ -221,6 +221,32 @@ fn there_is_room_for_nodes_beside_clients() {
     assert!(town.ask(next, b"another", 500).is_some());
 }
 
+/// Whoever waits to be accepted gets the place of the oldest, and nobody loses his who has said who he is.
+#[test]
+fn silent_strangers_give_way_after_half_a_second() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
+    town.guests = 2;
+    (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    let client = town.client(7);
+    town.pass(50);
+    let mut silent = Vec::new();
+    let mut flood = |town: &mut Town| {
+        let (now, before) = (town.now, silent.len());
+        while town.host(0).make_room(now) {
+            let (near, far) = pipe();
+            town.connect(0, far);
+            silent.push(near);
+        }
+        silent.len() - before
+    };
+    let room = flood(&mut town);
+    town.pass(400);
+    assert_eq!(flood(&mut town), 0, "they may be slow nodes");
+    town.pass(100);
+    assert!(room > 0 && flood(&mut town) == room);
+    assert!(town.ask(client, b"still there?", 100).is_some());
+}
+
 #[test]
 fn one_node_that_refuses_keeps_no_client_out() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 1]);

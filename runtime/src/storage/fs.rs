@@ -8,6 +8,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The file by which a folder is locked.
+pub(crate) const LOCK: &str = "lock";
+
 /// A folder. Locked, so that two nodes never share one.
 #[derive(Debug)]
 pub struct FsDisk {
@@ -30,7 +33,7 @@ impl FsDisk {
             let synced = File::open(parent).and_then(|parent| parent.sync_all());
             synced.map_err(|error| fault("sync the parent of", &shown, &error))?;
         }
-        let path = folder.join("lock");
+        let path = folder.join(LOCK);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(|error| fault("open the lock of", &shown, &error))?;
         lock.try_lock().map_err(|error| match error {
@@ -115,7 +118,7 @@ impl Disk for FsDisk {
             Some((name, _)) => fs::exists(self.folder.join(name)).unwrap_or(true),
             None => true,
         };
-        let lock = fs::metadata(self.folder.join("lock")).map(|lock| (lock.dev(), lock.ino()));
+        let lock = fs::metadata(self.folder.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
         let same = match lock {
             Ok(lock) => lock == self.lock_id,
             Err(error) => error.kind() != ErrorKind::NotFound,

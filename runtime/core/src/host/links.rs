@@ -4,7 +4,7 @@
 //! node or client closes the older one.
 
 use super::conn::{Conn, Sock as _};
-use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, With};
+use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
 use crate::session::attach;
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::{Hello, Refusal, Welcome, Who};
@@ -16,8 +16,34 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_secs(1);
 
 impl<O: Outside> Host<O> {
-    /// Somebody connects. `open` gives the socket, and is told the connection's number; if there are as many as there may
-    /// be, whoever came is told so. Gives the connection's number.
+    /// Whether another connection may be accepted. If there are as many as there may be, the oldest that has not said who it is has to go,
+    /// once it has had its time. Until then whoever comes waits in the system's queue: if he were refused, strangers that come again and
+    /// again would take every place that gets free.
+    pub fn make_room(&mut self, now: Duration) -> bool {
+        // Nodes and tools come as strangers, too: there is room for them beside the clients.
+        if self.strangers < self.config.guests.saturating_add(self.peers.len() + 8) {
+            return true;
+        }
+        let links = self.links.iter().enumerate().filter_map(|(number, link)| Some((number, link.as_ref()?)));
+        let silent = links.filter(|(_, link)| link.with == With::Stranger);
+        let oldest = silent.map(|(number, link)| (link.opened.max(self.awake_at), number)).min();
+        let Some((_, number)) = oldest.filter(|(since, _)| now.saturating_sub(*since) >= PATIENCE) else {
+            return false;
+        };
+        if now >= self.crowded_at {
+            self.crowded_at = now + WARN_EVERY;
+            tracing::warn!(
+                node = %self.name(),
+                "connections that say nothing take all room, and the oldest are closed: see who opens them, or raise the limit of open files"
+            );
+        }
+        self.refused(&Refusal::Full);
+        self.close(number, now);
+        true
+    }
+
+    /// Somebody connects, for whom there is [room](Host::make_room). `open` gives the socket, and is told the connection's number. Gives that
+    /// number.
     pub fn accept(
         &mut self,
         now: Duration,
@@ -25,17 +51,8 @@ impl<O: Outside> Host<O> {
     ) -> io::Result<usize> {
         let number = self.link_number();
         let sock = open(&mut self.outside, number).inspect_err(|_| self.free.push(number))?;
-        let mut link =
-            Link { conn: Conn::new(sock, now), with: With::Stranger, readable: false, opened: now };
+        let link = Link { conn: Conn::new(sock, now), with: With::Stranger, readable: false, opened: now };
         self.strangers += 1;
-        // Nodes and tools come as strangers, too: there is room for them beside the clients.
-        if self.strangers > self.config.guests.saturating_add(self.peers.len() + 8) {
-            self.refused(&Refusal::Full);
-            link.conn.push(Header::side(Kind::Reject), &Refusal::Full.encode());
-            let _ = link.conn.flush(None, now);
-            self.closed(number, link, now);
-            return Ok(number);
-        }
         self.links[number] = Some(Box::new(link));
         Ok(number)
     }

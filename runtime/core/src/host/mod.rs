@@ -62,8 +62,8 @@ use std::{fmt, io};
 const TIMERS_AT_ONCE: usize = 4096;
 /// Macro-steps on messages to itself before the network is looked at again.
 const SELF_STEPS: u32 = 16;
-/// So often is it said again that arithmetic has no value.
-const LOST_EVERY: Duration = Duration::from_secs(60);
+/// So often the log says again what goes on: that arithmetic has no value, say.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Whoever makes no progress for so long holds nobody up any more.
 pub const PATIENCE: Duration = Duration::from_millis(500);
 /// Nor does whoever has too much to do for so long on end: it is slower than the others.
@@ -430,6 +430,8 @@ pub struct Host<O: Outside> {
     free: Vec<usize>,
     /// Connections that were accepted and are no node's, and those of clients among them.
     strangers: usize,
+    /// When the log may say again that they are too many.
+    crowded_at: Duration,
     guests: usize,
     /// Links whose socket may hold more, or whose buffer does.
     readable: Vec<usize>,
@@ -531,6 +533,7 @@ impl<O: Outside> Host<O> {
             links: Vec::new(),
             free: Vec::new(),
             strangers: 0,
+            crowded_at: now,
             guests: 0,
             readable: Vec::new(),
             peers,
@@ -794,7 +797,7 @@ impl<O: Outside> Host<O> {
         if self.counters.no_value_rule == rule && self.now < self.lost_at {
             return;
         }
-        self.lost_at = self.now + LOST_EVERY;
+        self.lost_at = self.now + WARN_EVERY;
         self.counters.no_value_rule = rule.to_owned();
         tracing::warn!(
             node = %self.name(), %rule, so_far = self.counters.no_value,
