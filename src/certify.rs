@@ -13,6 +13,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -81,6 +82,16 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     valid_for(&mut params, AUTHORITY_DAYS);
     if !shown.exists() {
         write(&shown, &params.self_signed(&key).map_err(|e| failed(&shown, &e))?.pem())?;
+    }
+    // While the authority changes, there are two in it.
+    let mut trusted = CertificateDer::pem_file_iter(&shown).map_err(|e| failed(&shown, &e))?.flatten();
+    let public = key.public_key_raw();
+    if !trusted.any(|certificate| certificate.windows(public.len()).any(|bytes| bytes == public)) {
+        return Err(CommandError::usage(format!(
+            "{} is not the key of {}: nobody would accept what it signs\n  help: bring the right one; nothing was changed",
+            secret.display(),
+            shown.display()
+        )));
     }
     Ok(Issuer::new(params, key))
 }

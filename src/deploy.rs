@@ -8,10 +8,10 @@ use crate::target;
 use anabranch::core::node::NodeIndex;
 use anabranch::deploy::{Deployment, Running};
 use anabranch::launch::{Event, LaunchOptions, Progress, Supervised};
+use anabranch::logs::{self, Stream};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
-use std::io::Write;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -114,6 +114,7 @@ pub(crate) fn keep_all(
         report.say_of_all("stopped");
         unclean.extend(ended.iter().filter(|e| !e.orderly).map(|e| format!("{}: {}", e.name, e.how)));
     }
+    logs::flush();
     if unclean.is_empty() { Ok(Exit::Ok) } else { Err(CommandError::failure(unclean.join("\n"))) }
 }
 
@@ -257,10 +258,10 @@ impl Report {
             of = format!("{}: ", self.deployment.name);
             value["deployment"] = json!(self.deployment.name);
         }
-        // If nobody can be told, a full disk under the log say, the nodes go on all the same.
-        let _ = match self.format {
-            Format::Json => writeln!(std::io::stdout(), "{value}"),
-            Format::Text => writeln!(std::io::stderr(), "{of}{}", text()),
-        };
+        // If nobody can be told, or the terminal is paused, nodes are kept running all the same.
+        match self.format {
+            Format::Json => logs::print(Stream::Out, format!("{value}\n")),
+            Format::Text => logs::print(Stream::Error, format!("{of}{}\n", text())),
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use anabranch_workflows::step::State;
 use anabranch_workflows::{Ctx, Definition, Signal, Workflow, Workflows};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Output, Stdio};
 
@@ -51,6 +53,12 @@ fn certificates_are_renewed_under_one_authority() {
     assert_eq!(certify().status.code(), Some(0));
     assert_eq!(read("authority.pem"), authority);
     assert_ne!(read("client.pem"), client);
+    let other = dir.join("other");
+    assert!(run(&["certify", file.to_str().unwrap(), "--out", other.to_str().unwrap()]).status.success());
+    std::fs::copy(other.join("authority.key"), dir.join("tls/authority.key")).unwrap();
+    let (client, out) = (read("client.pem"), certify());
+    assert!(text(&out.stderr).contains("is not the key of"), "{}", text(&out.stderr));
+    assert_eq!((out.status.code(), read("client.pem")), (Some(2), client));
     std::fs::remove_file(dir.join("tls/authority.key")).unwrap();
     let out = certify();
     assert_eq!(out.status.code(), Some(2));
@@ -60,6 +68,20 @@ fn certificates_are_renewed_under_one_authority() {
 #[test]
 fn deploy_call_inspect_stop() {
     life(&deployment("deploy", ""));
+}
+
+/// As on a terminal after Ctrl-S.
+#[test]
+fn deploy_runs_nodes_while_nobody_reads_what_it_says() {
+    let file = deployment("unread", "").join("two_pc.toml").display().to_string();
+    let (mut said, _unread) = UnixStream::pair().unwrap();
+    said.set_nonblocking(true).unwrap();
+    while said.write(b"full\n").is_ok() {}
+    said.set_nonblocking(false).unwrap();
+    let deploy = Command::new(BIN).args(["deploy", &file]).stderr(OwnedFd::from(said)).spawn();
+    let _deploy = Running(deploy.unwrap());
+    let out = run(&["status", &file, "--wait", "1min"]);
+    assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
 }
 
 #[test]
@@ -248,6 +270,8 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["call", &first, "commit", "all vote"], "committed = true");
 
+    let taken = run(&["member", "move", &first, "participant.1", "127.84.0.2:7001"]);
+    assert!(text(&taken.stderr).contains("is the address of participant.0"), "{}", text(&taken.stderr));
     stop(&mut node);
     let goes_on = "participant.1 goes on at 127.84.0.4:7000: start it there";
     says(&["member", "move", &first, "participant.1", "127.84.0.4:7000"], goes_on);

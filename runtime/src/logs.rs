@@ -12,9 +12,9 @@ use serde_json::{Map, Value};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::field::{Field, Visit};
 use tracing::span;
@@ -38,13 +38,27 @@ pub enum LogFormat {
 
 /// The node that this process is.
 static NODE: OnceLock<String> = OnceLock::new();
-/// Lines on their way to standard error.
-static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
+/// Lines on their way out.
+static QUEUE: LazyLock<SyncSender<Entry>> = LazyLock::new(|| {
+    let (sender, entries) = sync_channel(LINES);
+    // Without a thread all lines are lost, as when nobody takes them.
+    let _ = std::thread::Builder::new().name("logs".into()).spawn(move || write(&entries));
+    sender
+});
 /// Lines that found it full.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
+/// Where a line goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stream {
+    /// Standard output.
+    Out,
+    /// Standard error.
+    Error,
+}
+
 enum Entry {
-    Line(String),
+    Line(Stream, String),
     /// Somebody waits for all lines before this.
     Flush(SyncSender<()>),
 }
@@ -53,13 +67,12 @@ enum Entry {
 /// `RUST_LOG`: `info`, or `warn,anabranch=debug`. Fails if it cannot be read.
 pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     let filter = filter.parse::<Targets>().map_err(|error| error.to_string())?;
-    if tracing::subscriber::set_global_default(Lines { format, filter, out: Box::new(queue) }).is_err() {
+    let out = Box::new(|line| print(Stream::Error, line));
+    if tracing::subscriber::set_global_default(Lines { format, filter, out }).is_err() {
         return Ok(());
     }
-    let (sender, entries) = sync_channel(LINES);
-    let thread = std::thread::Builder::new().name("logs".into()).spawn(move || write(&entries));
-    thread.map_err(|error| error.to_string())?;
-    let _ = QUEUE.set(sender);
+    // Now, while there is room for a thread.
+    LazyLock::force(&QUEUE);
     std::panic::set_hook(Box::new(|panic| {
         let trace = Backtrace::capture();
         match trace.status() {
@@ -71,8 +84,9 @@ pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn queue(line: String) {
-    if QUEUE.get().is_none_or(|queue| queue.try_send(Entry::Line(line)).is_err()) {
+/// Has a line written, with its end, and does not wait for that: for whoever keeps nodes running. See [`flush`].
+pub fn print(to: Stream, line: String) {
+    if QUEUE.try_send(Entry::Line(to, line)).is_err() {
         LOST.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -85,7 +99,7 @@ pub(crate) fn name(node: &str) {
 /// Waits for the lines so far, but not for long.
 pub fn flush() {
     let (done, wait) = sync_channel(1);
-    if QUEUE.get().is_some_and(|queue| queue.try_send(Entry::Flush(done)).is_ok()) {
+    if QUEUE.try_send(Entry::Flush(done)).is_ok() {
         let _ = wait.recv_timeout(LAST);
     }
 }
@@ -93,13 +107,14 @@ pub fn flush() {
 fn write(entries: &Receiver<Entry>) {
     for entry in entries {
         let lost = LOST.swap(0, Ordering::Relaxed);
-        let mut out = std::io::stderr().lock();
+        let mut out = std::io::stderr();
         if lost > 0 {
-            let _ = writeln!(out, "{lost} lines are lost: standard error took them too slowly");
+            let _ = writeln!(out, "{lost} lines are lost: they were read too slowly");
         }
         // Where lines cannot be written, nobody can be told.
         match entry {
-            Entry::Line(line) => drop(out.write_all(line.as_bytes())),
+            Entry::Line(Stream::Error, line) => drop(out.write_all(line.as_bytes())),
+            Entry::Line(Stream::Out, line) => drop(std::io::stdout().write_all(line.as_bytes())),
             Entry::Flush(done) => {
                 let _ = done.try_send(());
             }

@@ -4,6 +4,7 @@
 
 use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
+use crate::deploy::directory::move_to;
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::directory::Directory;
 use std::fmt;
@@ -138,7 +139,15 @@ fn allowed(
             ));
         }
         (Change::Remove | Change::Move(_), true) => return Err(format!("{name} is not there")),
-        (Change::Add(_) | Change::Move(_), _) => return Ok(()),
+        (Change::Add(address) | Change::Move(address), _) => {
+            let mut addresses = deployment.addresses().unwrap_or_default();
+            move_to(directory, &mut addresses);
+            let has_it = |&(other, at): &(u32, SocketAddr)| {
+                at == address && other != node.0 && !directory.is_absent(other)
+            };
+            let Some((other, _)) = (0..).zip(addresses).find(has_it) else { return Ok(()) };
+            return Err(format!("{address} is the address of {}", deployment.node_name(NodeIndex(other))));
+        }
         (Change::Remove, false) => {}
     }
     let layout = deployment.layout();

@@ -270,14 +270,16 @@ impl Nodes {
         let path = data.join("nodes");
         let names = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            // All nodes of a machine share it: a damaged line must not keep the others from starting.
+            // All nodes of a machine share it: damage must not keep those from starting whose folders are whole.
             read => String::from_utf8_lossy(&read?).into_owned(),
         };
         Ok(Nodes { path, names })
     }
 
+    /// Whether a node has begun here. If the list is damaged, any may have.
     pub fn has(&self, node: &str) -> bool {
-        self.lines(node).next().is_some()
+        let written = |c: char| c.is_alphanumeric() || "_.: \n".contains(c);
+        self.lines(node).next().is_some() || !self.names.chars().all(written)
     }
 
     /// An incarnation that is later than those of a node whose folder is lost, once more perhaps.

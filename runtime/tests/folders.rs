@@ -269,6 +269,11 @@ fn a_replaced_node_stays_on_its_disk() {
     assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), Some(link.join("lost-1")));
     assert_eq!(rows(&start(), protocol.as_ref(), &deployment.seat_name(seat), "lost").len(), 1);
     assert!(link.is_symlink() && volume.join("node").exists() && volume.join("lost-1/node").exists());
+    // It cannot tell any more who has run before.
+    std::fs::write(folder.0.join("nodes"), [0xff, 0, 7]).expect("it is there");
+    std::fs::remove_file(&link).expect("the disk is lost");
+    let error = LocalCluster::start(protocol.clone(), deployment.clone()).err().expect("it does not start");
+    assert!(error.to_string().contains("its state is gone"), "{error}");
 }
 
 /// To the protocol they are one node, which knows all that it knew or nothing.

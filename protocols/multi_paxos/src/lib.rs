@@ -323,8 +323,9 @@ anabranch::protocol! {
             ready(b, req, Ok((req, c))) <=;
             waiting(req, _) <-;
         }
-        on heartbeat(b, _), top(b), if b.2 != me, waiting(req, _) {
+        on heartbeat(b, _), top(b), if b.2 != me, waiting(req, c) {
             redirect submit(req, b.2) <~;
+            again(req, c) @ b.2 <~;                  // the client may not reach him
             waiting(req, _) <-;
         }
         event assign(b, index(req), req, v) <= ready(b, req, v);

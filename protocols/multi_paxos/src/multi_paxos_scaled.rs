@@ -219,8 +219,9 @@ anabranch::protocol! {
             waiting(req, _) <-;
         }
 
-        on heartbeat(b, _), top(b), if b.2 != me, waiting(req, _) {
+        on heartbeat(b, _), top(b), if b.2 != me, waiting(req, c) {
             redirect submit(req, b.2) <~;
+            again(req, c) @ b.2 <~;
             waiting(req, _) <-;
         }
 

@@ -38,6 +38,25 @@ fn compare_and_set_loses_no_increment() {
     stop(cluster);
 }
 
+/// Each of two clients reaches one proposer only, and one of these does not lead.
+#[test]
+fn a_follower_hands_on_what_a_client_cannot_bring_to_the_leader() {
+    let protocol = protocol();
+    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
+    let cluster = LocalCluster::start(protocol, deployment).expect("start");
+    runtime().block_on(async {
+        for unreached in 0..PROPOSERS as usize {
+            let mut seen = cluster.deployment().clone();
+            let mut addresses = seen.addresses().expect("they listen");
+            addresses[unreached].set_port(1);
+            seen.set_addresses(&addresses);
+            increments(&Client::connect(&seen).await.expect("connect"), "n", 2, 3).await;
+        }
+        check_counter(&Client::connect(cluster.deployment()).await.expect("connect"), 12).await;
+    });
+    stop(cluster);
+}
+
 #[test]
 fn reads_see_what_was_acknowledged_before() {
     let protocol = protocol();

@@ -27,7 +27,11 @@ impl FsDisk {
     /// Opens a folder, making it if it is not there.
     pub fn open(folder: &Path) -> Result<FsDisk, DiskError> {
         let shown = folder.display().to_string();
-        fs::create_dir_all(folder).map_err(|error| fault("make the folder", &shown, &error))?;
+        let dangles =
+            io::Error::other("it is a link to something that is not there: mount that, or remove the link");
+        let made =
+            if folder.is_symlink() && !folder.exists() { Err(dangles) } else { fs::create_dir_all(folder) };
+        made.map_err(|error| fault("make the folder", &shown, &error))?;
         // Else a power failure could take the folder with the first commits in it.
         if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = File::open(parent).and_then(|parent| parent.sync_all());

@@ -87,10 +87,17 @@ impl<S: Sock> Client<S> {
         let (tries, node) = (pending.tries, pending.node);
         // Whoever redirects a request that may not be repeated has not done it.
         let perhaps_done = pending.sent || pending.resend && tries > 0;
+        // Another node than the one that was asked may have had the answer.
+        let away = self.remotes.iter().flatten().filter(|remote| remote.phase != Phase::Up && !remote.absent);
+        let away: Vec<&str> = away.map(|remote| &remote.name[..]).collect();
+        let away =
+            if away.is_empty() { String::new() } else { format!("; out of reach: {}", away.join(", ")) };
         let remote = self.remote(node);
         let name = &remote.name;
         let outcome = match (perhaps_done, remote.phase) {
-            (true, _) => CallError::Unknown(format!("no answer from {name} in time ({} tries)", tries + 1)),
+            (true, _) => {
+                CallError::Unknown(format!("no answer from {name} in time ({} tries){away}", tries + 1))
+            }
             (false, Phase::Up) => CallError::NotSent(format!("redirected {tries} times, at last to {name}")),
             (false, _) => {
                 let problem = remote.problem.as_deref().unwrap_or("not connected");
