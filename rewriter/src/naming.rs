@@ -8,7 +8,7 @@
 //! | item | asks |
 //! |---|---|
 //! | `sends` | the rules send one message, or answer one request in one way |
-//! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all |
+//! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all; the event of a block merges no matches that its rules count or draw for, and leaves ids their routing |
 //! | `alike` | rules that feed one event end in the same broadcast, if in any |
 //!
 //! What the prefix of an `on` block draws belongs to all its rules, and so does what they calculate from it: without a value for
@@ -148,21 +148,46 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     let first = &p.rules[mine[0]];
     let (place, n) = (first.place, first.on.map_or(0, |(_, n)| n));
     let body = first.body[..n].to_vec();
-    // Rows that differ in a `_` alone are one row of the event.
-    let wild = body.iter().any(|l| match l {
-        Literal::Atom(a) => !a.negated && a.args.iter().any(|x| matches!(x, Pattern::Wild(_))),
-        _ => false,
+    let rest = mine.iter().map(|i| &p.rules[*i]);
+    let rest: Vec<&Expr> = rest
+        .flat_map(|rule| walk::body_exprs(&rule.body[n..]).into_iter().chain(head_exprs(&rule.head)))
+        .collect();
+    let find = |wanted: fn(&Hole) -> bool| rest.iter().find(|e| walk::holes(e).into_iter().any(wanted));
+    // Matches that differ in a `_` alone, or in which of two equal items they took, are one row of the event.
+    let merges = body.iter().any(|l| match l {
+        Literal::Atom(a) => {
+            !a.negated && a.args.iter().any(|x| !matches!(x, Pattern::Var(_) | Pattern::Value(_)))
+        }
+        Literal::For(..) => true,
+        Literal::NewJoin(..) | Literal::If(_) | Literal::Let(..) => false,
     });
-    let counts = |f: AggregateFn| matches!(f, AggregateFn::Count | AggregateFn::Sum | AggregateFn::Collect);
-    let each = mine.iter().flat_map(|i| anabranch_dsl::check::walk::aggregates(&p.rules[*i]));
-    if let Some(aggregate) = each.into_iter().find(|a| wild && counts(a.function)) {
+    let each = |hole: &Hole| match hole {
+        Hole::Aggregate(a) => {
+            matches!(a.function, AggregateFn::Count | AggregateFn::Sum | AggregateFn::Collect)
+        }
+        Hole::Unique | Hole::Random => true,
+        Hole::Lookup { .. } | Hole::NowMs => false,
+    };
+    if let Some(expr) = find(each).filter(|_| merges) {
         return Err(Against::new(
             "draws",
-            aggregate.place,
-            "this counts rows that the event would not tell apart",
+            expr.place,
+            "this counts, or draws for, matches that the event would not tell apart",
         )
-        .here("they differ in what the block does not name")
-        .help("name all columns in the block's prefix"));
+        .here("they differ in what the block does not name, or are equal items of a list")
+        .help("name all columns in the block's prefix, and move a `for` into the rules"));
+    }
+    // An id routes as the first column of the event that drew it, and a partitioning may rest on that.
+    let leads = matches!(&body[0], Literal::Atom(a)
+        if !a.negated && p.relation(a.rel).is_event() && matches!(a.args.first(), Some(Pattern::Var(_))));
+    if let Some(expr) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
+        return Err(Against::new(
+            "draws",
+            expr.place,
+            "this id would be routed by another value than before",
+        )
+        .here("it goes by the first column of the event that draws it")
+        .help("begin the block with its event, and name that one's first column"));
     }
     let mut names: Vec<&str> = Vec::new();
     for name in body.iter().flat_map(walk::literal_vars) {

@@ -97,6 +97,16 @@ pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justifica
         scope(uses, i, routings, &mut grounds)?;
     }
     super::ordered::check(uses, routings)?;
+    // No rule reads an alarm, but each node shows its own.
+    if let Some(alarm) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(|r| r.is_alarm()) {
+        return Err(refuse(
+            "same",
+            alarm.place,
+            format!("`{}` may get a row in every partition", alarm.name),
+        )
+        .here("it rests on what is absent, and a row of one partition is absent in all others")
+        .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
+    }
     Ok(justify(uses, routings, grounds))
 }
 

@@ -278,6 +278,16 @@ fn timers_carry_the_key() {
 }
 
 #[test]
+fn an_alarm_rests_on_a_row_of_its_partition() {
+    let with = |body: &str| {
+        let rules = "table want(k: u64); want(k) <= ask(k, _); view alarm(why: String);";
+        node("message ask(k: u64, c: u64) to node;", &format!("{rules} alarm(String::new()) <= {body};"))
+    };
+    check(&with("want(7)"), "node", "k", Holds(&["ask by k"]));
+    check(&with("node(_), !want(7)"), "node", "k", Refused("same", "alarm"));
+}
+
+#[test]
 fn what_is_alike_everywhere() {
     let g = "message ask(k: u64, c: u64) to node;";
     let t = "table want(k: u64, c: u64); want(k, c) <= ask(k, c); table known(c: peer, x: u64); known(c, 1) <= peer(c); view pairs(c) <= known(c, x), if x > 0;";
