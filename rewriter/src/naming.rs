@@ -152,7 +152,12 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     let rest: Vec<&Expr> = rest
         .flat_map(|rule| walk::body_exprs(&rule.body[n..]).into_iter().chain(head_exprs(&rule.head)))
         .collect();
-    let find = |wanted: fn(&Hole) -> bool| rest.iter().find(|e| walk::holes(e).into_iter().any(wanted));
+    let find = |wanted: fn(&Hole) -> bool| {
+        rest.iter().find_map(|expr| match walk::holes(expr).into_iter().find(|hole| wanted(hole))? {
+            Hole::Aggregate(aggregate) => Some(aggregate.place),
+            _ => Some(expr.place),
+        })
+    };
     // Matches that differ in a `_` alone, or in which of two equal items they took, are one row of the event.
     let merges = body.iter().any(|l| match l {
         Literal::Atom(a) => {
@@ -168,10 +173,10 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
         Hole::Unique | Hole::Random => true,
         Hole::Lookup { .. } | Hole::NowMs => false,
     };
-    if let Some(expr) = find(each).filter(|_| merges) {
+    if let Some(place) = find(each).filter(|_| merges) {
         return Err(Against::new(
             "draws",
-            expr.place,
+            place,
             "this counts, or draws for, matches that the event would not tell apart",
         )
         .here("they differ in what the block does not name, or are equal items of a list")
@@ -180,14 +185,10 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     // An id routes as the first column of the event that drew it, and a partitioning may rest on that.
     let leads = matches!(&body[0], Literal::Atom(a)
         if !a.negated && p.relation(a.rel).is_event() && matches!(a.args.first(), Some(Pattern::Var(_))));
-    if let Some(expr) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
-        return Err(Against::new(
-            "draws",
-            expr.place,
-            "this id would be routed by another value than before",
-        )
-        .here("it goes by the first column of the event that draws it")
-        .help("begin the block with its event, and name that one's first column"));
+    if let Some(place) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
+        return Err(Against::new("draws", place, "this id would be routed by another value than before")
+            .here("it goes by the first column of the event that draws it")
+            .help("begin the block with its event, and name that one's first column"));
     }
     let mut names: Vec<&str> = Vec::new();
     for name in body.iter().flat_map(walk::literal_vars) {

@@ -135,6 +135,7 @@ fn multi_paxos() {
         "backing",
         "begun",
         "elected",
+        "gave_way",
         "last",
         "latest",
         "leading",
@@ -147,6 +148,7 @@ fn multi_paxos() {
         "quorum",
         "ready",
         "remembers",
+        "retry",
         "serving",
         "sure",
         "taken",
@@ -155,7 +157,7 @@ fn multi_paxos() {
         "won",
     ];
     // No disk is lost here. See `linearizable.rs`.
-    let lost = ["absent", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
+    let lost = ["absent", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
     // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
     let rare =
         ["changed", "vain", "due", "granted", "heavy", "kv.answer", "kv.ask", "named", "overdue", "owing"];
