@@ -198,13 +198,14 @@ impl Row {
     }
 
     fn ready(&self) -> bool {
-        self.stats().is_some_and(|stats| stats.ready && stats.alarms.is_empty())
+        self.stats().is_some_and(|stats| stats.serves().is_ok())
     }
 
     fn word(&self) -> &'static str {
         match &self.state {
             State::Up(stats) if !stats.alarms.is_empty() => "ALARM",
-            State::Up(stats) if stats.ready => "ready",
+            State::Up(_) if self.ready() => "ready",
+            State::Up(stats) if stats.ready => "HANGS",
             State::Up(_) => "starting",
             State::Silent(_) => "SILENT",
             State::Down(_) => "DOWN",
@@ -243,7 +244,11 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             (State::Down(error), None) => {
                 say(format!("{error}; start it, or see what the log of whoever supervises it says"));
             }
-            (State::Silent(since), _) => {
+            // It may be somebody else who has its port.
+            (State::Silent(_), Some(how)) => {
+                say(format!("no answer, and it has not been ready since it last ended: {how}"));
+            }
+            (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);
                 say(format!(
                     "no answer for {since}: its process is stopped or hangs, perhaps on its disk; kill it if that lasts"

@@ -189,7 +189,8 @@ impl<S: Sock> Core<S> {
                 Some(Err(ConnectError::Refused { node: self.deployment.node_name(node), refusal }))
             }
             // Those that are late may join later.
-            Ok((enough, all)) if all || (enough && waited > Duration::from_secs(1)) => Some(Ok(())),
+            Ok((_, true)) => Some(Ok(())),
+            Ok((true, _)) if self.client.has_tried_all() || waited > Duration::from_secs(1) => Some(Ok(())),
             Ok(_) if waited > patience => Some(Err(self.unreachable())),
             Ok(_) => None,
         }

@@ -223,7 +223,15 @@ impl Cluster {
     /// Stops all nodes in good order; those that do not end within the grace time are killed.
     pub fn stop(mut self, grace: Duration) -> Vec<Ended> {
         self.end(grace);
-        self.take_ended()
+        let mut ended = self.take_ended();
+        let left = self.nodes.iter().zip(0..).filter(|(slot, _)| slot.process.is_some());
+        ended.extend(left.map(|(slot, node)| Ended {
+            node: NodeIndex(node),
+            name: slot.name.clone(),
+            orderly: false,
+            how: "was killed, and is still there: look at its disk, which may hang".into(),
+        }));
+        ended
     }
 
     fn end(&mut self, grace: Duration) {

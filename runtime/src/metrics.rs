@@ -8,6 +8,8 @@ use std::fmt::{Display, Write as _};
 
 /// What takes longer than this is worth a word.
 const SLOW_MS: u64 = 2000;
+/// A disk that is busy with one write for so long hangs.
+const HANGS_MS: u64 = 5000;
 
 /// [`Trouble::with`] of a disk that hangs.
 pub const DISK: &str = "the disk";
@@ -138,6 +140,18 @@ impl PeerStats {
 }
 
 impl NodeStats {
+    /// Why the node cannot be counted on, if it cannot: what `/ready`, the metrics and `status` go by.
+    pub fn serves(&self) -> Result<(), String> {
+        if !self.ready {
+            let awaited = self.peers.iter().filter(|peer| !peer.connected).map(|peer| &*peer.node);
+            return Err(format!("it has not met all others yet: {}", awaited.collect::<Vec<_>>().join(", ")));
+        }
+        if self.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS) {
+            return Err("its disk hangs".into());
+        }
+        self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
+    }
+
     /// What is wrong, as this node sees it.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut troubles = Vec::new();
@@ -249,7 +263,7 @@ impl NodeStats {
             &[("", &seconds((self.cpu_user_us + self.cpu_system_us) / 1000))],
         );
         put("process_resident_memory_bytes", "gauge", &[("", &self.rss_bytes)]);
-        put("anabranch_ready", "gauge", &[("", &u8::from(self.ready))]);
+        put("anabranch_ready", "gauge", &[("", &u8::from(self.serves().is_ok()))]);
         put("anabranch_incarnation", "gauge", &[("", &self.incarnation)]);
         put("anabranch_uptime_seconds", "gauge", &[("", &seconds(self.uptime_ms))]);
         put("anabranch_pressed", "gauge", &[("", &u8::from(self.pressed))]);

@@ -23,8 +23,6 @@ const LOOK: Duration = Duration::from_millis(500);
 const LASTS: u32 = 6;
 /// A loop that has published nothing for so long does not turn.
 const STUCK: Duration = Duration::from_secs(10);
-/// A disk that is busy with one write for so long hangs.
-const HANGS_MS: u64 = 5000;
 
 /// What a node's loop last published.
 #[derive(Default)]
@@ -83,14 +81,7 @@ impl Look {
     fn ready(&self) -> Result<(), String> {
         self.live()?;
         match self {
-            Look::Turns(stats) if !stats.ready => {
-                let awaited = stats.peers.iter().filter(|peer| !peer.connected).map(|peer| &*peer.node);
-                Err(format!("it has not met all others yet: {}", awaited.collect::<Vec<_>>().join(", ")))
-            }
-            Look::Turns(stats) if stats.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS) => {
-                Err("its disk hangs".into())
-            }
-            Look::Turns(stats) => stats.alarms.first().map_or(Ok(()), |why| Err(why.clone())),
+            Look::Turns(stats) => stats.serves(),
             _ => Err("it recovers from its log".into()),
         }
     }

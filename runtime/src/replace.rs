@@ -99,17 +99,25 @@ fn begin_anew(
     let mut places = (1..).map(|n| folder.join(format!("lost-{n}")));
     let aside = places.find(|place| !place.exists()).expect("numbers do not end");
     let empty = is_new(&mut disk)? && !folder.join(SUPERSEDED).exists();
-    let moved =
-        |from: &Path, to: &Path| files.iter().try_for_each(|name| rename(from.join(name), to.join(name)));
+    let moved = |from: &Path, to: &Path| {
+        let mut there = files.iter().filter(|name| from.join(name).exists());
+        there.try_for_each(|name| rename(from.join(name), to.join(name)))
+    };
     if !empty {
-        create_dir(&aside).and_then(|()| moved(&folder, &aside)).map_err(own)?;
+        create_dir(&aside).map_err(own)?;
     }
-    if let Err(error) = claim(&mut disk, &store::identity(protocol, deployment, seat), last, true) {
+    let mut begin = || -> Result<(), ReplaceError> {
+        if !empty {
+            moved(&folder, &aside).map_err(own)?;
+        }
+        Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)
+    };
+    if let Err(error) = begin() {
         // A full disk, say. The state may be whole, and the node can go on with it when there is room.
         if !empty {
             moved(&aside, &folder).and_then(|()| remove_dir(&aside)).map_err(own)?;
         }
-        return Err(error.into());
+        return Err(error);
     }
     begun.add(&node, last).map_err(data)?;
     Ok((!empty).then_some(aside))

@@ -20,6 +20,7 @@ use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// What was done.
@@ -124,6 +125,24 @@ pub fn rescale(
     for folder in [&staging, &before] {
         if folder.exists() {
             return Err(RescaleError::Leftover(folder.clone()));
+        }
+    }
+
+    // Folders are renamed: a link would leave its disk behind, and a mount point would stop the work half way.
+    let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
+    for either in [deployment, &after] {
+        let layout = either.layout();
+        let seats = (0..layout.nodes()).filter_map(|i| layout.seat(NodeIndex(i)));
+        let mut folders = seats.filter(|seat| seat.role == number).map(|seat| either.node_dir(seat));
+        let apart = |folder: &PathBuf| {
+            folder.symlink_metadata().is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
+        };
+        if let Some(folder) = folders.find(apart) {
+            return Err(RescaleError::Impossible(vec![format!(
+                "{} is a link or a mount point, and cannot be exchanged for a new folder\n  help: copy it into the data folder, \
+                 rescale there, and move the new folders to their disks; nothing was changed",
+                folder.display()
+            )]));
         }
     }
 

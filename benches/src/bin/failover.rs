@@ -70,11 +70,10 @@ fn main() -> Result<()> {
     let length = Duration::from_secs_f64(seconds);
     run.load(Duration::from_secs(1))?;
     println!("round  node          before/s  after/s  silent ms  at 80% after ms  elections");
-    let (mut silent, mut back) = (Vec::new(), Vec::new());
+    let (mut silent, mut back, mut ballot) = (Vec::new(), Vec::new(), run.ballot()?);
     for round in 1..=rounds {
         let victim = run.find(&node)?;
         let before = run.load(Duration::from_secs(1))?.len();
-        let ballot = run.ballot()?;
         let start = Instant::now();
         if let Some(victim) = victim {
             run.disturb(victim, stop)?;
@@ -90,7 +89,11 @@ fn main() -> Result<()> {
         silent.push(marks.windows(2).map(|two| two[1].saturating_sub(two[0])).max().expect("two marks"));
         back.push(recovered(&times, before as f64 * 0.8, length));
         let after = 2 * times.iter().filter(|t| **t + 500 >= length.as_millis() as u64).count();
-        let (silent, back, elections) = (silent[round - 1], back[round - 1], run.ballot()? - ballot);
+        let last = std::mem::replace(&mut ballot, run.ballot()?);
+        let (silent, back, elections) = (silent[round - 1], back[round - 1], ballot - last);
+        if node == "leader" && elections == 0 && after > 0 {
+            return Err(Error::other("clients are answered, and no election was seen: the count is wrong"));
+        }
         println!("{round:>5}  {name:<12} {before:>9} {after:>8} {silent:>10} {back:>16} {elections:>10}");
     }
     for (what, mut all) in [("silent", silent), ("at 80% after", back)] {
@@ -106,7 +109,7 @@ fn main() -> Result<()> {
 fn recovered(times: &[u64], rate: f64, length: Duration) -> u64 {
     let end = length.as_millis() as u64;
     let reached = |from: &u64| {
-        let within = times.iter().filter(|t| (*from..from + 500).contains(*t)).count();
+        let within = times.partition_point(|t| *t < from + 500) - times.partition_point(|t| t < from);
         within as f64 >= rate / 2.0
     };
     (0..end.saturating_sub(500)).step_by(20).find(reached).unwrap_or(end)
@@ -165,7 +168,11 @@ impl Run {
     /// The highest round of any ballot that a living proposer has heard of.
     fn ballot(&self) -> Result<i128> {
         let known = (0..PROPOSERS).filter_map(|node| self.rows(node, "top").ok());
-        Ok(known.flatten().filter_map(|row| first(&row)).max().unwrap_or(0))
+        known
+            .flatten()
+            .filter_map(|row| round(&row))
+            .max()
+            .ok_or_else(|| Error::other("no proposer tells its ballot"))
     }
 
     fn disturb(&mut self, victim: NodeIndex, stop: bool) -> Result<()> {
@@ -192,11 +199,10 @@ impl Run {
     }
 }
 
-/// The first number in a row.
-fn first(value: &Value) -> Option<i128> {
-    match value {
-        Value::Int(n) => Some(*n),
-        Value::Tuple(items) => items.iter().find_map(first),
-        _ => None,
-    }
+/// The round of the ballot in a row of `top`.
+fn round(row: &Value) -> Option<i128> {
+    let Value::Tuple(columns) = row else { return None };
+    let [Value::Tuple(ballot)] = &columns[..] else { return None };
+    let [_members, Value::Int(round), _whose, _majority] = &ballot[..] else { return None };
+    Some(*round)
 }

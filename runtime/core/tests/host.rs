@@ -247,6 +247,62 @@ fn silent_strangers_give_way_after_half_a_second() {
     assert!(town.ask(client, b"still there?", 100).is_some());
 }
 
+/// Connects to the first node as a tool.
+fn tool(town: &mut Town) -> town::Pipe {
+    let hello = Hello {
+        deployment: 0,
+        version: Version::new(&*town.protocol, Who::Tool),
+        layout: layout_hash(&town.layout),
+        durability: 0,
+        from: Who::Tool,
+        to: 0,
+        incarnation: 0,
+        boot: 5,
+        peer_boot: 0,
+        received: 0,
+    };
+    let ((mut near, far), mut bytes) = (pipe(), Vec::new());
+    frame::push(&mut bytes, Header::side(Kind::Hello), &hello.encode());
+    near.write(&[IoSlice::new(&bytes)]).expect("a pipe");
+    town.connect(0, far);
+    near
+}
+
+/// A tool may be silent for ever, so nothing else tells that its machine is gone.
+#[test]
+fn tools_hold_no_room_that_others_need() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
+    town.guests = 2;
+    town.start(0, 1, 100);
+    let (now, mut tools) = (town.now, Vec::new());
+    while town.host(0).make_room(now) {
+        tools.push(tool(&mut town));
+    }
+    town.pass(6000);
+    assert!(tools.iter().all(|tool| !tool.halves.borrow()[0].closed));
+    let now = town.now;
+    assert!(town.host(0).make_room(now));
+}
+
+#[test]
+fn tools_hold_neither_time_nor_memory() {
+    let mut town = echo(&[1, 1]);
+    let mut tool = tool(&mut town);
+    town.pass(5);
+    let mut bytes = Vec::new();
+    (0..8000).for_each(|_| frame::push(&mut bytes, Header::side(Kind::Ask), &[b'?'; 1000]));
+    tool.write(&[IoSlice::new(&bytes)]).expect("a pipe");
+    town.pass(20);
+    let asked = town.host(0).questions();
+    assert_eq!(asked.len(), 20, "one a round");
+    assert!(tool.halves.borrow()[1].bytes.len() > bytes.len() / 2, "the rest is not read ahead");
+    tool.halves.borrow_mut()[0].room = 1;
+    let now = town.now;
+    town.host(0).answer(asked[0].0, &[vec![0; 1 << 20]], now);
+    town.pass(20);
+    assert!(town.host(0).questions().is_empty(), "it has not read its answer");
+}
+
 #[test]
 fn one_node_that_refuses_keeps_no_client_out() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 1]);

@@ -396,6 +396,13 @@ impl<S: Sock> Client<S> {
         Ok((enough, nodes.iter().all(up)))
     }
 
+    /// Whether each node is connected, or is known not to be there.
+    pub fn has_tried_all(&self) -> bool {
+        let open =
+            |remote: &Remote<S>| remote.phase != Phase::Up && !remote.absent && remote.problem.is_none();
+        !self.remotes.iter().flatten().any(open)
+    }
+
     /// The first node that is not connected, and why.
     pub fn unreachable(&self) -> Option<(NodeIndex, String)> {
         let down = |remote: &Remote<S>| remote.phase != Phase::Up && !remote.absent;

@@ -77,8 +77,13 @@ impl<S: Sock> Conn<S> {
         }
     }
 
-    /// Reads what has arrived, up to about `limit` bytes.
+    /// Reads what has arrived, up to about `limit` bytes; nothing while as much waits to be taken, or whoever sends faster than
+    /// the node works would fill its memory.
     pub fn fill(&mut self, limit: usize, now: Duration) -> io::Result<Fill> {
+        if self.end - self.start >= limit && matches!(self.frame(self.end - self.start), Ok(Some(_))) {
+            self.last_heard = now;
+            return Ok(Fill::More);
+        }
         let fill = self.read(limit, now)?;
         // A handshake answers what it reads.
         self.blocked |= !self.sock.flush()?;
@@ -154,6 +159,11 @@ impl<S: Sock> Conn<S> {
     /// Queues a frame that belongs to no stream.
     pub fn push(&mut self, header: Header, payload: &[u8]) {
         frame::push(&mut self.side, header, payload);
+    }
+
+    /// Bytes of such frames that the socket has not taken.
+    pub fn unsent(&self) -> usize {
+        self.side.len()
     }
 
     /// Writes as much as the socket takes, in one system call where possible.

@@ -16,25 +16,21 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_secs(1);
 
 impl<O: Outside> Host<O> {
-    /// Whether another connection may be accepted. If there are as many as there may be, the oldest that has not said who it is has to go,
-    /// once it has had its time. Until then whoever comes waits in the system's queue: if he were refused, strangers that come again and
+    /// Whether another connection may be accepted. If there are as many as there may be, the oldest that is neither a node's nor a client's has
+    /// to go, once it has had its time. Until then whoever comes waits in the system's queue: if he were refused, strangers that come again and
     /// again would take every place that gets free.
     pub fn make_room(&mut self, now: Duration) -> bool {
         // Nodes and tools come as strangers, too: there is room for them beside the clients.
-        if self.strangers < self.config.guests.saturating_add(self.peers.len() + 8) {
+        if self.strangers.len() + self.guests < self.config.guests.saturating_add(self.peers.len() + 8) {
             return true;
         }
-        let links = self.links.iter().enumerate().filter_map(|(number, link)| Some((number, link.as_ref()?)));
-        let silent = links.filter(|(_, link)| link.with == With::Stranger);
-        let oldest = silent.map(|(number, link)| (link.opened.max(self.awake_at), number)).min();
-        let Some((_, number)) = oldest.filter(|(since, _)| now.saturating_sub(*since) >= PATIENCE) else {
-            return false;
-        };
+        let had_time = |(opened, _): &&(Duration, usize)| now >= self.awake_at.max(*opened) + PATIENCE;
+        let Some(&(_, number)) = self.strangers.first().filter(had_time) else { return false };
         if now >= self.crowded_at {
             self.crowded_at = now + WARN_EVERY;
             tracing::warn!(
                 node = %self.name(),
-                "connections that say nothing take all room, and the oldest are closed: see who opens them, or raise the limit of open files"
+                "connections that are of no node and no client take all room, and the oldest are closed: see who opens them, or raise the limit of open files"
             );
         }
         self.refused(&Refusal::Full);
@@ -52,7 +48,7 @@ impl<O: Outside> Host<O> {
         let number = self.link_number();
         let sock = open(&mut self.outside, number).inspect_err(|_| self.free.push(number))?;
         let link = Link { conn: Conn::new(sock, now), with: With::Stranger, readable: false, opened: now };
-        self.strangers += 1;
+        self.strangers.insert((now, number));
         self.links[number] = Some(Box::new(link));
         Ok(number)
     }
@@ -154,7 +150,7 @@ impl<O: Outside> Host<O> {
                 }
                 received = self.attach(from, hello.boot, hello.incarnation, knows_us, hello.received)?;
                 self.met(from, number, now);
-                self.strangers -= 1;
+                self.strangers.remove(&(link.opened, number));
                 link.with = With::Node(from);
             }
             Who::Client(session) => {
@@ -179,6 +175,7 @@ impl<O: Outside> Host<O> {
                 }
                 received = client.stream.received();
                 client.link = Some(number);
+                self.strangers.remove(&(link.opened, number));
                 self.guests += 1;
                 link.with = With::Client(slot);
             }
@@ -336,7 +333,7 @@ impl<O: Outside> Host<O> {
             }
         };
         match link.with {
-            With::Stranger | With::Tool => self.strangers -= 1,
+            With::Stranger | With::Tool => _ = self.strangers.remove(&(link.opened, number)),
             With::Dialled(peer) | With::Greeted(peer) => lost(peer, &mut self.peers[peer as usize]),
             With::Node(peer) => {
                 self.counters.broken_links += 1;
@@ -344,7 +341,6 @@ impl<O: Outside> Host<O> {
                 lost(peer, &mut self.peers[peer as usize]);
             }
             With::Client(slot) => {
-                self.strangers -= 1;
                 self.guests -= 1;
                 if let Some(client) = &mut self.clients[slot]
                     && client.link == Some(number)

@@ -53,7 +53,7 @@ use conn::Conn;
 use rustc_hash::FxHashMap;
 use speculate::Speculation;
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -428,10 +428,11 @@ pub struct Host<O: Outside> {
 
     links: Vec<Option<Box<Link<O::Sock>>>>,
     free: Vec<usize>,
-    /// Connections that were accepted and are no node's, and those of clients among them.
-    strangers: usize,
+    /// Connections of tools, and those that have not said whose they are: when they came, and their numbers.
+    strangers: BTreeSet<(Duration, usize)>,
     /// When the log may say again that they are too many.
     crowded_at: Duration,
+    /// Connections of clients.
     guests: usize,
     /// Links whose socket may hold more, or whose buffer does.
     readable: Vec<usize>,
@@ -532,7 +533,7 @@ impl<O: Outside> Host<O> {
             seed: config.boot,
             links: Vec::new(),
             free: Vec::new(),
-            strangers: 0,
+            strangers: BTreeSet::new(),
             crowded_at: now,
             guests: 0,
             readable: Vec::new(),

@@ -83,6 +83,8 @@ impl<O: Outside> Host<O> {
     fn takes(&self, link: &Link<O::Sock>, admit: bool) -> bool {
         match link.with {
             With::Client(_) | With::Node(_) if self.telling => false,
+            // What the host itself answers must not pile up for one that does not read.
+            With::Client(_) | With::Tool if link.conn.unsent() > self.config.limits.batch_bytes => false,
             With::Client(_) => admit,
             With::Node(_) => !self.behind || self.outside.unstable_bytes() < self.config.limits.queue_bytes,
             _ => true,
@@ -389,6 +391,10 @@ impl<O: Outside> Host<O> {
                 (with, kind) => return Err(End::Malformed(format!("unexpected {kind:?} from {with:?}"))),
             }
             link.conn.consume(used);
+            // However much a tool asks, the node works between two answers.
+            if header.kind == Kind::Ask {
+                return Ok(true);
+            }
             // Smaller ticks have nodes work at the same time: others begin on the first requests while this one takes the next.
             if matches!(link.with, With::Client(_)) && self.inputs >= REQUESTS_AT_ONCE {
                 return Ok(true);

@@ -124,7 +124,7 @@ impl fmt::Display for Refusal {
             Refusal::Seat { meant, is } => {
                 write!(
                     f,
-                    "node {meant} was expected at this address, but node {is} is there: check the addresses"
+                    "another node is at this address (number {is} of the deployment, counted from 0, and not {meant}): use the same `addresses` everywhere"
                 )
             }
             Refusal::GivenUp => f.write_str(
