@@ -12,6 +12,7 @@ use anabranch::logs::{self, Stream};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
+use std::sync::mpsc::channel;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -60,14 +61,29 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     };
     let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
     // Tools learn from this launcher where all nodes are, and why some are down.
-    let mut written = Running::default();
+    // A thread writes it, one at a time: a disk that hangs under the file must not keep nodes from being started again.
+    let (mut written, mut writing) = (Running::default(), None);
     let ended = keep(nodes, report, &mut |report, deployment| {
         let Some(addresses) = deployment.addresses() else { return };
         let running = Running { addresses, ..report.running.clone() };
-        if running == written {
-            return;
+        // Nobody can call nodes before their addresses are there.
+        let mut patience = Duration::ZERO;
+        if running != written && writing.is_none() {
+            if running.addresses != written.addresses {
+                patience = GRACE;
+            }
+            written = running.clone();
+            let ((done, outcome), file) = (channel(), file.clone());
+            writing = std::thread::Builder::new()
+                .spawn(move || done.send(running.write(&file)))
+                .ok()
+                .map(|_| outcome);
         }
-        if let Err(error) = running.write(&file) {
+        let Some(Ok(outcome)) = writing.as_ref().map(|outcome| outcome.recv_timeout(patience)) else {
+            return;
+        };
+        writing = None;
+        if let Err(error) = outcome {
             let file = Running::path(&file);
             report.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
                 format!(
@@ -76,8 +92,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
                 )
             });
         }
-        written = running;
     });
+    let _ = writing.map(|outcome| outcome.recv_timeout(GRACE));
     Running::remove(&file);
     ended
 }

@@ -84,6 +84,25 @@ fn deploy_runs_nodes_while_nobody_reads_what_it_says() {
     assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
 }
 
+/// As on a disk that hangs: nobody reads the pipe.
+#[test]
+fn deploy_starts_nodes_again_while_its_running_file_cannot_be_written() {
+    let dir = deployment("unwritten", "");
+    let file = dir.join("two_pc.toml").display().to_string();
+    let _deploy = Running(Command::new(BIN).args(["deploy", &file]).stderr(Stdio::null()).spawn().unwrap());
+    let process = || {
+        let out = run(&["status", &file, "--wait", "1min", "--format", "json"]);
+        assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
+        let first: serde_json::Value =
+            serde_json::from_str(text(&out.stdout).lines().next().unwrap()).unwrap();
+        first["stats"]["pid"].to_string()
+    };
+    let before = process();
+    assert!(Command::new("mkfifo").arg(dir.join("two_pc.running.toml.new")).status().unwrap().success());
+    assert!(Command::new("sh").args(["-c", &format!("kill -9 {before}")]).status().unwrap().success());
+    assert_ne!(process(), before);
+}
+
 #[test]
 fn the_same_encrypted() {
     let dir = deployment("encrypted", "tls = \"tls\"");

@@ -189,6 +189,16 @@ impl Deployment {
         hasher.finish()
     }
 
+    /// Why no node may be at an address, if none may.
+    pub(crate) fn exposes(&self, address: SocketAddr) -> Option<String> {
+        (self.tls.is_none() && !self.insecure && !address.ip().is_loopback()).then(|| {
+            format!(
+                "other machines reach {address}, and nothing is encrypted\n  help: write `tls = \"tls\"` and run \
+                 `anabranch certify`; or `insecure = true`, if all who reach it may read and do everything"
+            )
+        })
+    }
+
     /// Reads and checks a deployment file: everything that can be told without starting a node.
     pub fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         file::load(path, protocol)
@@ -300,16 +310,9 @@ impl Deployment {
     /// Problems that the protocol itself finds: `require`, parameters; and nodes that are open to everybody.
     pub fn check(&self, protocol: &dyn Protocol) -> Vec<String> {
         let mut problems = protocol.check(&self.layout(), &self.params);
-        let reached = |address: &&SocketAddr| !address.ip().is_loopback();
-        if self.tls.is_none()
-            && !self.insecure
-            && let Some(address) = self.roles.iter().flat_map(|role| &role.addresses).find(reached)
-        {
-            problems.push(format!(
-                "other machines reach {address}, and nothing is encrypted\n  help: write `tls = \"tls\"` and run \
-                 `anabranch certify`; or `insecure = true`, if all who reach it may read and do everything"
-            ));
-        }
+        problems.extend(
+            self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
+        );
         for (role, info) in self.roles.iter().zip(protocol.role_infos()) {
             let name = &role.name;
             if role.durability.is_some() && self.durability != Durability::Speculative {

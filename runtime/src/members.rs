@@ -56,8 +56,8 @@ pub fn change(
     change: Change,
     patience: Duration,
 ) -> Result<Vec<NodeIndex>, ChangeError> {
-    let (mut directory, mut reached, mut problem) =
-        (deployment.directory().unwrap_or_default(), Vec::new(), None);
+    let mut directory = deployment.directory().unwrap_or_default();
+    let (mut reached, mut late, mut problem) = (Vec::new(), Vec::new(), None);
     // The node itself may be gone, or about to go.
     for other in (0..deployment.layout().nodes()).map(NodeIndex).filter(|&other| other != node) {
         if directory.is_absent(other.0) {
@@ -72,7 +72,10 @@ pub fn change(
                 directory.merge(&heard);
                 reached.push((other, control));
             }
-            Err(error) => problem = Some((other, error)),
+            Err(error) => {
+                late.push(other);
+                problem = Some(error);
+            }
         }
     }
     allowed(protocol, deployment, &directory, node, change).map_err(ChangeError::Impossible)?;
@@ -82,7 +85,12 @@ pub fn change(
     };
     if reached.is_empty() {
         let nobody = || AskError::Declined("there is no other node".into());
-        return Err(ChangeError::Unheard(problem.map_or_else(nobody, |(_, error)| error)));
+        return Err(ChangeError::Unheard(problem.unwrap_or_else(nobody)));
+    }
+    let role = |node| deployment.layout().seat(node).map(|seat| seat.role);
+    if change == Change::Remove && !reached.iter().any(|(other, _)| role(*other) == role(node)) {
+        let why = "no other node of its role can be reached\n  help: start one first";
+        return Err(ChangeError::Impossible(format!("{} stays: {why}", deployment.node_name(node))));
     }
     // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
     let speculates = deployment.speculates(protocol);
@@ -102,7 +110,7 @@ pub fn change(
 
     let before = directory.entry(node.0).map_or(0, |entry| entry.version);
     let until = Instant::now() + patience;
-    let mut late: Vec<NodeIndex> = problem.into_iter().map(|(other, _)| other).collect();
+    late.retain(|other| !directory.is_absent(other.0));
     for (other, mut control) in reached {
         loop {
             match control.directory().map(|heard| heard.entry(node.0)) {
@@ -140,6 +148,7 @@ fn allowed(
         }
         (Change::Remove | Change::Move(_), true) => return Err(format!("{name} is not there")),
         (Change::Add(address) | Change::Move(address), _) => {
+            deployment.exposes(address).map_or(Ok(()), Err)?;
             let mut addresses = deployment.addresses().unwrap_or_default();
             move_to(directory, &mut addresses);
             let has_it = |&(other, at): &(u32, SocketAddr)| {

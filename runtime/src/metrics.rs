@@ -48,6 +48,8 @@ pub struct NodeStats {
     pub disk: Option<DiskStats>,
     /// Whether too much waits for a node or for the disk: then no node takes requests.
     pub pressed: bool,
+    /// Whether it has as many clients as it has room for.
+    pub crowded: bool,
     /// Under speculative durability: whether it keeps as much as it may of what is not certain.
     pub full: bool,
     /// And whether it works on nothing, since its program has broken its own rules in a state that may be void.
@@ -126,7 +128,9 @@ impl PeerStats {
             PeerStats { arbiter: true, connected: true, silent_ms: ..SLOW_MS, .. } => {
                 "; it is the arbiter, and cuts nobody off meanwhile; answers that rest on its last changes wait for it"
             }
-            PeerStats { arbiter: true, .. } => "; it is the arbiter, so all answers wait for it",
+            PeerStats { arbiter: true, .. } => {
+                "; it is the arbiter, so answers that rest on changes of nodes which speculate wait for it"
+            }
             PeerStats { cut_off: true, stuck: true, .. } => {
                 "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder"
             }
@@ -156,6 +160,10 @@ impl NodeStats {
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut troubles = Vec::new();
         let mut say = |with: &str, text: String| troubles.push(Trouble { with: with.to_string(), text });
+        if self.crowded {
+            let text = "it refuses new clients, since it has as many as its limit of open files allows: raise that, or see who holds them";
+            say("its clients", text.into());
+        }
         let disk = self.disk.clone().unwrap_or_default();
         if disk.busy_ms >= SLOW_MS {
             let (bytes, time) = (size(disk.waiting_bytes), time(disk.busy_ms));

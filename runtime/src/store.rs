@@ -117,8 +117,8 @@ impl fmt::Display for StoreError {
             ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
-                "{} is not its last folder: {by} has met a life of the node that is not in it, and what that one promised is missing here. \
-                 Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
+                "{} is not its last folder: {by} has met a life of the node that is not in it, and what that one promised is missing here; \
+                 or the node was moved or removed by `anabranch member`, and is not to run here. Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
                  remove the file `{SUPERSEDED}` in it",
                 folder.display()
             ),

@@ -1,4 +1,4 @@
-//! Rules whose arithmetic has no value, and timers that take their durations from rows.
+//! Rules whose arithmetic has no value, timers that take their durations from rows, and what deletions cost.
 
 use anabranch::Data;
 use anabranch::core::id::Req;
@@ -7,6 +7,7 @@ use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A type with an operator of its own, of which nothing is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
@@ -196,4 +197,48 @@ fn rows_have_their_own_delays() {
         }
     }
     assert_eq!(fired, [55, 60, 60, 80, 120, 160]);
+}
+
+/// Counts how often it is copied.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub struct Heavy(pub u64);
+
+static COPIES: AtomicU64 = AtomicU64::new(0);
+
+impl Clone for Heavy {
+    fn clone(&self) -> Heavy {
+        COPIES.fetch_add(1, Ordering::Relaxed);
+        Heavy(self.0)
+    }
+}
+
+anabranch::protocol! {
+    protocol rounds;
+    use crate::Heavy;
+    role node;
+    request fill(round: u64, rows: u64) -> () at node;
+    request begin(round: u64) -> (left: u64) at node;
+
+    at node {
+        table past(round: u64, slot: u64 => value: Heavy);
+        view arrived(round => count(slot)) <= past(round, slot, _);
+        view latest(slot => max(round => v)) <= past(round, slot, v);
+        past(round, slot, Heavy(slot)) <= fill(_, round, rows), for slot in 0..rows;
+        reply fill(req) <~ fill(req, ..);
+        past(before, ..) <- begin(_, round), past(before, slot, _), if before < round && slot < u64::MAX;
+        reply begin(req, arrived[round].unwrap_or(0) + u64::from(latest[0].is_some())) <~ begin(req, round);
+    }
+}
+
+/// Each row of the group asks for the deletion of all of it.
+#[test]
+fn a_group_that_is_deleted_is_gone_through_once() {
+    const ROWS: u64 = 500;
+    let script = format!(
+        "> deploy node=1\n> request fill(1, {ROWS}) at node.0\n> request begin(2) at node.0\n> request begin(1) at node.0\n"
+    );
+    let told = anabranch::transcript::run(rounds::protocol(), &script).expect("it runs");
+    assert!(told.ends_with("reply r3 (0)\n"), "{told}");
+    let copies = COPIES.load(Ordering::Relaxed);
+    assert!(copies < 50 * ROWS, "{copies}");
 }

@@ -730,9 +730,13 @@ impl Cx<'_> {
                     quote!()
                 };
                 let looped = rows.open(rows.filtered(&known, keep));
+                // Each row of a group may have asked for the group's deletion: it is gone through once.
+                let one_row = relation.key.is_some_and(|n| (0..n).all(|c| columns.contains(&c)));
+                let distinct = (!one_row).then(|| quote!(self.#list.sort_unstable(); self.#list.dedup();));
                 listed = true;
                 collect.extend(quote! {
                     if !self.#list.is_empty() {
+                        #distinct
                         #again
                         for __key in self.#list.iter() { let _ = __key; #looped }
                         self.#list.clear();

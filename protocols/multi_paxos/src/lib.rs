@@ -204,7 +204,10 @@ anabranch::protocol! {
 
         floor(low) <= adopt(_, low);
         // Late or never is harmless: whoever leads proposes nothing below the floor that it is told.
-        forget voted(slot, ..) <- new floor(hi), old floor(lo), for slot in lo..hi;
+        forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo <= window, for slot in lo..hi;
+        // One that is new, or was away, would count through all slots that there ever were.
+        forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo > window, voted(slot, ..),
+            if slot < hi;
     }
 
     at proposer {

@@ -297,8 +297,10 @@ anabranch::protocol! {
             outbid(top) @ b.2 <~;
         }
 
-        forget voted(slot, ..) <- new floor(hi), old floor(lo), for slot in lo..hi, applied_step(step_number),
-            if step_number > 0;
+        forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo <= window, for slot in lo..hi,
+            applied_step(step_number), if step_number > 0;
+        forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo > window, voted(slot, ..),
+            if slot < hi, applied_step(step_number), if step_number > 0;
 
         var frozen_at(number: Max<u64>);
         frozen_at(n) <= arbiter_freeze(n);

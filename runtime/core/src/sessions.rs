@@ -16,6 +16,12 @@ pub const REMEMBERED: u64 = 4096;
 /// a request for half of that at most: clocks may differ by the rest.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
+/// Outcomes that are longer than this are [`LONG_BYTES`] together at most: beyond that the oldest are dropped, and a repeat of their
+/// requests is recognised and gets no answer. Each is in every image, so one client that reads a long value could make these huge.
+pub const LONG: u64 = 4 << 10;
+/// See [`LONG`].
+pub const LONG_BYTES: u64 = 64 << 20;
+
 /// Wraps a machine so that a repeated [`Req`] is answered from the record of the first execution. Its image
 /// carries the record, so that a replica that jumped forward answers repeats too. `None` fills a slot with
 /// nothing.
@@ -35,20 +41,33 @@ pub struct Sessions<M: Machine> {
     sessions: BTreeMap<u64, Session<M::Output>>,
     /// The sessions by what `latest` was when they were looked at last: at the front, those to be looked at next.
     queue: VecDeque<(u64, u64)>,
+    /// The last long outcomes, oldest first: whose, and how long; and how long together.
+    long: VecDeque<(Req, u64)>,
+    long_bytes: u64,
+    /// For measuring them.
+    scratch: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
 struct Session<O> {
     /// What `latest` was at its last request.
     used: u64,
-    /// In the order of their numbers: nearly all come in that order.
-    outcomes: VecDeque<(u64, O)>,
+    /// In the order of their numbers: nearly all come in that order. `None`: it was long, and is dropped.
+    outcomes: VecDeque<(u64, Option<O>)>,
 }
 
 // Derived, it would ask for `M::Output: Default`.
 impl<M: Machine> Default for Sessions<M> {
     fn default() -> Sessions<M> {
-        Sessions { machine: M::default(), latest: 0, sessions: BTreeMap::new(), queue: VecDeque::new() }
+        Sessions {
+            machine: M::default(),
+            latest: 0,
+            sessions: BTreeMap::new(),
+            queue: VecDeque::new(),
+            long: VecDeque::new(),
+            long_bytes: 0,
+            scratch: Vec::new(),
+        }
     }
 }
 
@@ -60,6 +79,27 @@ impl<M: Machine> Sessions<M> {
     /// Sessions that were used last before this number are forgotten.
     fn horizon(&self) -> u64 {
         self.latest.saturating_sub(REMEMBERED_FOR.as_micros() as u64)
+    }
+    /// Counts a new outcome if it is long, and drops older ones that it leaves no room for.
+    fn weigh(&mut self, req: Req, outcome: &M::Output) {
+        outcome.encode(&mut self.scratch);
+        let bytes = self.scratch.len() as u64;
+        self.scratch.clear();
+        if bytes <= LONG {
+            return;
+        }
+        self.scratch.shrink_to(1 << 20);
+        self.long_bytes += bytes;
+        while self.long_bytes > LONG_BYTES
+            && let Some((old, bytes)) = self.long.pop_front()
+        {
+            self.long_bytes -= bytes;
+            let Some(Session { outcomes, .. }) = self.sessions.get_mut(&old.session) else { continue };
+            if let Ok(at) = outcomes.binary_search_by_key(&old.number, |(n, _)| *n) {
+                outcomes[at].1 = None;
+            }
+        }
+        self.long.push_back((req, bytes));
     }
     /// Frees sessions that are forgotten, sooner or later. Those that were used since they were looked at have their turn
     /// again.
@@ -112,7 +152,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let at = match outcomes.back() {
             Some((last, _)) if req.number <= *last => {
                 match outcomes.binary_search_by_key(&req.number, |(n, _)| *n) {
-                    Ok(at) => return Some((*req, outcomes[at].1.clone())),
+                    Ok(at) => return Some((*req, outcomes[at].1.clone()?)),
                     Err(at) => at,
                 }
             }
@@ -122,11 +162,12 @@ impl<M: Machine> Machine for Sessions<M> {
             return None;
         }
         let outcome = self.machine.apply(slot, command);
-        outcomes.insert(at, (req.number, outcome.clone()));
+        outcomes.insert(at, (req.number, Some(outcome.clone())));
         let oldest = newest.max(req.number).saturating_sub(REMEMBERED);
         while outcomes.front().is_some_and(|(n, _)| *n < oldest) {
             outcomes.pop_front();
         }
+        self.weigh(*req, &outcome);
         Some((*req, outcome))
     }
 
@@ -142,9 +183,18 @@ impl<M: Machine> Machine for Sessions<M> {
         self.latest.encode(&mut image);
         let horizon = self.horizon();
         let known = self.sessions.iter().filter(|(_, session)| session.used >= horizon);
-        let record: Vec<Record<M::Output>> =
-            known.map(|(number, s)| (*number, s.used, s.outcomes.iter().cloned().collect())).collect();
+        let (mut record, mut dropped) = (Vec::<Record<M::Output>>::new(), Vec::new());
+        for (&session, Session { used, outcomes }) in known {
+            let kept = outcomes.iter().filter_map(|(number, outcome)| Some((*number, outcome.clone()?)));
+            record.push((session, *used, kept.collect()));
+            let gone = outcomes.iter().filter(|(_, outcome)| outcome.is_none());
+            dropped.extend(gone.map(|&(number, _)| Req { session, number }));
+        }
         record.encode(&mut image);
+        // Images of earlier versions end here.
+        if !self.long.is_empty() {
+            (Vec::from(self.long.clone()), dropped).encode(&mut image);
+        }
         image.into()
     }
 
@@ -153,6 +203,10 @@ impl<M: Machine> Machine for Sessions<M> {
         let machine = M::load(&Bytes::decode(&mut input).ok()?)?;
         let latest = u64::decode(&mut input).ok()?;
         let record = Vec::<Record<M::Output>>::decode(&mut input).ok()?;
+        let (long, dropped): (Vec<(Req, u64)>, Vec<Req>) = match input.rest() {
+            [] => Default::default(),
+            _ => Data::decode(&mut input).ok()?,
+        };
         if !input.rest().is_empty() {
             return None;
         }
@@ -163,9 +217,24 @@ impl<M: Machine> Machine for Sessions<M> {
             if !outcomes.is_sorted_by(|a, b| a.0 < b.0) {
                 return None;
             }
-            sessions.insert(session, Session { used, outcomes: VecDeque::from(outcomes) });
+            let outcomes = outcomes.into_iter().map(|(number, outcome)| (number, Some(outcome))).collect();
+            sessions.insert(session, Session { used, outcomes });
         }
-        Some(Sessions { machine, latest, sessions, queue: queue.into() })
+        for Req { session, number } in dropped {
+            let outcomes = &mut sessions.get_mut(&session)?.outcomes;
+            let at = outcomes.binary_search_by_key(&number, |(n, _)| *n).err()?;
+            outcomes.insert(at, (number, None));
+        }
+        let long_bytes = long.iter().try_fold(0u64, |all, (_, bytes)| all.checked_add(*bytes))?;
+        Some(Sessions {
+            machine,
+            latest,
+            sessions,
+            queue: queue.into(),
+            long: long.into(),
+            long_bytes,
+            scratch: Vec::new(),
+        })
     }
 }
 
@@ -191,6 +260,38 @@ mod tests {
         fn load(image: &[u8]) -> Option<Adder> {
             Some(Adder(u64::from_le_bytes(image.try_into().ok()?)))
         }
+    }
+
+    /// Counts its commands, and gives as many bytes as each says.
+    #[derive(Clone, Debug, Default)]
+    struct Talker(Adder);
+    impl Machine for Talker {
+        type Command = u64;
+        type Output = Bytes;
+        fn apply(&mut self, slot: u64, n: &u64) -> Bytes {
+            self.0.apply(slot, &1);
+            vec![0; *n as usize].into()
+        }
+        fn save(&self) -> Bytes {
+            self.0.save()
+        }
+        fn load(image: &[u8]) -> Option<Talker> {
+            Adder::load(image).map(Talker)
+        }
+    }
+
+    #[test]
+    fn long_outcomes_are_bounded_and_their_repeats_still_recognised() {
+        let mut sessions = Sessions::<Talker>::default();
+        let command = |number| Some((req(number), if number == 1 { LONG / 2 } else { LONG_BYTES / 3 }));
+        (1..10).for_each(|number| assert!(sessions.apply(number, &command(number)).is_some()));
+        let image = sessions.save();
+        assert!((image.len() as u64) < LONG_BYTES);
+        let mut loaded = Sessions::<Talker>::load(&image).expect("its own image");
+        assert_eq!(loaded.save(), image);
+        let answered = (1..10).filter(|&number| loaded.apply(10, &command(number)).is_some());
+        assert_eq!(answered.collect::<Vec<_>>(), [1, 8, 9]);
+        assert_eq!(loaded.machine().0.0, 9);
     }
 
     fn req(number: u64) -> Req {

@@ -3,7 +3,7 @@
 #[allow(dead_code)]
 mod town;
 
-use anabranch_core::node::instance_of;
+use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::points::WHOLE;
 use anabranch_core::value::Value;
@@ -255,6 +255,30 @@ fn who_leaves_says_where_its_log_ends() {
         assert_eq!((answered(&mut town, ARBITER), noted(&mut town, BACK)), (vec![2], vec![1, 2]));
         assert_eq!(town.host(BACK).rests_on().count(), 0);
     }
+}
+
+/// The arbiter's log has the cut, and not the return.
+#[test]
+fn who_came_back_is_not_taken_for_cut_off_by_a_restarted_arbiter() {
+    let mut town = silent(|_| {});
+    serve(&mut town, 1500);
+    town.still.clear();
+    town.pass(300);
+    let log = town.left.remove(&FRONT).expect("it was cut off");
+    let end = log.len() as u64;
+    town.speculate(FRONT, 2, log, &[(1, end)]);
+    serve(&mut town, 1000);
+    ask(&mut town, FRONT, 4);
+    serve(&mut town, 100);
+    assert!(answered(&mut town, FRONT).contains(&4));
+    town.kill(FRONT);
+    let log = town.kill(ARBITER);
+    let end = log.len() as u64;
+    town.speculate(ARBITER, 2, log, &[(1, end)]);
+    serve(&mut town, 2000);
+    let now = town.now;
+    assert!(!town.host(ARBITER).peer(NodeIndex(FRONT), now).cut_off);
+    assert!(town.host(ARBITER).change(FRONT, None).is_err(), "its second life is not void");
 }
 
 /// Who was cut off needs not be asked.

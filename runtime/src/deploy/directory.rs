@@ -5,13 +5,14 @@
 //! by name: their numbers are others when the deployment has grown.
 
 use super::{Deployment, Durability};
+use anabranch_core::data::StableHasher;
 use anabranch_core::node::{NodeIndex, Seat};
 use anabranch_core::session::directory::Directory;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 impl Deployment {
     /// Whether the deployment begins without this node: it joins later (`anabranch member add`).
@@ -27,7 +28,7 @@ impl Deployment {
         (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !self.is_spare(node)).collect()
     }
 
-    /// What is known on this machine of the [directory](anabranch_core::session::directory). Fails with a file that cannot be
+    /// What is known on this machine of the [directory](anabranch_core::session::directory). Fails if the data folder cannot be
     /// read.
     pub fn directory(&self) -> io::Result<Directory> {
         let spares = (0..self.layout().nodes()).filter(|&node| self.is_spare(NodeIndex(node)));
@@ -44,17 +45,30 @@ impl Deployment {
             if path.extension() != Some(OsStr::new("directory")) {
                 continue;
             }
-            let in_file = |why: String| io::Error::other(format!("{}: {why}", path.display()));
-            let text = fs::read_to_string(&path).map_err(|error| in_file(error.to_string()))?;
-            let numbered = text.lines().filter_map(|line| {
-                let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
-                let seat = self.find_seat(name)?;
-                Some(format!("{} {rest}\n", self.layout().index(seat).0))
-            });
-            let heard = numbered.collect::<String>().parse::<Directory>();
-            known.merge(&heard.map_err(|error| in_file(format!("{error}; the file may be deleted")))?);
+            match self.read_directory(&path) {
+                Ok(heard) => _ = known.merge(&heard),
+                // All nodes and clients of a machine read it: damage must not stop them, and others say again what it said.
+                Err(why) => tracing::warn!("{} is left out, and may be deleted: {why}", path.display()),
+            }
         }
         Ok(known)
+    }
+
+    fn read_directory(&self, path: &Path) -> io::Result<Directory> {
+        let text = fs::read_to_string(path)?;
+        // Earlier versions wrote no sum.
+        if let Some((first, rest)) = text.split_once('\n')
+            && first.starts_with('#')
+            && first != sum(rest)
+        {
+            return Err(io::Error::other("it is damaged"));
+        }
+        let numbered = text.lines().filter_map(|line| {
+            let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
+            let seat = self.find_seat(name)?;
+            Some(format!("{} {rest}\n", self.layout().index(seat).0))
+        });
+        numbered.collect::<String>().parse().map_err(io::Error::other)
     }
 
     /// Where a node keeps what it knows of it, if it keeps anything.
@@ -83,11 +97,18 @@ impl DirectoryFile {
             text += &format!("{} {rest}\n", self.names[number]);
         }
         let mut file = File::create(&new)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(format!("{}\n{text}", sum(&text)).as_bytes())?;
         file.sync_all()?;
         fs::rename(new, &self.path)?;
         File::open(self.path.parent().expect("a file in a folder"))?.sync_all()
     }
+}
+
+/// The first line of a file with these others. A wrong entry would be passed on to all nodes.
+fn sum(text: &str) -> String {
+    let mut hasher = StableHasher::new(4);
+    text.bytes().for_each(|byte| hasher.word(byte.into()));
+    format!("# {:016x}", hasher.finish())
 }
 
 /// Puts nodes where the directory says that they are, in a list of addresses by number.

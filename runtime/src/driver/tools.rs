@@ -72,6 +72,7 @@ impl Driver {
             }),
             pressed: self.host.is_pressed(),
             full: self.host.is_full(),
+            crowded: self.host.is_crowded(),
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
             alarms: self.said("alarm"),

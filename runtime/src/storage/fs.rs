@@ -17,6 +17,8 @@ pub struct FsDisk {
     folder: PathBuf,
     /// The file that was used last, open for writing.
     current: Option<(String, File)>,
+    /// How long that was when it was last looked at.
+    length: u64,
     /// Held as long as any handle is.
     lock: Arc<File>,
     /// Its device and number.
@@ -56,12 +58,13 @@ impl FsDisk {
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
         let lock_id = (file.dev(), file.ino());
-        Ok(FsDisk { folder: folder.to_owned(), current: None, lock: Arc::new(lock), lock_id })
+        Ok(FsDisk { folder: folder.to_owned(), current: None, length: 0, lock: Arc::new(lock), lock_id })
     }
 
     fn file(&mut self, op: &'static str, name: &str) -> Result<&mut File, DiskError> {
         if self.current.as_ref().is_none_or(|(current, _)| current != name) {
             let opened = OpenOptions::new().write(true).open(self.folder.join(name));
+            self.length = 0;
             self.current = Some((name.to_owned(), opened.map_err(|error| fault(op, name, &error))?));
         }
         Ok(&mut self.current.as_mut().expect("opened above").1)
@@ -100,7 +103,7 @@ impl Disk for FsDisk {
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.
         let path = self.folder.join(name);
-        self.current = None;
+        (self.current, self.length) = (None, 0);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(fault("replace", name, &error)),
             _ => {}
@@ -118,8 +121,10 @@ impl Disk for FsDisk {
     }
     /// A file that is open takes writes and syncs, whatever has become of its name.
     fn check(&mut self) -> Result<(), DiskError> {
-        let there = match &self.current {
-            Some((name, _)) => fs::exists(self.folder.join(name)).unwrap_or(true),
+        let there = match self.current.as_ref().map(|(name, _)| fs::metadata(self.folder.join(name))) {
+            // Nothing here makes a file shorter; `logrotate` does.
+            Some(Ok(file)) => file.len() >= std::mem::replace(&mut self.length, file.len()),
+            Some(Err(error)) => error.kind() != ErrorKind::NotFound,
             None => true,
         };
         let lock = fs::metadata(self.folder.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
@@ -130,7 +135,8 @@ impl Disk for FsDisk {
         if there && same {
             return Ok(());
         }
-        let why = "it was removed or replaced while the node ran, or a file in it".into();
+        let why =
+            "it was removed or replaced while the node ran, or a file in it was, or was cut short".into();
         Err(DiskError { op: "use", name: self.folder.display().to_string(), kind: DiskErrorKind::Other(why) })
     }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

@@ -130,3 +130,18 @@ fn a_full_disk_is_reported_and_stays() {
     wal.sync();
     assert!(wal.poll().is_err());
 }
+
+/// It would go on to acknowledge writes, and never start again.
+#[test]
+fn a_file_that_is_cut_short_takes_no_more_syncs() {
+    let folder = std::env::temp_dir().join(format!("anabranch-cut-{}", std::process::id()));
+    let mut disk = FsDisk::open(&folder).expect("a folder");
+    disk.create("log")
+        .and_then(|()| disk.write("log", 0, &[0; 4096]))
+        .and_then(|()| disk.sync("log"))
+        .expect("room");
+    std::fs::write(folder.join("log"), []).expect("it is there");
+    let error = disk.write("log", 100, b"record").and_then(|()| disk.sync("log")).expect_err("noticed");
+    assert!(error.to_string().contains("cut short"), "{error}");
+    std::fs::remove_dir_all(&folder).expect("removed");
+}

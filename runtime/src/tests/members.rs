@@ -92,8 +92,21 @@ fn a_data_folder_keeps_who_has_moved() {
     larger.roles[0].instances = 2;
     assert_eq!(larger.directory().expect("readable").address(3), Some(free));
 
-    std::fs::write(folder.join("back.1.directory"), "back.1 elsewhere\n").expect("written");
-    let error = deployment.directory().expect_err("damaged").to_string();
-    assert!(error.contains("back.1.directory"), "{error}");
+    // Another node's file is damaged: nobody is stopped or misled by it.
+    let whole = std::fs::read_to_string(folder.join("back.0.directory")).expect("kept");
+    let flipped = whole.replace("back.1", "back.0");
+    assert_ne!(flipped, whole);
+    for damaged in [&b"back.1 elsewhere\n"[..], b"\xff", flipped.as_bytes()] {
+        std::fs::write(folder.join("back.1.directory"), damaged).expect("written");
+        assert_eq!(deployment.directory().expect("the others are whole"), known);
+    }
     std::fs::remove_dir_all(&folder).expect("removed");
+}
+
+#[test]
+fn no_node_moves_within_reach_of_others_unencrypted() {
+    let (protocol, deployment) = spare();
+    let outside = Change::Move(SocketAddr::from(([192, 0, 2, 1], 7000)));
+    let error = change(protocol.as_ref(), &deployment, NodeIndex(1), outside, PATIENCE).expect_err("refused");
+    assert!(error.to_string().contains("nothing is encrypted"), "{error}");
 }

@@ -8,7 +8,7 @@
 //! A node whose disk hangs holds others up as one that is silent does. It asks to be cut off, by an empty report.
 //!
 //! An arbiter that has started again cuts off only who has reported to it since: what was vouched for before, only the node itself
-//! still knows.
+//! still knows. Nor does it know whether those whom it had cut off have come back, since a return is in no log.
 //!
 //! Who leaves for good says itself where its log ends, in the [directory](crate::session::directory).
 
@@ -64,6 +64,8 @@ pub(super) struct Arbiter {
     /// Nodes that were cut off and do not know it yet; of the last ones the decision is not on the disk.
     cuts: BTreeMap<u32, Known>,
     pending: Vec<u32>,
+    /// Those of them that it knows of from its log alone: they may have come back, and have written more.
+    recalled: BTreeSet<u32>,
     /// The record that holds all cuts; whether there has to be a newer one.
     noted: u64,
     writes: bool,
@@ -87,6 +89,7 @@ impl Arbiter {
             heard: BTreeSet::new(),
             cuts: BTreeMap::new(),
             pending: Vec::new(),
+            recalled: BTreeSet::new(),
             noted: 0,
             writes: false,
         }
@@ -99,7 +102,7 @@ impl Arbiter {
 
     /// Whether this node has cut off another one, which has not come back since.
     pub fn has_cut_off(&self, node: u32) -> bool {
-        self.cuts.contains_key(&node) && !self.pending.contains(&node)
+        self.cuts.contains_key(&node) && !self.pending.contains(&node) && !self.recalled.contains(&node)
     }
 
     /// Whether the last that a node has reported is that its disk hangs.
@@ -170,6 +173,7 @@ impl Speculation {
             // It may have died before it went back itself.
             self.learn(node, cut.clone());
             self.arbiter.cuts.insert(node, cut);
+            self.arbiter.recalled.insert(node);
             self.arbiter.writes = true;
         }
     }
@@ -215,6 +219,7 @@ impl Speculation {
         push_end(&mut ends, *incarnation, stable);
         self.arbiter.cuts.insert(node, Known { incarnation: next, stable, ends });
         self.arbiter.heard.remove(&node);
+        self.arbiter.recalled.remove(&node);
         self.arbiter.pending.push(node);
         self.arbiter.writes = true;
     }

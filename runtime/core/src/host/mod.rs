@@ -845,6 +845,11 @@ impl<O: Outside> Host<O> {
         }
     }
 
+    /// Whether it has as many clients as it has room for.
+    pub fn is_crowded(&self) -> bool {
+        self.guests >= self.config.guests
+    }
+
     /// Whether too much waits for a node or for the disk, so that no node takes requests.
     pub fn is_pressed(&self) -> bool {
         self.pressed
