@@ -10,7 +10,7 @@ use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch::members::{Change, ChangeError, change};
+use anabranch::members::{Change, ChangeError, change, check};
 use serde_json::json;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -30,11 +30,22 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         MemberVerb::Remove { .. } => Change::Remove,
         MemberVerb::Move { address, .. } => Change::Move(resolve(address)?),
     };
-    let uncounted = matches!(wanted, Change::Remove) && !count(protocol, &deployment, node, false)?;
-    let late = change(protocol, &deployment, node, wanted, PATIENCE).map_err(|error| match error {
-        ChangeError::Impossible(why) => CommandError::usage(why),
-        error => CommandError::failure(format!("{}: {error}", who.node)),
-    })?;
+    let failed = |error, note: &str| match error {
+        ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
+        error => CommandError::failure(format!("{}: {error}{note}", who.node)),
+    };
+    let (mut uncounted, mut note) = (false, "");
+    if wanted == Change::Remove {
+        // Its vote is taken first, so not unless the rest can follow.
+        check(protocol, &deployment, node, wanted).map_err(|error| failed(error, ""))?;
+        match count(protocol, &deployment, node, false)? {
+            true => {
+                note = "\n  note: its vote does not count any more: run this again, or give it back by the request `membership`"
+            }
+            false => uncounted = true,
+        }
+    }
+    let late = change(protocol, &deployment, node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
     if let Change::Add(_) = wanted {
         count(protocol, &deployment, node, true)?;
     }

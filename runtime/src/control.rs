@@ -80,7 +80,11 @@ impl Control {
         };
         let socket = TcpStream::connect_timeout(&address, Duration::from_secs(3)).map_err(unreachable)?;
         socket.set_read_timeout(Some(PATIENCE))?;
-        let socket = security.blocking(socket, node.0).map_err(unreachable)?;
+        // Somebody is there, so that nothing needs to be started.
+        let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => AskError::Declined(format!("{name} at {address}: {error}")),
+            _ => unreachable(error),
+        })?;
         let of_role = protocol.tables().into_iter().filter(|t| t.role == seat.role);
         let tables = of_role
             .map(|t| (t.name.to_string(), Schema::Tuple(t.columns.into_iter().map(|c| c.1).collect())));

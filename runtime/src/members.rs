@@ -29,6 +29,8 @@ pub enum ChangeError {
     Impossible(String),
     /// No node could be told.
     Unheard(AskError),
+    /// It was asked for, and no node knows that it is made.
+    Pending,
     /// Somebody has decided otherwise at the same time.
     Otherwise(Option<SocketAddr>),
 }
@@ -38,6 +40,10 @@ impl fmt::Display for ChangeError {
         match self {
             ChangeError::Impossible(why) => f.write_str(why),
             ChangeError::Unheard(error) => write!(f, "no node could be told: {error}"),
+            ChangeError::Pending => f.write_str(
+                "no node knows of the change yet, which may still be made\n  help: a node that speculates leaves once its last changes are \
+                 certain: keep it running, and mend what `status` says",
+            ),
             ChangeError::Otherwise(Some(address)) => {
                 write!(f, "somebody else has let it be at {address}, at the same time")
             }
@@ -47,15 +53,29 @@ impl fmt::Display for ChangeError {
 }
 impl std::error::Error for ChangeError {}
 
-/// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
-/// hear of it when they connect to others.
-pub fn change(
+/// What nodes know before a change, and who can be told and who cannot.
+struct Survey {
+    directory: Directory,
+    reached: Vec<(NodeIndex, Control)>,
+    late: Vec<NodeIndex>,
+}
+
+/// Fails as [`change`] would before it changes anything: for whoever has to do something else first.
+pub fn check(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
     change: Change,
-    patience: Duration,
-) -> Result<Vec<NodeIndex>, ChangeError> {
+) -> Result<(), ChangeError> {
+    survey(protocol, deployment, node, change).map(drop)
+}
+
+fn survey(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+    change: Change,
+) -> Result<Survey, ChangeError> {
     let mut directory = deployment.directory().unwrap_or_default();
     let (mut reached, mut late, mut problem) = (Vec::new(), Vec::new(), None);
     // The node itself may be gone, or about to go.
@@ -79,10 +99,6 @@ pub fn change(
         }
     }
     allowed(protocol, deployment, &directory, node, change).map_err(ChangeError::Impossible)?;
-    let address = match change {
-        Change::Add(address) | Change::Move(address) => Some(address),
-        Change::Remove => None,
-    };
     if reached.is_empty() {
         let nobody = || AskError::Declined("there is no other node".into());
         return Err(ChangeError::Unheard(problem.unwrap_or_else(nobody)));
@@ -92,6 +108,24 @@ pub fn change(
         let why = "no other node of its role can be reached\n  help: start one first";
         return Err(ChangeError::Impossible(format!("{} stays: {why}", deployment.node_name(node))));
     }
+    late.retain(|other| !directory.is_absent(other.0));
+    Ok(Survey { directory, reached, late })
+}
+
+/// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
+/// hear of it when they connect to others.
+pub fn change(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+    change: Change,
+    patience: Duration,
+) -> Result<Vec<NodeIndex>, ChangeError> {
+    let Survey { directory, mut reached, mut late } = survey(protocol, deployment, node, change)?;
+    let address = match change {
+        Change::Add(address) | Change::Move(address) => Some(address),
+        Change::Remove => None,
+    };
     // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
     let speculates = deployment.speculates(protocol);
     let retires = change == Change::Remove && speculates[node.0 as usize];
@@ -110,12 +144,15 @@ pub fn change(
 
     let before = directory.entry(node.0).map_or(0, |entry| entry.version);
     let until = Instant::now() + patience;
-    late.retain(|other| !directory.is_absent(other.0));
+    let mut known = false;
     for (other, mut control) in reached {
         loop {
             match control.directory().map(|heard| heard.entry(node.0)) {
                 Ok(Some(entry)) if entry.version > before => match entry.address == address {
-                    true => break,
+                    true => {
+                        known = true;
+                        break;
+                    }
                     false => return Err(ChangeError::Otherwise(entry.address)),
                 },
                 Ok(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(20)),
@@ -127,7 +164,7 @@ pub fn change(
             }
         }
     }
-    Ok(late)
+    if known { Ok(late) } else { Err(ChangeError::Pending) }
 }
 
 /// Whether a change makes sense where these nodes are.

@@ -7,6 +7,8 @@
 //! The file also says how many instances and partitions each role had. With other numbers rows would lie where nobody looks for them,
 //! and two majorities might have no node in common: so a role with anything durable keeps them ([`crate::rescale`] moves its rows).
 //!
+//! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
+//!
 //! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life refuse
 //! it. Nor would it do to try again until its lives have caught up: so the folder notes that it is not the last one
 //! (`superseded`). The same happens to one that was restored from an old copy.
@@ -38,6 +40,8 @@ pub enum StoreError {
         /// The folder.
         folder: PathBuf,
     },
+    /// The node has only ever run here with other folders than this one.
+    Foreign(PathBuf),
     /// The deployment keeps folders in logs, and this one holds state that is in none.
     Original(PathBuf),
     /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
@@ -122,6 +126,12 @@ impl fmt::Display for StoreError {
                  remove the file `{SUPERSEDED}` in it",
                 folder.display()
             ),
+            StoreError::Foreign(folder) => write!(
+                f,
+                "{} is not the folder with which the node has run here: it may be of another deployment with the same name. Bring the \
+                 right one; if it is this one, of a node that was replaced elsewhere, remove the file `{ORIGIN}` in it",
+                folder.display()
+            ),
             StoreError::Data(folder, error) => {
                 write!(f, "the data folder {} cannot be used: {error}", folder.display())
             }
@@ -155,26 +165,54 @@ pub(crate) const SUPERSEDED: &str = "superseded";
 /// In a node's folder: the arbiter of its last life, if that had one.
 const ARBITER: &str = "arbiter";
 
+/// In a node's folder: a number that no other folder has.
+const ORIGIN: &str = "origin";
+
+/// A small file beside the log.
+fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<String>, DiskError> {
+    match disk.read(name) {
+        Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => Ok(None),
+        read => Ok(Some(String::from_utf8_lossy(&read?).into_owned())),
+    }
+}
+
+/// Writes one, whole or not at all.
+fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Result<(), DiskError> {
+    let new = format!("{name}.tmp");
+    disk.create(&new)?;
+    disk.write(&new, 0, text.as_bytes())?;
+    disk.sync(&new)?;
+    disk.rename(&new, name)?;
+    disk.sync_dir()
+}
+
 /// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
 /// node leaves one only when there is nothing left to decide.
 fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
-    let before = match disk.read(ARBITER) {
-        Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => None,
-        read => Some(String::from_utf8_lossy(&read?).into_owned()),
-    };
-    match (before, arbiter) {
-        (before, now) if before == now => return Ok(()),
-        (Some(before), _) if !is_settled(disk) => return Err(StoreError::Unsettled(before)),
-        (_, None) => disk.remove(ARBITER)?,
-        (_, Some(now)) => {
-            let new = "arbiter.tmp";
-            disk.create(new)?;
-            disk.write(new, 0, now.as_bytes())?;
-            disk.sync(new)?;
-            disk.rename(new, ARBITER)?;
+    match (read_note(disk, ARBITER)?, arbiter) {
+        (before, now) if before == now => Ok(()),
+        (Some(before), _) if !is_settled(disk) => Err(StoreError::Unsettled(before)),
+        (_, None) => Ok(disk.remove(ARBITER).and_then(|()| disk.sync_dir())?),
+        (_, Some(now)) => Ok(write_note(disk, ARBITER, &now)?),
+    }
+}
+
+/// Refuses a folder that is not among those with which the node has run here, if there are any.
+fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Path) -> Result<(), StoreError> {
+    let name = format!("{node}.{ORIGIN}");
+    let list = |origin| begun.add(&name, origin).map_err(|error| StoreError::Data(begun.path.clone(), error));
+    let known: Vec<u64> = begun.lines(&name).filter_map(|origin| origin.parse().ok()).collect();
+    match read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()) {
+        Some(origin) if known.contains(&origin) => Ok(()),
+        Some(origin) if known.is_empty() => list(origin),
+        Some(_) => Err(StoreError::Foreign(folder.to_owned())),
+        // In this order, or a crash between the two would make it foreign.
+        None => {
+            let origin = crate::transport::fresh_boot();
+            list(origin)?;
+            Ok(write_note(disk, ORIGIN, &origin.to_string())?)
         }
     }
-    Ok(disk.sync_dir()?)
 }
 
 /// Beside a folder that is a copy of what is in a log, and is made anew at each start.
@@ -232,6 +270,9 @@ pub(crate) fn folder(
             claim(&mut disk, &identity(protocol, deployment, seat), 0, false)?;
         }
         begun.add(&node, 0).map_err(data)?;
+    }
+    if !forgets && deployment.storage.is_none() && !(begun_before && new) {
+        know_origin(&mut disk, &begun, &node, &folder)?;
     }
     match fs::read_to_string(folder.join(SUPERSEDED)) {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),

@@ -276,6 +276,23 @@ fn a_replaced_node_stays_on_its_disk() {
     assert!(error.to_string().contains("its state is gone"), "{error}");
 }
 
+/// Two deployments have one name, and somebody restores a node of one from the other.
+#[test]
+fn a_folder_of_a_namesake_is_refused() {
+    let folders = [Folder::new("staging"), Folder::new("production")];
+    let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
+    let deployment = |i: usize| Deployment::local(protocol.as_ref(), &[1]).durable_in(&folders[i].0);
+    let start = |i| LocalCluster::start(protocol.clone(), deployment(i)).map(drop);
+    (0..2).for_each(|i| start(i).expect("starts"));
+    let seat = deployment(0).layout().seat(NodeIndex(0)).expect("a node");
+    let [foreign, own] = [0, 1].map(|i| deployment(i).node_dir(seat));
+    std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(foreign, &own)).expect("they have run");
+    let error = start(1).expect_err("it does not start").to_string();
+    assert!(error.contains("is not the folder with which the node has run here"), "{error}");
+    std::fs::remove_file(own.join("origin")).expect("as the message says");
+    start(1).expect("somebody has decided so");
+}
+
 /// To the protocol they are one node, which knows all that it knew or nothing.
 #[test]
 fn nodes_that_share_fate_are_replaced_together() {

@@ -159,8 +159,19 @@ fn multi_paxos() {
     // No disk is lost here. See `linearizable.rs`.
     let lost = ["absent", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
     // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
-    let rare =
-        ["changed", "vain", "due", "granted", "heavy", "kv.answer", "kv.ask", "named", "overdue", "owing"];
+    let rare = [
+        "changed",
+        "discord",
+        "vain",
+        "due",
+        "granted",
+        "heavy",
+        "kv.answer",
+        "kv.ask",
+        "named",
+        "overdue",
+        "owing",
+    ];
     // Pieces that make up a whole image do not come by chance either.
     let images = ["give", "image", "images", "jump", "kv.load", "kv.save", "kv.saved", "unwanted"];
     let idle = [&leading[..], &lost, &rare, &images].concat();

@@ -295,6 +295,11 @@ anabranch::protocol! {
         newest(m) <= pace(_, _, m);
         durable var members(now: Max<Members>);
         members(m) <= newest(m), settled(low), if low >= m.0;
+        table discord(by: replica);                  // it has other first members, by another deployment file
+        discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
+        discord(r) <- pace(r, _, m), members(m);
+        alarm(String::from("replicas began with different `acceptors` or `replicas` under [params], and may have decided apart: stop them, use one file, and `replace` all nodes of one side")) <=
+            discord(_);
         table reached(by: replica, upto: Max<u64>);
         reached(r, n) <= pace(r, n, _);
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);

@@ -141,6 +141,7 @@ anabranch::protocol! {
         table losses(ballot: Ballot, life: Id);
         var newest(members: Max<Members>);
         durable var members(now: Max<Members>);
+        table discord(by: replica);
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
         timer audit(b: Ballot) every 2s while leading(b);
@@ -199,6 +200,10 @@ anabranch::protocol! {
 
         newest(m) <= pace(_, _, m);
         members(m) <= newest(m), settled(low), if low >= m.0;
+        discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
+        discord(r) <- pace(r, _, m), members(m);
+        alarm(String::from("replicas began with different `acceptors` or `replicas` under [params], and may have decided apart: stop them, use one file, and `replace` all nodes of one side")) <=
+            discord(_);
         reached(r, n) <= pace(r, n, _);
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);

@@ -57,6 +57,36 @@ fn a_follower_hands_on_what_a_client_cannot_bring_to_the_leader() {
     stop(cluster);
 }
 
+/// One replica has run by a deployment file in which one acceptor decides.
+#[test]
+fn replicas_that_began_with_other_members_raise_an_alarm() {
+    let (protocol, data) = (protocol(), folder("discord"));
+    let usual = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
+    let other = usual.clone().with_param("acceptors", Value::Int(1));
+    let rows = |cluster: &LocalCluster, node, table| {
+        let control =
+            anabranch::control::Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(node));
+        control.and_then(|mut control| control.rows(table)).expect("it runs")
+    };
+    let cluster = LocalCluster::start(protocol.clone(), other).expect("start");
+    while rows(&cluster, REPLICA_0, "latest") != rows(&cluster, REPLICA_0, "members") {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    stop(cluster);
+    std::fs::remove_file(data.join("nodes")).expect("they have run");
+    for node in ["proposer.0", "proposer.1", "replica.1", "replica.2"] {
+        std::fs::remove_dir_all(data.join(node)).expect("it has run");
+    }
+    let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
+    let raised = (0..3000).any(|_| {
+        std::thread::sleep(Duration::from_millis(20));
+        format!("{:?}", rows(&cluster, 0, "alarm")).contains("began with different")
+    });
+    assert!(raised);
+    drop(cluster);
+    std::fs::remove_dir_all(data).expect("removed");
+}
+
 #[test]
 fn reads_see_what_was_acknowledged_before() {
     let protocol = protocol();

@@ -76,7 +76,7 @@ impl Driver {
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
             alarms: self.said("alarm"),
-            warnings: self.said("warning"),
+            warnings: self.said("warning").into_iter().chain(self.host.outside.security.warning()).collect(),
             counters,
         }
     }

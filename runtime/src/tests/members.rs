@@ -110,3 +110,28 @@ fn no_node_moves_within_reach_of_others_unencrypted() {
     let error = change(protocol.as_ref(), &deployment, NodeIndex(1), outside, PATIENCE).expect_err("refused");
     assert!(error.to_string().contains("nothing is encrypted"), "{error}");
 }
+
+/// Without the arbiter its last changes do not become certain.
+#[test]
+fn a_removal_that_waits_is_not_told_as_done() {
+    let folder = super::durable::Folder::new("pending");
+    let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
+    let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(&folder.0);
+    deployment.durability = crate::deploy::Durability::Speculative;
+    deployment.syncs.cut_off = Some(Duration::from_secs(600));
+    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
+    let deployment = cluster.deployment().clone();
+    cluster.crash(NodeIndex(0));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    let mut leaves =
+        crate::control::Control::connect(protocol.as_ref(), &deployment, NodeIndex(1)).expect("it runs");
+    let client = runtime.block_on(Client::connect(protocol.as_ref(), &deployment)).expect("connects");
+    let client = client.with_timeout(Duration::from_millis(50));
+    until("it has noted something", || {
+        assert!(runtime.block_on(client.call_raw(ASK, 1u64.to_le_bytes().to_vec().into(), None)).is_err());
+        !leaves.rows("state").expect("a table").is_empty()
+    });
+    let removed =
+        change(protocol.as_ref(), &deployment, NodeIndex(1), Change::Remove, Duration::from_millis(100));
+    assert!(matches!(removed, Err(ChangeError::Pending)), "{removed:?}");
+}

@@ -43,6 +43,11 @@ impl Security {
         Ok(Security(credentials.transpose()?.map(Arc::new)))
     }
 
+    /// What has to be seen to before long.
+    pub fn warning(&self) -> Option<String> {
+        self.0.as_ref()?.warning()
+    }
+
     /// A channel to whoever has connected.
     pub fn accepted<S>(&self, socket: S) -> io::Result<Channel<S>> {
         let session = self.0.as_ref().map(Session::accepted).transpose()?;

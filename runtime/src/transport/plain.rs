@@ -17,6 +17,9 @@ impl Credentials {
                       embeds nodes) the feature `tls`";
         Err(TlsError::new(folder, reason))
     }
+    pub fn warning(&self) -> Option<String> {
+        match *self {}
+    }
     pub fn blocking(&self, _: TcpStream, _: u32) -> io::Result<Box<dyn ReadWrite>> {
         match *self {}
     }

@@ -48,9 +48,18 @@ pub(super) struct Credentials {
     dials: Arc<ClientConfig>,
     /// The names in certificates, as [`Deployment::holders`] has them.
     names: Vec<ServerName<'static>>,
+    /// When its own certificate ends, to a day, since 1970.
+    ends: Duration,
 }
 
 impl Credentials {
+    /// What there is to say if the certificate ends soon.
+    pub fn warning(&self) -> Option<String> {
+        (Duration::from_secs(UnixTime::now().as_secs()) + SOON > self.ends).then(|| {
+            "its certificate ends within 30 days, or has: run `anabranch certify` again, and restart one node after the other".into()
+        })
+    }
+
     /// Reads a holder's files, and judges them as others will.
     pub fn open(deployment: &Deployment, folder: &Path, holder: Who) -> Result<Credentials, TlsError> {
         let holders = deployment.holders();
@@ -83,12 +92,12 @@ impl Credentials {
         valid(now).map_err(failed)?;
         verify_server_name(&ParsedCertificate::try_from(&own[0]).map_err(failed)?, &names[place(holder)])
             .map_err(failed)?;
-        if valid(UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + SOON)).is_err() {
-            tracing::warn!(
-                "{}: the certificate ends within 30 days: run `anabranch certify` again, and restart one node after \
-                 the other",
-                path.display()
-            );
+        // The library says whether it is valid at a time, and not until when.
+        let mut ends = Duration::from_secs(now.as_secs());
+        for days in (0..12).rev().map(|bit| Duration::from_hours(24 << bit)) {
+            if valid(UnixTime::since_unix_epoch(ends + days)).is_ok() {
+                ends += days;
+            }
         }
 
         let mut accepts = ServerConfig::builder_with_provider(provider.clone())
@@ -107,7 +116,12 @@ impl Credentials {
         dials.resumption = Resumption::disabled();
         // It would tell listeners who is who.
         dials.enable_sni = false;
-        Ok(Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names })
+        let own = Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names, ends };
+        // A node says it for as long as it lasts.
+        if let (Some(warning), Who::Client(_) | Who::Tool) = (own.warning(), holder) {
+            tracing::warn!("{}: {warning}", path.display());
+        }
+        Ok(own)
     }
 
     fn dial(&self, node: u32) -> io::Result<ClientConnection> {
