@@ -12,6 +12,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, change, check};
 use serde_json::json;
+use std::fs::File;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -30,6 +31,14 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         MemberVerb::Remove { .. } => Change::Remove,
         MemberVerb::Move { address, .. } => Change::Move(resolve(address)?),
     };
+    if let Change::Move(at) = wanted
+        && deployment.directory().is_ok_and(|known| known.address(node.0) == Some(at))
+    {
+        return Err(CommandError::usage(format!("{} is at {at} already", who.node)));
+    }
+    // Each tells the protocol all who are to count, so two at once would undo each other. The file itself may be `deploy`'s to lock.
+    let folder = std::path::absolute(&who.deployment).ok().and_then(|file| File::open(file.parent()?).ok());
+    let _turn = folder.inspect(|folder| _ = folder.lock());
     let failed = |error, note: &str| match error {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
         error => CommandError::failure(format!("{}: {error}{note}", who.node)),

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[path = "../../protocols/multi_paxos/src/lib.rs"]
 #[allow(dead_code, reason = "the store that they are shipped with")]
 mod multi_paxos;
-use multi_paxos::{majority, nth_largest, piece, toward, whole};
+use multi_paxos::{bears, majority, nth_largest, piece, toward, whole};
 
 /// A store that is right until it is saved and loaded.
 mod kv {

@@ -92,6 +92,13 @@ pub fn toward<A: Copy + PartialEq>(now: &[A], wished: &[A]) -> Vec<A> {
     now.iter().filter(|a| Some(*a) != leaves).chain(joins).copied().collect()
 }
 
+/// Whether the service goes on with the next members, if only these are there. One that is not there joins only where all others are:
+/// one that was replaced has to, since it recovers as a member.
+pub fn bears<A: PartialEq>(now: &[A], next: &[A], there: &[A]) -> bool {
+    let away: Vec<&A> = next.iter().filter(|a| !there.contains(a)).collect();
+    2 * away.len() < next.len() && (away.len() <= 1 || away.iter().all(|a| now.contains(a)))
+}
+
 /// The k-th largest of the values, counting from 1; 0 if there are fewer. The values are sorted upwards, as
 /// `collect` gives them.
 pub fn nth_largest(sorted: &[u64], k: u64) -> u64 {
@@ -115,7 +122,7 @@ anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
     protocol multi_paxos;
     use crate::kv::{Command, Outcome, KvStore};
-    use crate::{majority, nth_largest, piece, toward, whole};
+    use crate::{bears, majority, nth_largest, piece, toward, whole};
 
     role proposer;
     role acceptor;
@@ -179,7 +186,8 @@ anabranch::protocol! {
         event reports(b => count(slot)) <= report(b, slot, _, _);
         old_vote(b, me, slot, vb, v) @ b.2 <~ report(b, slot, vb, v);
         phase1b(b, me, low, reports[b].unwrap_or(0)) @ b.2 <~ raised(b), floor(low);
-        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b);
+        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b), if n > 0;
+        remembered(b, 0, me) @ b.2 <~ remember(b, 0), !absent(_); // round 0 asks who could vote
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
 
         // Without its disk it promises nothing, and so votes for nothing, until what it may have said is settled.
@@ -235,7 +243,8 @@ anabranch::protocol! {
         event stand(t) <= election(_), !heartbeat(..), old top(t);
         // Another one who does not get through may have tried again meanwhile: a round is left out for that.
         stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
-        stand(t) <= relearn(_), old leading(_), old top(t);
+        // Not for a replica without its state alone: ballots that follow each other would never be audited.
+        stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
         stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
@@ -261,7 +270,7 @@ anabranch::protocol! {
         remember(b, n) @ a <~ new (elected(b, n), whole(b, a, _));
         table remembers(ballot: Ballot, round: u64, by: acceptor);
         remembers(b, n, a) <= remembered(b, n, a), running(b);
-        view sure(b, n => count(a)) <= remembers(b, n, a);
+        view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
         alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
@@ -311,9 +320,10 @@ anabranch::protocol! {
         timer audit(b: Ballot) every 2s while leading(b);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0); // at the last audit
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
-        table paced(yes: bool);                      // since then; reads leave no other trace
-        paced(true) <= pace(..);
+        table paced(by: replica);                    // since then; reads leave no other trace
+        paced(r) <= pace(r, ..);
         paced(_) <- audit(_);
+        paced(_) <- campaign(_);
         table gave_way(=> ballot: Ballot);
         gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
         gave_way(b) <+ audit(b), !paced(_);
@@ -352,20 +362,23 @@ anabranch::protocol! {
         wishes(req, a, r) <= membership(req, a, r), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
+        view pacing(collect(r)) <= paced(r);
+        remembers(b, 0, _) <- new (turn(_), running(b));
         timer step(req: Req) every 100ms while turn(req);
         on step(req), wishes(req, a, r), serving(b), members(m), if m.0 == b.0,
             let to = (m.0, toward(&m.1, &a), toward(&m.2, &r)) {
-            // Only if a majority of the next ones is there, whoever joins among them: or nobody might ever lead again.
-            ready(b, req, Err(Some(to))) <= there(b, all), if to != m,
-                if 2 * to.1.iter().filter(|a| all.contains(a) || !m.1.contains(a)).count() > to.1.len();
+            // Only if a majority of the next ones has just answered: or nobody might ever lead again.
+            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m,
+                if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
-            remember(b, 0) @ x <~ for x in m.1;
+            remember(b, 0) @ x <~ for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
             wishes(req, ..) <- if to == m;
         }
         timer vain(req: Req) after 10s while wishes(req, ..);
         on vain(req) {
-            refuse membership(req, String::from("no majority of those who were to decide is there")) <~;
+            refuse membership(req,
+                    String::from("too few of those who were to decide are there: start who is to join, and remove first who is down")) <~;
             wishes(req, ..) <-;
         }
         on heartbeat(b, _), top(b), if b.2 != me, wishes(req, ..) {

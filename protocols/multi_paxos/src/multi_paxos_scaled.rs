@@ -50,7 +50,7 @@ anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
     protocol multi_paxos_scaled;
     use crate::kv::{Command, Outcome, KvStore};
-    use crate::{majority, nth_largest, piece, toward, whole};
+    use crate::{bears, majority, nth_largest, piece, toward, whole};
 
     role proposer, shares fate;
     role acceptor, partitioned, shares fate;
@@ -146,7 +146,7 @@ anabranch::protocol! {
         var settled(slot: Max<u64>);
         timer audit(b: Ballot) every 2s while leading(b);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
-        table paced(yes: bool);
+        table paced(by: replica);
         table gave_way(=> ballot: Ballot);
         on pulse(b), beats(n) {
             heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
@@ -155,7 +155,7 @@ anabranch::protocol! {
 
         event stand(t) <= election(_), !heartbeat(..), old top(t);
         stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
-        stand(t) <= relearn(_), old leading(_), old top(t);
+        stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
 
         timer retry(b: Ballot) after 500ms while gave_way(b);
@@ -178,7 +178,7 @@ anabranch::protocol! {
         view elected(b, n) <= running(b), quorum(b, n, _), if n >= b.3;
         remember(b, n) @ a <~ new (elected(b, n), whole(b, a, _));
         remembers(b, n, a) <= remembered(b, n, a), running(b);
-        view sure(b, n => count(a)) <= remembers(b, n, a);
+        view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
             running(b), !leading(b);
@@ -208,8 +208,9 @@ anabranch::protocol! {
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);
         settled(nth_largest(&ns, majority(&m.2))) <= new all_reached(m, ns);
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
-        paced(true) <= pace(..);
+        paced(r) <= pace(r, ..);
         paced(_) <- audit(_);
+        paced(_) <- campaign(_);
         gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
         gave_way(b) <+ audit(b), !paced(_);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
@@ -246,21 +247,24 @@ anabranch::protocol! {
         wishes(req, a, r) <= membership(req, a, r), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
+        view pacing(collect(r)) <= paced(r);
+        remembers(b, 0, _) <- new (turn(_), running(b));
 
         timer step(req: Req) every 100ms while turn(req);
         on step(req), wishes(req, a, r), serving(b), members(m), if m.0 == b.0,
             let to = (m.0, toward(&m.1, &a), toward(&m.2, &r)) {
-            ready(b, req, Err(Some(to))) <= there(b, all), if to != m,
-                if 2 * to.1.iter().filter(|a| all.contains(a) || !m.1.contains(a)).count() > to.1.len();
+            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m,
+                if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
-            remember(b, 0) @ x <~ for x in m.1;
+            remember(b, 0) @ x <~ for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
             wishes(req, ..) <- if to == m;
         }
 
         timer vain(req: Req) after 10s while wishes(req, ..);
         on vain(req) {
-            refuse membership(req, String::from("no majority of those who were to decide is there")) <~;
+            refuse membership(req,
+                    String::from("too few of those who were to decide are there: start who is to join, and remove first who is down")) <~;
             wishes(req, ..) <-;
         }
 
@@ -577,7 +581,8 @@ anabranch::protocol! {
         table due_1(step_number: u64, kept_0: Ballot, kept_1: u64);
         phase1b(b, me, low, reports_total[step_number, b].unwrap_or(0)) @ b.2 <~ complete(step_number),
             due_1(step_number, b, low);
-        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b);
+        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b), if n > 0;
+        remembered(b, 0, me) @ b.2 <~ remember(b, 0), !absent(_);
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);

@@ -165,6 +165,32 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
 }
 
 /// Three acceptors and replicas become five, and then three others, while clients write; those who do not count any more go for good.
+/// With one acceptor down, a fourth that does not run would leave two of four.
+#[test]
+fn no_member_joins_without_whom_there_is_no_majority() {
+    let protocol = protocol();
+    let mut deployment =
+        Deployment::local(protocol.as_ref(), &[PROPOSERS, 4, 3]).with_param("acceptors", Value::Int(3));
+    deployment.roles[1].spare = 1;
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        increments(&client, "n", 1, 2).await;
+        cluster.crash(NodeIndex(PROPOSERS));
+        let count = |seats: Range<u32>| {
+            client.membership(seats.map(multi_paxos::acceptor::from_index).collect(), Vec::new())
+        };
+        let refused = count(0..4).await;
+        assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
+        increments(&client, "n", 1, 2).await;
+        // As the refusal says.
+        assert_eq!(count(1..3).await.expect("two are a majority of two").0.len(), 2);
+        assert_eq!(count(1..4).await.expect("and of three").0.len(), 3);
+        check_counter(&client, 4).await;
+    });
+}
+
 #[test]
 fn members_change_while_clients_write() {
     let (protocol, patience) = (protocol(), Duration::from_secs(20));
