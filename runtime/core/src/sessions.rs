@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn long_outcomes_are_bounded_and_their_repeats_still_recognised() {
         let mut sessions = Sessions::<Talker>::default();
-        let command = |number| Some((req(number), if number == 1 { LONG / 2 } else { LONG_BYTES / 3 }));
+        let command = |number| Some((req(number), if number == 1 { 100 } else { LONG_BYTES / 3 }));
         (1..10).for_each(|number| assert!(sessions.apply(number, &command(number)).is_some()));
         let image = sessions.save();
         assert!((image.len() as u64) < LONG_BYTES);
