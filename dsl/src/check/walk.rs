@@ -127,7 +127,7 @@ pub fn bound(pattern: &Pattern) -> Vec<&Var> {
     }
 }
 
-/// All identifiers in tokens.
+/// All identifiers in tokens, and those that a format string may capture.
 pub fn idents(tokens: &TokenStream, out: &mut BTreeSet<String>) {
     for token in tokens.clone() {
         match token {
@@ -135,7 +135,10 @@ pub fn idents(tokens: &TokenStream, out: &mut BTreeSet<String>) {
                 out.insert(ident.to_string());
             }
             TokenTree::Group(group) => idents(&group.stream(), out),
-            _ => {}
+            TokenTree::Literal(text) => {
+                out.extend(crate::resolve::vars::captured(&text).iter().map(ToString::to_string))
+            }
+            TokenTree::Punct(_) => {}
         }
     }
 }

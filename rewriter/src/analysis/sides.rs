@@ -447,26 +447,66 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
     }
 }
 
-/// Relations that are from a node's first tick on what they will always be: static ones, and what rules derive from such alone.
-/// In that tick the latter are new, and not yet old.
-pub fn settled(p: &Protocol) -> BTreeSet<RelId> {
-    let mut out = statics(p);
+/// Relations that may have rows when a node has taken nothing: what is static, variables, what is durable, and what follows from such.
+pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
+    let all = (0..p.relations.len()).map(|i| RelId(i as u32));
+    let kept = |rel: &RelId| {
+        let relation = p.relation(*rel);
+        matches!(relation.kind, RelationKind::Instances(_) | RelationKind::Var(_))
+            || relation.durable && !relation.is_event()
+    };
+    let mut out: BTreeSet<RelId> = all.filter(kept).collect();
+    while let Some(rel) =
+        p.rules.iter().filter_map(|rule| unprompted(p, rule, &out)).find(|rel| !out.contains(rel))
+    {
+        out.insert(rel);
+    }
+    out
+}
+
+/// What a rule writes, if it has no event and needs rows of these relations only.
+pub fn unprompted(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
+    let Head::Now { rel, .. } = &rule.head else { return None };
+    let holds = |m: &walk::Mention<'_>| {
+        !m.drives(p)
+            && (initial.contains(&m.rel) || !matches!(m.form, walk::Form::Atom { negated: false, .. }))
+    };
+    walk::mentions(rule).iter().all(holds).then_some(*rel)
+}
+
+/// Relations that may change in a node's first tick though it takes nothing: tables with such rules, and what holds as long as their rows do.
+pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
+    let mut out = BTreeSet::new();
     loop {
-        let more = (0..p.relations.len()).map(|i| RelId(i as u32)).find(|rel| {
-            let state = p.relation(*rel).is_table() || p.relation(*rel).kind == RelationKind::View;
-            let rules = walk::writers(p, *rel);
-            let fixed = |id: &RuleId| {
-                let rule = &p.rules[id.index()];
-                let all = walk::mentions(rule).iter().all(|m| out.contains(&m.rel) && !m.drives(p));
-                all && matches!(rule.head, Head::Now { .. })
-            };
-            state && !out.contains(rel) && !rules.is_empty() && rules.iter().all(fixed)
+        let more = p.rules.iter().find_map(|rule| {
+            let rel = unprompted(p, rule, initial).filter(|rel| !out.contains(rel))?;
+            (p.relation(rel).is_table() || walk::mentions(rule).iter().any(|m| out.contains(&m.rel)))
+                .then_some(rel)
         });
         match more {
             Some(rel) => out.insert(rel),
             None => return out,
         };
     }
+}
+
+/// Whether the inputs of a tick can only add to what a rule matches in it.
+pub fn only_gains(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
+    let (mut open, mut seen) = (vec![rule], BTreeSet::new());
+    while let Some(rule) = open.pop() {
+        for m in walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)) {
+            let relation = p.relation(m.rel);
+            let merges = relation.columns.iter().any(|column| column.lattice.is_some());
+            if merges || walk::aggregates(rule) || !matches!(m.form, walk::Form::Atom { negated: false, .. })
+            {
+                return false;
+            }
+            if relation.kind == RelationKind::View && seen.insert(m.rel) {
+                open.extend(walk::writers(p, m.rel).iter().map(|id| &p.rules[id.index()]));
+            }
+        }
+    }
+    true
 }
 
 /// Tables that nothing reads, without key and deletion.

@@ -472,6 +472,8 @@ fn who_counts_partitions() {
         "table want(k: u64, c: u64); want(k, c) <= ask(k, c); out(c) @ p <~ ask(k, _), want(k, c), peer(p);";
     let own = format!("{t} out(partition) @ p <~ ask(k, 9), want(k, _), peer(p);");
     check(&node(g, &own), "node", "k", Refused("place", "partition"));
+    let own = own.replace("out(partition)", "out(format!(\"{partition}\").len() as u64)");
+    check(&node(g, &own), "node", "k", Refused("place", "partition"));
     let many = format!("{t} out(node.partitions()) @ p <~ ask(k, 9), want(k, _), peer(p);");
     check(&node(g, &many), "node", "k", Refused("place", "node.partitions()"));
     let other = format!("{t} out(peer.partitions()) @ p <~ ask(k, 9), want(k, _), peer(p);");

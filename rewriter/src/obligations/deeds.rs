@@ -36,8 +36,8 @@ pub(crate) struct Deeds<'p> {
     pub lots: Vec<(Option<String>, Place)>,
     /// Where it numbers all bindings of the tick.
     pub numbers: Option<Place>,
-    /// Where it tells a node's first tick from others: by `start`, or because something is new or not yet old that is so from
-    /// then on.
+    /// Where it tells a node's first tick from others: by `start`, because something is new or not yet old that came of no input, or
+    /// because it keeps what holds only until the first input.
     pub starts: Option<Place>,
     /// It does nothing but note that the node was replaced, and no rule sees when that note comes.
     pub notes_loss: bool,
@@ -46,15 +46,13 @@ pub(crate) struct Deeds<'p> {
 impl<'p> Deeds<'p> {
     /// Those of all rules of a protocol.
     pub fn of(p: &'p Protocol) -> Vec<Deeds<'p>> {
-        let (statics, settled) = (sides::statics(p), sides::settled(p));
-        // What is static is there before the first tick: it is old, and never becomes new.
-        let tells = |rel: RelId, version: Version| {
-            settled.contains(&rel) && (version == Version::New || !statics.contains(&rel))
-        };
-        walk::ids(p).map(|id| Deeds::of_rule(p, &tells, id)).collect()
+        let initial = sides::initial(p);
+        let first =
+            FirstTick { statics: sides::statics(p), spontaneous: sides::spontaneous(p, &initial), initial };
+        walk::ids(p).map(|id| Deeds::of_rule(p, &first, id)).collect()
     }
 
-    fn of_rule(p: &'p Protocol, tells: &dyn Fn(RelId, Version) -> bool, id: RuleId) -> Deeds<'p> {
+    fn of_rule(p: &'p Protocol, first: &FirstTick, id: RuleId) -> Deeds<'p> {
         let rule = &p.rules[id.index()];
         let reads = walk::mentions(rule);
         let drawn = |e: &Expr| takes(e, |h| matches!(h, Hole::Unique | Hole::Random | Hole::NowMs));
@@ -73,7 +71,7 @@ impl<'p> Deeds<'p> {
             whole: rule.on.map(|(group, _)| group).filter(|group| all_or_nothing(p, *group)),
             lots: Vec::new(),
             numbers: None,
-            starts: rule.body.iter().find_map(|literal| first_tick(p, tells, literal)),
+            starts: first.told(p, rule),
             notes_loss: notes_loss(p, rule),
             reads,
         };
@@ -115,17 +113,42 @@ fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
     }
 }
 
-/// Where a literal tells a node's first tick from others. `tells` says so of versions of relations.
-fn first_tick(p: &Protocol, tells: &dyn Fn(RelId, Version) -> bool, literal: &Literal) -> Option<Place> {
-    let inside = walk::body_mentions(std::slice::from_ref(literal));
-    // A join becomes true with the last of its rows.
-    let whole = !matches!(literal, Literal::NewJoin(..)) || inside.iter().all(|m| tells(m.rel, Version::New));
-    let first = |m: &&walk::Mention<'_>| match m.form {
-        walk::Form::Atom { joined: true, .. } => whole,
-        walk::Form::Atom { version: version @ (Version::Old | Version::New), .. } => tells(m.rel, version),
-        _ => p.relation(m.rel).kind == RelationKind::Start,
-    };
-    inside.iter().find(first).map(|m| m.place)
+/// What a node has, and derives, without any input.
+struct FirstTick {
+    statics: BTreeSet<RelId>,
+    initial: BTreeSet<RelId>,
+    spontaneous: BTreeSet<RelId>,
+}
+
+impl FirstTick {
+    /// Where a rule tells a node's first tick from others.
+    fn told(&self, p: &Protocol, rule: &Rule) -> Option<Place> {
+        let keeps = sides::unprompted(p, rule, &self.initial).is_some_and(|rel| p.relation(rel).is_table());
+        // An input in the first tick may hide what the table would have got from a first tick without.
+        if keeps && !sides::only_gains(p, rule, &self.statics) {
+            return Some(rule.place);
+        }
+        rule.body.iter().find_map(|literal| self.read(p, literal))
+    }
+
+    fn read(&self, p: &Protocol, literal: &Literal) -> Option<Place> {
+        let inside = walk::body_mentions(std::slice::from_ref(literal));
+        // A join becomes true with the last of its rows.
+        let may_hold = |m: &walk::Mention<'_>| {
+            self.initial.contains(&m.rel) || !matches!(m.form, walk::Form::Atom { negated: false, .. })
+        };
+        let fixed = inside.iter().all(|m| self.statics.contains(&m.rel));
+        let first = |m: &&walk::Mention<'_>| {
+            let comes = self.spontaneous.contains(&m.rel);
+            match m.form {
+                walk::Form::Atom { joined: true, .. } => fixed || comes && inside.iter().all(may_hold),
+                walk::Form::Atom { version: Version::New, .. } => comes || self.statics.contains(&m.rel),
+                walk::Form::Atom { version: Version::Old, .. } => comes,
+                _ => p.relation(m.rel).kind == RelationKind::Start,
+            }
+        };
+        inside.iter().find(first).map(|m| m.place)
+    }
 }
 
 /// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
@@ -228,7 +251,7 @@ fn each<'e>(e: &'e Expr, see: &mut dyn FnMut(&'e Expr)) {
 }
 
 fn partitions(tokens: proc_macro2::TokenStream, role: &str, own: bool) -> Option<String> {
-    use proc_macro2::TokenTree::{Group, Ident, Punct};
+    use proc_macro2::TokenTree::{Group, Ident, Literal, Punct};
     let tokens: Vec<_> = tokens.into_iter().collect();
     let is = |i: usize, name: &str| matches!(tokens.get(i), Some(Ident(x)) if *x == name);
     let dot = |i: usize| matches!(tokens.get(i), Some(Punct(p)) if p.as_char() == '.');
@@ -236,7 +259,8 @@ fn partitions(tokens: proc_macro2::TokenStream, role: &str, own: bool) -> Option
         if let Group(g) = &tokens[i] {
             return partitions(g.stream(), role, own);
         }
-        if is(i, "partition") && own && (i == 0 || !dot(i - 1)) {
+        let captured = matches!(&tokens[i], Literal(text) if vars::captured(text).iter().any(|name| name == "partition"));
+        if own && (captured || is(i, "partition") && (i == 0 || !dot(i - 1))) {
             return Some("partition".into());
         }
         let method = ["partitions", "partition_of"].into_iter().find(|m| is(i + 2, m))?;

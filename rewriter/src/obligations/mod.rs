@@ -343,7 +343,7 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
         "this happens in the first tick of the whole role, and each of its nodes will have a first tick of its own",
     )
     .here("read here")
-    .help("leave `start` out if this holds for ever; else let a timer begin it, or whoever sends to this role"))
+    .help("leave `start` out if this holds for ever; else give the rule an event: a timer, a message, or `new (..)` of what it reads"))
 }
 
 fn calls(c: &Cutting<'_>) -> Result<(), Against> {

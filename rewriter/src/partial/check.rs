@@ -3,7 +3,8 @@
 use super::divide::{Division, Kind, driven, edge, local_head};
 use crate::analysis::Against;
 use crate::cohash::uses::Uses;
-use crate::keys::{Mode, aggregates_of};
+use crate::dependencies::Dependencies;
+use crate::keys::{Closure, Mode, Term, aggregates_of};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
@@ -257,8 +258,8 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
         if d.kinds[&id] != Kind::Applied {
             continue;
         }
-        let mut closure = crate::keys::Closure::of_rule(p, rule, &crate::dependencies::Dependencies::of(p));
-        let mut keyed: Vec<(RelId, Vec<crate::keys::Term>)> =
+        let mut closure = Closure::of_rule(p, rule, &Dependencies::of(p));
+        let mut keyed: Vec<(RelId, Vec<Term>)> =
             closure.reads.iter().map(|r| (r.rel, r.columns.clone())).collect();
         if let (Some(head), Some(columns)) =
             (local_head(rule), closure.head.iter().copied().collect::<Option<Vec<_>>>())
@@ -604,24 +605,13 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
         );
     }
     match aggregate.function {
-        AggregateFn::Count | AggregateFn::Sum | AggregateFn::Min | AggregateFn::Max => {}
-        AggregateFn::CountDistinct => {
-            let mut closure =
-                crate::keys::Closure::of_rule(&masked, rule, &crate::dependencies::Dependencies::of(p));
-            let counted = closure.expr(&aggregate.args[0]);
-            let reads = closure.reads.clone();
-            let keyed = reads.iter().find_map(|r| match d.routings.0.get(&r.rel) {
-                Some(Routing::By(e)) => Some((r, e)),
-                _ => None,
-            });
-            if let Some((read, e)) = keyed {
-                let columns = &p.relation(read.rel).columns;
-                let names: Vec<_> =
-                    columns.iter().map(|c| c.name.as_str()).zip(read.columns.iter().copied()).collect();
-                let key = closure.over(e, &names);
-                if !closure.determines(&[counted], key) {
-                    return apart("two partitions may count the same", "count something that tells the key");
-                }
+        AggregateFn::Min | AggregateFn::Max => {}
+        function @ (AggregateFn::Count | AggregateFn::Sum | AggregateFn::CountDistinct) => {
+            let mut closure = Closure::of_rule(&masked, rule, &Dependencies::of(p));
+            let counted =
+                (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
+            if !tells_partition(&masked, d, &mut closure, counted.as_deref(), &[]) {
+                return apart("two partitions may count the same", "count something that tells the key");
             }
         }
         _ => {
@@ -635,6 +625,39 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
         return apart("derived at the next tick", "derive it with `<=`");
     }
     Ok(())
+}
+
+/// Whether some terms of a rule, or else its whole match, can occur in one partition only. A row of an event without the key may be in several.
+/// `through` are the events whose rules have led here.
+fn tells_partition(
+    p: &Protocol,
+    d: &Division,
+    closure: &mut Closure<'_>,
+    terms: Option<&[Term]>,
+    through: &[RelId],
+) -> bool {
+    closure.reads.clone().iter().filter(|read| read.mode == Mode::Positive).any(|read| {
+        let relation = p.relation(read.rel);
+        if let Some(Routing::By(e)) = d.routings.0.get(&read.rel) {
+            let names: Vec<_> =
+                relation.columns.iter().map(|c| c.name.as_str()).zip(read.columns.iter().copied()).collect();
+            let key = closure.over(e, &names);
+            return terms.is_none_or(|terms| closure.determines(terms, key));
+        }
+        // Two rules may give one row for two keys.
+        let [writer] = crate::analysis::walk::writers(p, read.rel)[..] else { return false };
+        if relation.kind != RelationKind::Event || through.contains(&read.rel) {
+            return false;
+        }
+        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &Dependencies::of(p));
+        let told = inner
+            .head
+            .iter()
+            .zip(&read.columns)
+            .filter(|(_, column)| terms.is_none_or(|terms| closure.determines(terms, **column)));
+        let told: Vec<Term> = told.filter_map(|(term, _)| *term).collect();
+        tells_partition(p, d, &mut inner, Some(&told), &[through, &[read.rel]].concat())
+    })
 }
 
 fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) -> Justification {

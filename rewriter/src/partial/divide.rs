@@ -73,6 +73,21 @@ impl Division {
                     }
                 }
             }
+            // A view of nothing but what the sequencer has is the sequencer's, also if no rule reads it.
+            for view in p.rules_of(role).filter_map(|(_, rule)| local_head(rule)) {
+                let rules = p.rules_of(role).filter(|(_, rule)| local_head(rule) == Some(view));
+                let reads: Vec<_> =
+                    rules.flat_map(|(_, rule)| crate::analysis::walk::mentions(rule)).collect();
+                let unread =
+                    crate::analysis::walk::readers(p, view).is_empty() && !routings.0.contains_key(&view);
+                if p.relation(view).kind == RelationKind::View
+                    && unread
+                    && !reads.is_empty()
+                    && reads.iter().all(|read| shared.contains(&read.rel))
+                {
+                    shared.insert(view);
+                }
+            }
             shared.retain(|r| p.relation(*r).role == Some(role) && !parts.contains(r));
             if shared.len() == before {
                 break routings;

@@ -92,6 +92,12 @@ fn acceptors_by_slot() {
 }
 
 #[test]
+fn a_view_of_what_the_sequencer_has_goes_there() {
+    let alarm = "view alarm(why: String); alarm(String::from(\"high\")) <= top(t), if t > 9;";
+    check(&node(&format!("{RAISE} {alarm}")), "k", Ok(&["view alarm"]));
+}
+
+#[test]
 fn proposers_are_not() {
     let p = shipped(MULTI_PAXOS);
     judge(&p, "proposer", "slot", Err(("partial.independent", "")));
@@ -168,6 +174,20 @@ fn outputs_tell_the_key_or_are_sealed() {
     check(&node(&sum("max(v)")), "k", Ok(&["all_total(n, x0, max(x1))"]));
     check(&node(&sum("count(v)")), "k", Err(("sealing.aggregate", "count(v)")));
     check(&node(&sum("first_gap(v)")), "k", Err(("sealing.aggregate", "first_gap(v)")));
+    // Without the key an event is one row, and may be in each partition.
+    for (columns, head, expect) in [
+        ("v", "count()", None),
+        ("v", "sum(v)", None),
+        ("v", "count(v)", None),
+        ("v", "max(v)", Some(())),
+        ("k, v", "sum(v)", Some(())),
+    ] {
+        let rules = sum(head).replace(
+            "raise(b), kv(k, v);",
+            &format!("e(b, {columns}); event e(b, {columns}) <= raise(b), kv(k, v);"),
+        );
+        check(&node(&rules), "k", expect.map(|()| &["all_total"][..]).ok_or(("sealing.aggregate", head)));
+    }
     let within = format!("{} table totals(b: u64, n: u64); totals(b, n) <= all(b, n);", sum("count(k)"));
     check(&node(&within), "k", Err(("sealing.head", "totals(b, n)")));
     // All partitions see the event, and would add it up.

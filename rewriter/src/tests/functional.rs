@@ -225,6 +225,18 @@ fn late_redirections() {
 fn first_ticks() {
     let rest = "reply put(r) <~ put(r, ..); reply get(r, 0) <~ get(r, _); view peers(s) <= sink(s);";
     against(&format!("{rest} note(1) @ s <~ new peers(s);"), &["note"], "start", "new peers(s)");
+    // What a table gets without an event, an input in the first tick may keep from it.
+    let rest = format!(
+        "{rest} table asked(k: u64); asked(k) <= get(_, k); table t(k: u64); var v(k: u64) = 0; v(k) <+ get(_, k);"
+    );
+    let note = "note(k) @ sink.at(0) <~ get(_, k);";
+    against(&format!("{rest} t(0) <= sink(_), !asked(_); {note}"), &["note"], "start", "t(0)");
+    against(
+        &format!("{rest} t(k) <= v(k); note(k) @ sink.at(0) <~ new t(k);"),
+        &["note"],
+        "start",
+        "new t(k)",
+    );
 }
 
 /// Columns called like something that has a meaning in rules: generated rules have other variables for them.

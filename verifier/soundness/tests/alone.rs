@@ -1,7 +1,8 @@
 //! What `anabranch rewrite` does before it writes anything finds wrong rewrites by itself, and no fault in right ones: nobody tells
 //! it what to ask.
 
-use anabranch_dsl::ir::Protocol;
+use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
 use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Wanted, of_sources};
@@ -55,6 +56,22 @@ fn forced_rewrites_are_found_out_without_a_hint() {
         }
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+/// It takes a row in each partition, and then the question.
+#[test]
+fn what_two_partitions_count_twice_is_found_without_a_hint() {
+    let base = program(
+        "role s; request put(k: u64) -> () at s; request size() -> (n: u64) at s;
+        at s {
+            table kv(k: u64); kv(k) <= put(_, k); reply put(r) <~ put(r, _);
+            event any(r) <= size(r), kv(_); event n(r => count()) <= any(r);
+            reply size(r, n[r].unwrap_or(0)) <~ size(r);
+        }",
+    );
+    let derived = force_partial(&base, RoleId(0), "k", "order").expect("it can be built");
+    let checked = of_sources(&base, &derived, &Items::default(), &Wanted::default()).expect("two programs");
+    assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
 /// What breaks without a precondition is found without being told what to ask, and what is right passes.

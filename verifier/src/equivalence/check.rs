@@ -17,7 +17,7 @@
 use super::course::{Course, Turn};
 use super::late::late;
 use super::scopes::{Weather, layout, needed, sizes, timers, weathers};
-use super::script::{Plan, owed, plans, script};
+use super::script::{Plan, across, owed, plans, script};
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, some_or_all};
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
@@ -270,7 +270,7 @@ impl fmt::Display for Checked {
             "  looked at: {base} states of the base, {derived} of the derived protocol; {} complete histories",
             self.histories.1
         )?;
-        if !self.unanswered().is_empty() {
+        if self.different.is_none() && !self.unanswered().is_empty() {
             writeln!(f, "  never answered: {}", self.unanswered().join(", "))?;
         }
         if !self.silent.is_empty() {
@@ -378,7 +378,7 @@ pub fn check(
     // What could not be gone through, of the base and of the derived protocol.
     let (mut large, mut many): (Vec<Shape>, Vec<Shape>) = (Vec::new(), Vec::new());
     let mut known: BTreeMap<(usize, usize, bool), Worlds> = BTreeMap::new();
-    // What pairs do not answer has the second half of the budget.
+    // What pairs do not answer, or cannot show, has the second half of the budget.
     let mut unanswered: Option<Vec<Plan>> = None;
     'scripts: for number in 0..wanted.scripts.unwrap_or(usize::MAX) {
         if checked.looked >= wanted.budget || checked.different.is_some() {
@@ -388,7 +388,9 @@ pub fn check(
             let found = checked.unanswered();
             let kinds = 0..requests.all.len();
             let found: Vec<usize> = kinds.filter(|n| found.contains(&&*requests.all[*n].name)).collect();
-            unanswered = Some(owed(requests.all.len(), &found));
+            let partitioned = derived.roles.iter().any(|role| role.partitioned);
+            let across = across(if partitioned { requests.all.len() } else { 0 });
+            unanswered = Some([across, owed(requests.all.len(), &found)].concat());
         }
         let besides = unanswered.as_mut().and_then(Vec::pop).map(|plan| course.besides(number, plan));
         let Some(turn) = besides.or_else(|| course.turn(number)) else { continue };

@@ -5,7 +5,7 @@ use crate::random::Dice;
 use crate::workload::{Asked, Requests};
 use crate::world::{Call, told};
 use anabranch_core::data::Schema;
-use anabranch_core::node::Layout;
+use anabranch_core::node::{Layout, partition_of};
 use anabranch_core::value::Value;
 
 /// What a script is like.
@@ -21,12 +21,21 @@ pub struct Plan {
     pub crashes: u32,
     /// Timer rows that fire while anything else is under way.
     pub timers: u32,
+    /// The first argument of the second request leads to the other one of two partitions.
+    pub apart: bool,
 }
 
 impl Plan {
     /// One request without faults.
     pub fn alone(request: usize) -> Plan {
-        Plan { first: [Some(request), None, None], requests: 1, clients: 1, crashes: 0, timers: 0 }
+        Plan {
+            first: [Some(request), None, None],
+            requests: 1,
+            clients: 1,
+            crashes: 0,
+            timers: 0,
+            apart: false,
+        }
     }
 
     fn fixed(mut self, wanted: &Wanted) -> Plan {
@@ -42,7 +51,8 @@ impl Plan {
 /// client and from two, without a crash and with one.
 pub fn plans(requests: &Requests, wanted: &Wanted) -> Vec<Plan> {
     let kinds = requests.all.len();
-    let plan = |first, requests, clients, crashes| Plan { first, requests, clients, crashes, timers: 0 };
+    let plan =
+        |first, requests, clients, crashes| Plan { first, requests, clients, crashes, ..Plan::alone(0) };
     let alone = |n| Plan { timers: 1, ..plan([Some(n), None, None], 1, 1, 1) };
     let mut all: Vec<Plan> = (0..kinds).map(alone).collect();
     // What a request needs of an earlier answer, and whatever that may need.
@@ -61,6 +71,14 @@ pub fn plans(requests: &Requests, wanted: &Wanted) -> Vec<Plan> {
     all.into_iter().map(|plan| plan.fixed(wanted)).collect()
 }
 
+/// Plans in which one request comes twice, for two partitions, and then another one, which may ask both.
+pub fn across(kinds: usize) -> Vec<Plan> {
+    let all = (0..kinds).flat_map(|twice| (0..kinds).map(move |last| [twice, twice, last]));
+    let plan =
+        |first: [usize; 3]| Plan { first: first.map(Some), requests: 3, apart: true, ..Plan::alone(0) };
+    all.filter(|first| first[0] != first[2]).map(plan).collect()
+}
+
 /// Plans that end with requests which nothing has answered so far: each after every two others, by one client.
 pub fn owed(kinds: usize, unanswered: &[usize]) -> Vec<Plan> {
     let before = |last: usize| {
@@ -68,14 +86,14 @@ pub fn owed(kinds: usize, unanswered: &[usize]) -> Vec<Plan> {
         others().flat_map(move |one| others().map(move |other| [one, other, last].map(Some)))
     };
     let all = unanswered.iter().flat_map(|last| before(*last));
-    all.map(|first| Plan { first, requests: 3, clients: 1, crashes: 0, timers: 0 }).collect()
+    all.map(|first| Plan { first, requests: 3, ..Plan::alone(0) }).collect()
 }
 
 /// A plan that leaves all to chance.
 pub fn any(wanted: &Wanted, dice: &mut Dice) -> Plan {
     let (requests, clients) = (dice.within(2, 4), dice.within(1, 2));
     let (crashes, timers) = (dice.below(2) as u32, dice.below(2) as u32);
-    Plan { first: [None; 3], requests, clients, crashes, timers }.fixed(wanted)
+    Plan { first: [None; 3], requests, clients, crashes, timers, apart: false }.fixed(wanted)
 }
 
 pub(super) fn gcd(a: usize, b: usize) -> usize {
@@ -90,7 +108,7 @@ pub fn script(
     roles: &[usize],
     dice: &mut Dice,
 ) -> Vec<Vec<Call>> {
-    let requests = requests.some(dice);
+    let (all, requests) = (requests, requests.some(dice));
     let mut clients: Vec<Vec<(Asked, Call)>> = vec![Vec::new(); plan.clients];
     let mut met: Vec<((String, Schema), Value)> = Vec::new();
     for number in 0..plan.requests {
@@ -114,6 +132,14 @@ pub fn script(
                 Some((_, value)) if dice.percent(60) => *arg = value.clone(),
                 _ => met.push((column.clone(), arg.clone())),
             }
+        }
+        if plan.apart
+            && number == 1
+            && let Some(before) = own.first().and_then(|(_, call)| call.args.first())
+        {
+            let partition = |key: &Value| partition_of(key.route().into(), 2);
+            let mut keys = (0..16).map(|_| all.one(asked.request, dice, number as u32).args.remove(0));
+            args[0] = keys.find(|key| partition(key) != partition(before)).unwrap_or(before.clone());
         }
         if let Some(after) = &asked.after {
             // The client's own requests of that kind, the latest first.

@@ -4,7 +4,7 @@
 //! All of it errs on the safe side.
 
 use anabranch_dsl::ir::*;
-use proc_macro2::{TokenStream, TokenTree};
+use proc_macro2::TokenStream;
 use std::collections::BTreeSet;
 
 /// All expressions of a rule, those inside of holes included.
@@ -315,13 +315,7 @@ const PLAIN: &[&str] = &[
 
 fn words(tokens: &TokenStream) -> BTreeSet<String> {
     let mut out = BTreeSet::new();
-    for token in tokens.clone() {
-        match token {
-            TokenTree::Ident(i) => drop(out.insert(i.to_string())),
-            TokenTree::Group(g) => out.extend(words(&g.stream())),
-            _ => {}
-        }
-    }
+    anabranch_dsl::check::walk::idents(tokens, &mut out);
     out
 }
 
