@@ -42,8 +42,12 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let values = arguments(protocol, info, &args.args)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
-        let client =
-            Client::connect(protocol, &deployment).await.map_err(|e| CommandError::failure(e.to_string()))?;
+        // A client gives nodes that are silent a second, and then goes on without them.
+        let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
+        let Ok(client) = tokio::time::timeout(patience, Client::connect(protocol, &deployment)).await else {
+            return Ok(Err(CallError::NotSent("no node that takes it could be reached in time".into())));
+        };
+        let client = client.map_err(|e| CommandError::failure(e.to_string()))?;
         if args.trace {
             eprintln!("traced: anabranch trace {} {:016x}", args.deployment.display(), client.session());
         }

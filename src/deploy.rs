@@ -37,9 +37,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     for name in &args.nodes {
         chosen.extend(find(&deployment, Some(name))?);
     }
-    // Where ports are fixed, a second launcher finds them taken. Else it would lead all tools away from the first one's nodes.
-    let free = !deployment.addresses().is_some_and(|all| all.iter().all(|address| address.port() != 0));
-    let held = File::open(&args.deployment).ok().filter(|_| free && chosen.is_empty());
+    // A second launcher would take the running file from the first, and lead all tools away from its nodes.
+    let held = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
     if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         let file = args.deployment.display();
         return Err(CommandError::failure(format!(

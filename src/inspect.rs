@@ -4,12 +4,14 @@ use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::client::ConnectError;
 use anabranch::control::{AskError, Control};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::json::object;
+use anabranch::members::Survey;
 use anabranch::metrics::NodeStats;
 use serde_json::json;
 
@@ -32,13 +34,27 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
     Ok(exit)
 }
 
+/// Also to a node of which only the others know where it has moved.
+fn connect(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+) -> std::result::Result<Control, AskError> {
+    match Control::connect(protocol, deployment, node) {
+        Err(AskError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {
+            Control::connect(protocol, Survey::take(protocol, deployment).deployment(), node)
+        }
+        other => other,
+    }
+}
+
 fn counters(
     args: &Inspect,
     protocol: &dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
 ) -> std::result::Result<(), AskError> {
-    let stats = Control::connect(protocol, deployment, node)?.stats()?;
+    let stats = connect(protocol, deployment, node)?.stats()?;
     match args.format {
         Format::Json => println!("{}", serde_json::to_value(&stats).expect("counters are plain data")),
         Format::Text => println!("{}", describe(&stats)),
@@ -51,7 +67,7 @@ fn describe(stats: &NodeStats) -> String {
         "{}: incarnation {}, {}, up {:.1} s, process {}, CPU {:.2} s user {:.2} s system, {} MiB\n",
         stats.node,
         stats.incarnation,
-        if stats.ready { "ready" } else { "not ready" },
+        if stats.serves().is_ok() { "ready" } else { "not ready" },
         stats.uptime_ms as f64 / 1e3,
         stats.pid,
         stats.cpu_user_us as f64 / 1e6,
@@ -91,7 +107,7 @@ fn rows(
         let message = format!("`{role}` has no table or view `{table}`\n  help: it has {}", all.join(", "));
         return Err(CommandError::usage(message));
     };
-    let found = Control::connect(protocol, deployment, node).and_then(|mut c| c.rows(table));
+    let found = connect(protocol, deployment, node).and_then(|mut c| c.rows(table));
     let rows = match found {
         Ok(rows) => rows,
         Err(error) => return Ok(Err(error)),

@@ -5,14 +5,13 @@ use crate::args::{Format, Member, MemberVerb};
 use crate::deploy::runtime;
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::client::Client;
+use anabranch::client::{CallError, Client};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch::members::{Change, ChangeError, change, check};
+use anabranch::members::{Change, ChangeError, Survey};
 use serde_json::json;
-use std::fs::File;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -25,20 +24,14 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         &args.verb;
     let (protocol, deployment) = running(&who.deployment, protocols)?;
     let node = nodes(&deployment, Some(&who.node))?[0];
+    let mut survey = Survey::take(protocol, &deployment);
+    let deployment = survey.deployment().clone();
     let wanted = match &args.verb {
         MemberVerb::Add { address: Some(address), .. } => Change::Add(resolve(address)?),
         MemberVerb::Add { address: None, .. } => Change::Add(in_file(&deployment, node)?),
         MemberVerb::Remove { .. } => Change::Remove,
         MemberVerb::Move { address, .. } => Change::Move(resolve(address)?),
     };
-    if let Change::Move(at) = wanted
-        && deployment.directory().is_ok_and(|known| known.address(node.0) == Some(at))
-    {
-        return Err(CommandError::usage(format!("{} is at {at} already", who.node)));
-    }
-    // Each tells the protocol all who are to count, so two at once would undo each other. The file itself may be `deploy`'s to lock.
-    let folder = std::path::absolute(&who.deployment).ok().and_then(|file| File::open(file.parent()?).ok());
-    let _turn = folder.inspect(|folder| _ = folder.lock());
     let failed = |error, note: &str| match error {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
         error => CommandError::failure(format!("{}: {error}{note}", who.node)),
@@ -46,22 +39,23 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (mut uncounted, mut note) = (false, "");
     if wanted == Change::Remove {
         // Its vote is taken first, so not unless the rest can follow.
-        check(protocol, &deployment, node, wanted).map_err(|error| failed(error, ""))?;
-        match count(protocol, &deployment, node, false)? {
-            true => {
-                note = "\n  note: its vote does not count any more: run this again, or give it back by the request `membership`"
-            }
-            false => uncounted = true,
+        survey.check(node, wanted).map_err(|error| failed(error, ""))?;
+        uncounted = !count(protocol, &deployment, node, false)?;
+        if !uncounted {
+            note = "\n  note: it does not count any more: run this again, or `member add` to have it count";
+            survey = Survey::take(protocol, &deployment);
         }
     }
-    let late = change(protocol, &deployment, node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
+    let stays = survey.is_done(node, wanted) && survey.runs(node);
+    let late = survey.change(node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
     if let Change::Add(_) = wanted {
         count(protocol, &deployment, node, true)?;
     }
     let late: Vec<String> = late.into_iter().map(|node| deployment.node_name(node)).collect();
     let name = &who.node;
     let (address, text) = match wanted {
-        Change::Add(at) => (Some(at), format!("{name} may join: start it at {at}")),
+        Change::Add(at) | Change::Move(at) if stays => (Some(at), format!("{name} is there, at {at}")),
+        Change::Add(at) => (Some(at), format!("{name} may join: start it at {at}, unless it runs")),
         Change::Move(at) => (Some(at), format!("{name} goes on at {at}: start it there")),
         Change::Remove => (None, format!("{name} has left")),
     };
@@ -83,7 +77,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
 }
 
 /// Has a protocol that counts members, and not seats, count one more or one less. Its request `membership` takes a list of addresses for each
-/// role that it counts, and gives one; an empty list changes nothing. Gives whether it counts this role so.
+/// role that it counts, and whether they are to. Gives whether it counts this role so.
 fn count(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -97,32 +91,27 @@ fn count(
     let Some(request) = requests.iter().find(|request| request.name == "membership") else {
         return Ok(false);
     };
-    let Some(place) = request.args.iter().position(|(_, schema)| *schema == list) else { return Ok(false) };
-    let failed = |why: String| {
-        let name = deployment.node_name(node);
-        CommandError::failure(match joins {
-            true => format!(
-                "{name} may join, and does not count yet: {why}\n  help: `anabranch call` with the request `membership`"
-            ),
-            false => format!("{name} counts still: {why}"),
-        })
+    if !request.args.iter().any(|(_, schema)| *schema == list) {
+        return Ok(false);
+    }
+    let own = Value::Addr(role, seat.instance);
+    let argument = |(_, schema): &(&str, Schema)| match schema {
+        Schema::Bool => Value::Bool(joins),
+        _ => Value::List((*schema == list).then(|| own.clone()).into_iter().collect()),
     };
-    runtime()?.block_on(async {
-        let client =
-            Client::connect(protocol, deployment).await.map_err(|error| failed(error.to_string()))?;
-        let client = client.with_timeout(2 * PATIENCE);
-        let mut wished = vec![Value::List([].into()); request.args.len()];
-        let now = client.call(request.name, &wished).await.map_err(|error| failed(error.to_string()))?;
-        let Value::Tuple(now) = now else { unreachable!("replies are tuples") };
-        let Value::List(now) = &now[place] else { unreachable!("it gives what it takes") };
-        let own = Value::Addr(role, seat.instance);
-        let mut next: Vec<Value> = now.iter().filter(|member| **member != own).cloned().collect();
-        next.extend(joins.then_some(own));
-        if next.is_empty() {
-            return Err(failed("it is the only one whose vote counts\n  help: add another one first".into()));
+    let arguments: Vec<Value> = request.args.iter().map(argument).collect();
+    let asked = runtime()?.block_on(async {
+        let client = Client::connect(protocol, deployment).await.map_err(|error| error.to_string())?;
+        match client.with_timeout(2 * PATIENCE).call(request.name, &arguments).await {
+            Ok(_) => Ok(true),
+            Err(CallError::Refused(Value::Str(why))) => Err(why.to_string()),
+            Err(error) => Err(error.to_string()),
         }
-        wished[place] = Value::List(next.into());
-        client.call(request.name, &wished).await.map_err(|error| failed(error.to_string())).map(|_| true)
+    });
+    asked.map_err(|why| {
+        let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
+        let help = "mend what `status` says, and run this again";
+        CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
     })
 }
 

@@ -8,6 +8,7 @@ use crate::inspect::columns;
 use anabranch::client::ConnectError;
 use anabranch::control::{AskError, Control};
 use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Running, parse_duration};
 use anabranch::metrics::{DISK, NodeStats, PeerStats, size, time};
 use serde_json::json;
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often nodes are asked, and the screen is drawn.
@@ -50,12 +52,12 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    let (tell, told) = channel();
+    let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(Directory::default())));
     // A thread for each, so that none that hangs keeps the others from the screen.
     let mut seen = Vec::new();
     for node in nodes(&deployment, None)? {
-        let (path, tell) = (file_of(&args.deployment), tell.clone());
-        std::thread::spawn(move || ask(&path, protocol, node, &tell));
+        let (path, tell, moved) = (file_of(&args.deployment), tell.clone(), moved.clone());
+        std::thread::spawn(move || ask(&path, protocol, node, &moved, &tell));
         seen.push(Seen { name: deployment.node_name(node), answer: None, rate: None });
     }
     let began = Instant::now();
@@ -95,27 +97,41 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     }
 }
 
-/// Asks a node again and again, until nobody listens.
-fn ask(path: &Path, protocol: &'static dyn Protocol, node: NodeIndex, tell: &Sender<(NodeIndex, Answer)>) {
+/// Asks a node again and again, until nobody listens. `moved` is what any node has said of where the others are.
+fn ask(
+    path: &Path,
+    protocol: &'static dyn Protocol,
+    node: NodeIndex,
+    moved: &Mutex<Directory>,
+    tell: &Sender<(NodeIndex, Answer)>,
+) {
+    let moved = || moved.lock().expect("nobody panics with it");
     let mut control: Option<Control> = None;
     loop {
-        let next = Instant::now() + EVERY;
+        let began = Instant::now();
         let connected = match control.take() {
             Some(control) => Ok(control),
             // Another launch may have chosen other ports.
-            None => Deployment::load_running(path, protocol)
-                .map_err(|error| error.to_string())
-                .and_then(|deployment| Control::connect(protocol, &deployment, node).map_err(words)),
+            None => Deployment::load_running(path, protocol).map_err(|error| error.to_string()).and_then(
+                |mut deployment| {
+                    deployment.follow(&moved());
+                    Control::connect(protocol, &deployment, node).map_err(words)
+                },
+            ),
         };
         let answer = connected.and_then(|mut connected| {
+            let heard = connected.directory().map_err(words)?;
+            moved().merge(&heard);
             let stats = connected.stats().map_err(words)?;
             control = Some(connected);
             Ok(stats)
         });
+        // One that has moved is found before the others have answered twice.
+        let pause = if answer.is_ok() { EVERY } else { EVERY / 2 };
         if tell.send((node, answer)).is_err() {
             return;
         }
-        std::thread::sleep(next.saturating_duration_since(Instant::now()));
+        std::thread::sleep(pause.saturating_sub(began.elapsed()));
     }
 }
 
@@ -235,6 +251,10 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             seen.max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited)).map_or("", PeerStats::missed);
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
+            // It may run by now, or somebody else may have its port.
+            (State::Down(error), Some(how)) if !error.starts_with(NOTHING) => {
+                say(format!("{error}; it has not been ready since it last ended: {how}"));
+            }
             (State::Down(_), Some(how)) => {
                 say(format!(
                     "it ended, and `deploy` keeps starting it again, which helps when this is mended: {how}"
@@ -295,8 +315,8 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     let mixed = versions.len() > 1;
     // During an upgrade each row has its own.
     let version = versions.first().filter(|_| !mixed).map_or(String::new(), |v| format!(", version {v}"));
-    let arbiter = up.iter().flat_map(|stats| &stats.peers).find(|peer| peer.arbiter);
-    let arbiter = arbiter.map_or(String::new(), |peer| format!(", arbiter {}", peer.node));
+    let arbiter = up.iter().find_map(|stats| stats.arbiter.as_ref());
+    let arbiter = arbiter.map_or(String::new(), |node| format!(", arbiter {node}"));
     let mut out = format!(
         "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n\n",
         rows.iter().filter(|row| row.ready()).count(),

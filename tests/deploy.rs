@@ -298,6 +298,13 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     let mut node = start(&["node", &second, "participant.1"]);
     says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["call", &first, "commit", "all vote again"], "committed = true");
+    // On a machine that has not heard of the move.
+    let third = write("third", "127.84.0.3:7000");
+    says(&["status", &third, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
+    says(&["inspect", &third, "participant.1"], "participant.1: incarnation");
+    says(&["member", "add", &third, "participant.1"], "participant.1 is there, at 127.84.0.4:7000");
+    let twice = run(&["deploy", &first]);
+    assert!(text(&twice.stderr).contains("another `deploy` runs"), "{}", text(&twice.stderr));
 
     says(&["member", "remove", &first, "participant.1"], "participant.1 has left");
     assert_ne!(node.0.wait().unwrap().code(), Some(0), "it ends by itself, and says why");

@@ -43,8 +43,7 @@ impl std::error::Error for AskError {}
 impl From<io::Error> for AskError {
     fn from(error: io::Error) -> AskError {
         let late = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-        let late =
-            late.then(|| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {PATIENCE:?}")));
+        let late = late.then(|| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"));
         AskError::Connect(ConnectError::Io(late.unwrap_or(error)))
     }
 }
@@ -66,6 +65,16 @@ impl Control {
         deployment: &Deployment,
         node: NodeIndex,
     ) -> Result<Control, AskError> {
+        Control::connect_within(protocol, deployment, node, PATIENCE)
+    }
+
+    /// The same, if the node returns the greeting within so long.
+    pub(crate) fn connect_within(
+        protocol: &dyn Protocol,
+        deployment: &Deployment,
+        node: NodeIndex,
+        patience: Duration,
+    ) -> Result<Control, AskError> {
         let name = deployment.node_name(node);
         let layout = deployment.layout();
         let addresses = deployment.addresses().ok_or(AskError::Connect(ConnectError::NoAddresses))?;
@@ -79,7 +88,8 @@ impl Control {
             })
         };
         let socket = TcpStream::connect_timeout(&address, Duration::from_secs(3)).map_err(unreachable)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(patience))?;
+        let plain = socket.try_clone()?;
         // Somebody is there, so that nothing needs to be started.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => AskError::Declined(format!("{name} at {address}: {error}")),
@@ -103,7 +113,7 @@ impl Control {
         };
         control.send(Kind::Hello, &hello.encode())?;
         match control.receive()? {
-            (Kind::Welcome, _) => Ok(control),
+            (Kind::Welcome, _) => Ok(plain.set_read_timeout(Some(PATIENCE)).map(|()| control)?),
             (Kind::Reject, payload) => {
                 let refusal = Refusal::decode(&payload);
                 Err(AskError::Connect(ConnectError::Refused { node: name, refusal }))
@@ -157,7 +167,7 @@ impl Control {
         text.parse().map_err(|error: NoEntry| AskError::Malformed(error.to_string()))
     }
 
-    /// Lets a node be at another address from now on, or nowhere: see [`change`](crate::members::change).
+    /// Lets a node be at another address from now on, or nowhere: see [`Survey::change`](crate::members::Survey::change).
     pub fn seat(&mut self, node: NodeIndex, address: Option<SocketAddr>) -> Result<(), AskError> {
         let address = address.map_or("-".to_string(), |address| address.to_string());
         self.ask(&format!("seat {} {address}", node.0)).map(drop)

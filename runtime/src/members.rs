@@ -4,9 +4,9 @@
 
 use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
-use crate::deploy::directory::move_to;
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::directory::Directory;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ pub enum ChangeError {
     /// The deployment does not allow it; how to go on.
     Impossible(String),
     /// No node could be told.
-    Unheard(AskError),
+    Unheard(String),
     /// It was asked for, and no node knows that it is made.
     Pending,
     /// Somebody has decided otherwise at the same time.
@@ -53,166 +53,218 @@ impl fmt::Display for ChangeError {
 }
 impl std::error::Error for ChangeError {}
 
-/// What nodes know before a change, and who can be told and who cannot.
-struct Survey {
+/// A node that does not return a greeting within so long is out of reach.
+const GREETING: Duration = Duration::from_secs(3);
+
+/// Which nodes there are and where, as those say that can be reached.
+pub struct Survey<'a> {
+    protocol: &'a dyn Protocol,
+    deployment: Deployment,
     directory: Directory,
-    reached: Vec<(NodeIndex, Control)>,
-    late: Vec<NodeIndex>,
+    answers: BTreeMap<NodeIndex, Result<Control, AskError>>,
 }
 
-/// Fails as [`change`] would before it changes anything: for whoever has to do something else first.
-pub fn check(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    node: NodeIndex,
-    change: Change,
-) -> Result<(), ChangeError> {
-    survey(protocol, deployment, node, change).map(drop)
-}
-
-fn survey(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    node: NodeIndex,
-    change: Change,
-) -> Result<Survey, ChangeError> {
-    let mut directory = deployment.directory().unwrap_or_default();
-    let (mut reached, mut late, mut problem) = (Vec::new(), Vec::new(), None);
-    // The node itself may be gone, or about to go.
-    for other in (0..deployment.layout().nodes()).map(NodeIndex).filter(|&other| other != node) {
-        if directory.is_absent(other.0) {
-            continue;
-        }
-        let asked = Control::connect(protocol, deployment, other).and_then(|mut control| {
-            let heard = control.directory()?;
-            Ok((control, heard))
-        });
-        match asked {
-            Ok((control, heard)) => {
-                directory.merge(&heard);
-                reached.push((other, control));
-            }
-            Err(error) => {
-                late.push(other);
-                problem = Some(error);
-            }
-        }
-    }
-    allowed(protocol, deployment, &directory, node, change).map_err(ChangeError::Impossible)?;
-    if reached.is_empty() {
-        let nobody = || AskError::Declined("there is no other node".into());
-        return Err(ChangeError::Unheard(problem.unwrap_or_else(nobody)));
-    }
-    let role = |node| deployment.layout().seat(node).map(|seat| seat.role);
-    if change == Change::Remove && !reached.iter().any(|(other, _)| role(*other) == role(node)) {
-        let why = "no other node of its role can be reached\n  help: start one first";
-        return Err(ChangeError::Impossible(format!("{} stays: {why}", deployment.node_name(node))));
-    }
-    late.retain(|other| !directory.is_absent(other.0));
-    Ok(Survey { directory, reached, late })
-}
-
-/// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
-/// hear of it when they connect to others.
-pub fn change(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    node: NodeIndex,
-    change: Change,
-    patience: Duration,
-) -> Result<Vec<NodeIndex>, ChangeError> {
-    let Survey { directory, mut reached, mut late } = survey(protocol, deployment, node, change)?;
-    let address = match change {
-        Change::Add(address) | Change::Move(address) => Some(address),
-        Change::Remove => None,
-    };
-    // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
-    let speculates = deployment.speculates(protocol);
-    let retires = change == Change::Remove && speculates[node.0 as usize];
-    let mut told = match retires.then(|| Control::connect(protocol, deployment, node)) {
-        Some(Ok(mut itself)) => itself.seat(node, address),
-        _ => Err(AskError::Declined("no node that speculates can be reached".into())),
-    };
-    for (_, control) in reached.iter_mut().filter(|(other, _)| !retires || speculates[other.0 as usize]) {
-        if told.is_ok() {
-            break;
-        }
-        // It is asked once more: one that cannot keep the change, on a full disk, has ended by then and told nobody.
-        told = control.seat(node, address).and_then(|()| control.directory()).map(drop);
-    }
-    told.map_err(ChangeError::Unheard)?;
-
-    let before = directory.entry(node.0).map_or(0, |entry| entry.version);
-    let until = Instant::now() + patience;
-    let mut known = false;
-    for (other, mut control) in reached {
+impl<'a> Survey<'a> {
+    /// Asks all nodes at once, and then those of which they say that they are elsewhere.
+    pub fn take(protocol: &'a dyn Protocol, deployment: &Deployment) -> Survey<'a> {
+        let directory = deployment.directory().unwrap_or_default();
+        let mut survey =
+            Survey { protocol, deployment: deployment.clone(), directory, answers: BTreeMap::new() };
+        let mut tried = BTreeSet::new();
         loop {
-            match control.directory().map(|heard| heard.entry(node.0)) {
-                Ok(Some(entry)) if entry.version > before => match entry.address == address {
-                    true => {
-                        known = true;
+            survey.deployment.follow(&survey.directory);
+            let nodes: Vec<NodeIndex> =
+                survey.present().filter(|&node| tried.insert((node, survey.address(node)))).collect();
+            if nodes.is_empty() {
+                survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
+                return survey;
+            }
+            let deployment = &survey.deployment;
+            let ask = |node| {
+                let mut control = Control::connect_within(protocol, deployment, node, GREETING)?;
+                Ok((control.directory()?, control))
+            };
+            let answers: Vec<Result<(Directory, Control), AskError>> = std::thread::scope(|threads| {
+                let asking: Vec<_> = nodes.iter().map(|&node| threads.spawn(move || ask(node))).collect();
+                asking.into_iter().map(|asking| asking.join().expect("it does not panic")).collect()
+            });
+            for (node, answer) in nodes.into_iter().zip(answers) {
+                answer.iter().for_each(|(heard, _)| _ = survey.directory.merge(heard));
+                survey.answers.insert(node, answer.map(|(_, control)| control));
+            }
+        }
+    }
+
+    /// The deployment with the addresses that its nodes have now.
+    pub fn deployment(&self) -> &Deployment {
+        &self.deployment
+    }
+
+    /// Whether a node answers.
+    pub fn runs(&self, node: NodeIndex) -> bool {
+        self.answers.get(&node).is_some_and(Result::is_ok)
+    }
+
+    fn present(&self) -> impl Iterator<Item = NodeIndex> {
+        (0..self.deployment.layout().nodes()).filter(|&node| !self.directory.is_absent(node)).map(NodeIndex)
+    }
+
+    fn address(&self, node: NodeIndex) -> Option<SocketAddr> {
+        self.deployment.addresses().map(|all| all[node.0 as usize])
+    }
+
+    /// Whether all is as it would be after a change. Then it changes nothing, so whatever has failed may be repeated.
+    pub fn is_done(&self, node: NodeIndex, change: Change) -> bool {
+        match change {
+            Change::Add(address) => !self.directory.is_absent(node.0) && self.address(node) == Some(address),
+            // Not by the file, which may have been changed first.
+            Change::Move(address) => self.directory.address(node.0) == Some(address),
+            Change::Remove => self.directory.is_absent(node.0),
+        }
+    }
+
+    /// Fails as [`Survey::change`] would before it changes anything: for whoever has to do something else first.
+    pub fn check(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
+        if !self.present().any(|other| other != node && self.runs(other)) {
+            let mut errors = self.answers.iter().filter(|(other, _)| **other != node);
+            let error = errors.find_map(|(_, answer)| answer.as_ref().err());
+            return Err(ChangeError::Unheard(
+                error.map_or("there is no other node".into(), AskError::to_string),
+            ));
+        }
+        if self.is_done(node, change) {
+            return Ok(());
+        }
+        self.allows(node, change).and_then(|()| self.spares(node, change)).map_err(ChangeError::Impossible)
+    }
+
+    /// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
+    /// hear of it when they connect to others.
+    pub fn change(
+        mut self,
+        node: NodeIndex,
+        change: Change,
+        patience: Duration,
+    ) -> Result<Vec<NodeIndex>, ChangeError> {
+        self.check(node, change)?;
+        let mut late: Vec<NodeIndex> =
+            self.present().filter(|&other| other != node && !self.runs(other)).collect();
+        if self.is_done(node, change) {
+            return Ok(late);
+        }
+        let address = match change {
+            Change::Add(address) | Change::Move(address) => Some(address),
+            Change::Remove => None,
+        };
+        let itself = self.answers.remove(&node);
+        let mut reached: Vec<(NodeIndex, Control)> =
+            self.answers.into_iter().filter_map(|(other, answer)| Some((other, answer.ok()?))).collect();
+        // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
+        let speculates = self.deployment.speculates(self.protocol);
+        let retires = change == Change::Remove && speculates[node.0 as usize];
+        let mut told = match itself.filter(|_| retires) {
+            Some(Ok(mut itself)) => itself.seat(node, address),
+            _ => Err(AskError::Declined("no node that speculates can be reached".into())),
+        };
+        for (_, control) in reached.iter_mut().filter(|(other, _)| !retires || speculates[other.0 as usize]) {
+            if told.is_ok() {
+                break;
+            }
+            // It is asked once more: one that cannot keep the change, on a full disk, has ended by then and told nobody.
+            told = control.seat(node, address).and_then(|()| control.directory()).map(drop);
+        }
+        told.map_err(|error| ChangeError::Unheard(error.to_string()))?;
+
+        let before = self.directory.entry(node.0).map_or(0, |entry| entry.version);
+        let until = Instant::now() + patience;
+        let mut known = false;
+        for (other, mut control) in reached {
+            loop {
+                match control.directory().map(|heard| heard.entry(node.0)) {
+                    Ok(Some(entry)) if entry.version > before => match entry.address == address {
+                        true => {
+                            known = true;
+                            break;
+                        }
+                        false => return Err(ChangeError::Otherwise(entry.address)),
+                    },
+                    Ok(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(20)),
+                    // It has ended meanwhile, or hears of nobody.
+                    Ok(_) | Err(_) => {
+                        late.push(other);
                         break;
                     }
-                    false => return Err(ChangeError::Otherwise(entry.address)),
-                },
-                Ok(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(20)),
-                // It has ended meanwhile, or hears of nobody.
-                Ok(_) | Err(_) => {
-                    late.push(other);
-                    break;
                 }
             }
         }
+        if known { Ok(late) } else { Err(ChangeError::Pending) }
     }
-    if known { Ok(late) } else { Err(ChangeError::Pending) }
-}
 
-/// Whether a change makes sense where these nodes are.
-fn allowed(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    directory: &Directory,
-    node: NodeIndex,
-    change: Change,
-) -> Result<(), String> {
-    let name = deployment.node_name(node);
-    match (change, directory.is_absent(node.0)) {
-        (Change::Add(_), false) => {
-            return Err(format!(
-                "{name} is there already\n  help: `member move` lets it go on elsewhere; for a further node its role needs a \
-                 `spare` instance in the deployment file"
-            ));
+    /// Whether a change makes sense where these nodes are.
+    fn allows(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+        let Survey { protocol, deployment, directory, .. } = self;
+        let name = deployment.node_name(node);
+        match (change, directory.is_absent(node.0)) {
+            (Change::Add(_), false) => {
+                return Err(format!(
+                    "{name} is there already, at another address\n  help: `member move` lets it go on elsewhere; for a further node its role \
+                     needs a `spare` instance in the deployment file"
+                ));
+            }
+            (Change::Move(_), true) => {
+                return Err(format!("{name} is not there\n  help: `member add` lets it join"));
+            }
+            (Change::Add(address) | Change::Move(address), _) => {
+                deployment.exposes(address).map_or(Ok(()), Err)?;
+                let has_it =
+                    self.present().find(|&other| other != node && self.address(other) == Some(address));
+                let Some(other) = has_it else { return Ok(()) };
+                return Err(format!("{address} is the address of {}", deployment.node_name(other)));
+            }
+            (Change::Remove, _) => {}
         }
-        (Change::Remove | Change::Move(_), true) => return Err(format!("{name} is not there")),
-        (Change::Add(address) | Change::Move(address), _) => {
-            deployment.exposes(address).map_or(Ok(()), Err)?;
-            let mut addresses = deployment.addresses().unwrap_or_default();
-            move_to(directory, &mut addresses);
-            let has_it = |&(other, at): &(u32, SocketAddr)| {
-                at == address && other != node.0 && !directory.is_absent(other)
-            };
-            let Some((other, _)) = (0..).zip(addresses).find(has_it) else { return Ok(()) };
-            return Err(format!("{address} is the address of {}", deployment.node_name(NodeIndex(other))));
-        }
-        (Change::Remove, false) => {}
-    }
-    let layout = deployment.layout();
-    let role = layout.seat(node).expect("a node of the layout").role;
-    let instances = layout.roles[usize::from(role)].instances;
-    let partitions = layout.roles[usize::from(role)].partitions;
-    let first = layout.first(role);
-    let whole = |instance: &u32| {
-        let mut nodes = (0..partitions).map(|partition| first + instance * partitions + partition);
-        nodes.all(|other| other != node.0 && !directory.is_absent(other))
-    };
-    let rest = (0..instances).filter(whole).count() as u32;
-    let needs = match deployment.asks_majority(protocol, role) {
-        true if rest <= instances / 2 => "a majority of them",
-        false if rest == 0 => "one",
-        _ => return Ok(()),
-    };
-    Err(format!(
-        "without {name} there would be {rest} of {instances} instances, and the protocol needs {needs}\n  help: add another one first, or let \
+        let layout = deployment.layout();
+        let role = layout.seat(node).expect("a node of the layout").role;
+        let instances = layout.roles[usize::from(role)].instances;
+        let partitions = layout.roles[usize::from(role)].partitions;
+        let first = layout.first(role);
+        let whole = |instance: &u32| {
+            let mut nodes = (0..partitions).map(|partition| first + instance * partitions + partition);
+            nodes.all(|other| other != node.0 && !directory.is_absent(other))
+        };
+        let rest = (0..instances).filter(whole).count() as u32;
+        let needs = match deployment.asks_majority(*protocol, role) {
+            true if rest <= instances / 2 => "a majority of them",
+            false if rest == 0 => "one",
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "without {name} there would be {rest} of {instances} instances, and the protocol needs {needs}\n  help: add another one first, or let \
          this one go on elsewhere: `member move`"
-    ))
+        ))
+    }
+
+    /// Whether the others of its role can do without a node whose process a change ends.
+    fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+        let layout = self.deployment.layout();
+        let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
+        let (running, away): (Vec<NodeIndex>, Vec<NodeIndex>) = self
+            .present()
+            .filter(|&other| other != node && part(other) == part(node))
+            .partition(|&other| self.runs(other));
+        let name = self.deployment.node_name(node);
+        match (change, away.first()) {
+            (Change::Remove, _) if running.is_empty() => Err(format!(
+                "{name} stays: no other node of its role can be reached\n  help: start one first"
+            )),
+            (Change::Move(_), Some(&other)) if self.runs(node) && running.len() <= away.len() + 1 => {
+                Err(format!(
+                    "{name} stays: a move ends its process, and {} cannot be reached either, which leaves no majority of the role\n  help: start \
+                 that first; or stop {name} yourself, and move it then",
+                    self.deployment.node_name(other)
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
 }

@@ -42,6 +42,8 @@ pub struct NodeStats {
     pub peers: Vec<PeerStats>,
     /// Those that are in the deployment file, and not there now.
     pub absent: Vec<String>,
+    /// Who cuts off nodes that are silent, if anybody.
+    pub arbiter: Option<String>,
     /// How long the oldest output has waited for logs: its own, and under speculative durability those of others.
     pub lag_ms: u64,
     /// Its log's disk, if it has one.
@@ -135,7 +137,7 @@ impl PeerStats {
                 "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder"
             }
             PeerStats { cut_off: true, .. } => {
-                "; it was cut off, and the others go on without its last changes"
+                "; it was cut off, and the others go on from what it had last reported"
             }
             PeerStats { awaited: true, .. } => "; answers that rest on its last changes wait for it",
             _ => "",

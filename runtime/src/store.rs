@@ -205,6 +205,8 @@ fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Pat
     match read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()) {
         Some(origin) if known.contains(&origin) => Ok(()),
         Some(origin) if known.is_empty() => list(origin),
+        // Another node's: the log says whose.
+        Some(origin) if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
         Some(_) => Err(StoreError::Foreign(folder.to_owned())),
         // In this order, or a crash between the two would make it foreign.
         None => {

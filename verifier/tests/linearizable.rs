@@ -223,23 +223,19 @@ fn an_acceptor_that_does_not_recover_is_noticed() {
 
 /// Three of five acceptors and replicas decide at the beginning.
 fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
-    let params = [("keep", 6), ("acceptors", 3), ("replicas", 3)];
+    let params = [("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
     Ok(Tester::new(protocol, Layout::of(&[3, 5, 5]), params)?.with_check(Arc::new(|| Box::new(OfCommands))))
 }
 
-/// Commands on a store, and now and then the wish that others decide: three to five of each.
+/// Commands on a store, and now and then the wish that up to two of each role count, or no longer.
 fn commands_and_members(protocol: &'static dyn Protocol) -> Workload {
     let commands = commands_and_reads();
     let some = |role: u16, dice: &mut Dice| {
-        let mut all: Vec<u32> = (0..5).collect();
-        for _ in 0..dice.below(3) {
-            all.remove(dice.below(all.len()));
-        }
-        Value::List(all.into_iter().map(|instance| Value::Addr(role, instance)).collect())
+        Value::List((0..dice.below(3)).map(|_| Value::Addr(role, dice.below(5) as u32)).collect())
     };
     let generator = move |dice: &mut Dice, number: u32| match dice.below(12) {
-        0 => ("membership".to_string(), vec![some(1, dice), some(2, dice)]),
+        0 => ("membership".to_string(), vec![some(1, dice), some(2, dice), Value::Bool(dice.below(2) == 0)]),
         _ => commands(dice, number),
     };
     Workload::of(protocol, Layout::of(&[3, 5, 5]).into(), Arc::new(generator))

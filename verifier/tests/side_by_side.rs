@@ -129,6 +129,7 @@ fn multi_paxos() {
     // not come by chance. See the next test.
     let leading = [
         "accepts",
+        "amiss",
         "arrived",
         "assign",
         "audit",
@@ -153,15 +154,19 @@ fn multi_paxos() {
         "sure",
         "taken",
         "there",
+        "warning",
         "whole",
         "won",
+        "yields",
     ];
     // No disk is lost here. See `linearizable.rs`.
     let lost = ["absent", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
     // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
     let rare = [
         "changed",
+        "crowded",
         "discord",
+        "patience",
         "vain",
         "due",
         "granted",

@@ -74,8 +74,8 @@
 //!
 //! # What is kept
 //! Any minority of each role may be away for ever. Acceptors keep votes from the floor on, which a majority of replicas
-//! moves. The leader is about `window` slots ahead of that majority at most; further commands wait, and clients have a bounded
-//! number of them open. Replicas keep `keep` slots with at most `keep_bytes` in their commands, and of clients what `Sessions` says.
+//! moves. The leader is about `window` slots ahead of that majority at most; further commands wait, as do reads
+//! without a leader: `keep_bytes` of them on each node, beyond which commands have to be repeated, and reads are refused. Replicas keep `keep` slots with at most `keep_bytes` in their commands, and of clients what `Sessions` says.
 
 pub mod kv;
 pub mod multi_paxos_scaled;
@@ -85,11 +85,10 @@ pub fn majority<A>(members: &[A]) -> u64 {
     members.len() as u64 / 2 + 1
 }
 
-/// The members after one step towards those who are wished for: one joins, or else one leaves.
-pub fn toward<A: Copy + PartialEq>(now: &[A], wished: &[A]) -> Vec<A> {
-    let joins = wished.iter().find(|a| !now.contains(a));
-    let leaves = now.iter().find(|a| joins.is_none() && !wished.is_empty() && !wished.contains(a));
-    now.iter().filter(|a| Some(*a) != leaves).chain(joins).copied().collect()
+/// The members after one step: one of those named joins, if they are to count, or else leaves.
+pub fn toward<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool) -> Vec<A> {
+    let next = named.iter().find(|a| now.contains(a) != count);
+    now.iter().filter(|a| Some(*a) != next).chain(next.filter(|_| count)).copied().collect()
 }
 
 /// Whether the service goes on with the next members, if only these are there. One that is not there joins only where all others are:
@@ -128,11 +127,12 @@ anabranch::protocol! {
     role acceptor;
     role replica;
     param keep: u64 = 10_000;                       // slots a replica keeps for laggards
-    param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh
+    param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
     param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
     param acceptors: u64 = u64::MAX;                // how many of the seats are members at the beginning
     param replicas: u64 = u64::MAX;
+    param fewest: u64 = 2;                          // members of each role that must stay: one lets none in that was replaced
     type Members = (u64, Vec<acceptor>, Vec<replica>); // the slot from which on they decide, and who
     type Ballot = (u64, u64, proposer, u64);        // its members' slot, a round (0 is nobody's), whose, its members' majority
     type Image = (replica, u64, u64);               // whose, the slot that it leads to, its length
@@ -165,8 +165,8 @@ anabranch::protocol! {
     message inquire(by: replica, question: Id) to proposer;
     message confirm(ballot: Ballot, upto: u64, by: replica, question: Id) to acceptor;
     message confirmed(question: Id, ballot: Ballot, upto: u64, by: acceptor) to replica;
-    /// Who is to decide from now on; an empty list leaves them as they are. The answer says who does.
-    request membership(acceptors: Vec<acceptor>, replicas: Vec<replica>)
+    /// Has these count from now on, or no longer. The answer says who does.
+    request membership(acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool)
         -> (acceptors: Vec<acceptor>, replicas: Vec<replica>) else String at proposer, resend;
 
     at acceptor {
@@ -195,6 +195,9 @@ anabranch::protocol! {
         durable table back(life: Id);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
+        view alarm(why: String);
+        alarm(String::from("it was replaced, and votes again once it counts and a majority of those who do can vote without it")) <=
+            absent(_);
         timer recall(life: Id) every 100ms..1s while absent(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         event rejoined(life, b) <= rejoin(life, b, high), lost(life), floor(low), if low >= high;
@@ -274,7 +277,7 @@ anabranch::protocol! {
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
         alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
-            running(b), !leading(b);
+            doubts(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, _, _);
 
@@ -303,7 +306,7 @@ anabranch::protocol! {
         var newest(members: Max<Members>);
         newest(m) <= pace(_, _, m);
         durable var members(now: Max<Members>);
-        members(m) <= newest(m), settled(low), if low >= m.0;
+        members(m) <= new (newest(m), settled(low), if low >= m.0);
         table discord(by: replica);                  // it has other first members, by another deployment file
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
         discord(r) <- pace(r, _, m), members(m);
@@ -325,8 +328,9 @@ anabranch::protocol! {
         paced(_) <- audit(_);
         paced(_) <- campaign(_);
         table gave_way(=> ballot: Ballot);
-        gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
-        gave_way(b) <+ audit(b), !paced(_);
+        event yields(b) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        yields(b) <= audit(b), !paced(_);
+        gave_way(b) <+ yields(b);
         timer retry(b: Ballot) after 500ms while gave_way(b);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
@@ -336,7 +340,11 @@ anabranch::protocol! {
         taken(req, c) <= again(req, c), serving(_);
         event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);
         table waiting(req: Req => command: Command);
-        waiting(req, c) <= submit(req, c), !serving(_);
+        view backlog(bytes: u64);
+        backlog(sum(c.weight())) <= waiting(_, c);
+        waiting(req, c) <= submit(req, c), !serving(_), !old crowded(_);
+        redirect submit(req, b.2) <~ submit(req, _), !serving(_), old crowded(_), top(b); // to himself, too: later
+        view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
         on new (waiting(req, c), serving(b)) {
             ready(b, req, Ok((req, c))) <=;
             waiting(req, _) <-;
@@ -353,38 +361,72 @@ anabranch::protocol! {
         }
 
         // One wish after the other, and for each one member after the other: the next one once the last change holds.
-        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>);
-        event possible(req) <= membership(req, a, r),
+        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
+        event possible(req) <= membership(req, a, r, _),
             if a.iter().max() <= Some(&acceptor.at(acceptor.len() - 1)),
             if r.iter().max() <= Some(&replica.at(replica.len() - 1));
         refuse membership(req, String::from("the deployment has no such seats")) <~ membership(req, ..),
             !possible(req);
-        wishes(req, a, r) <= membership(req, a, r), possible(req);
+        wishes(req, a, r, c) <= membership(req, a, r, c), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
         view pacing(collect(r)) <= paced(r);
         remembers(b, 0, _) <- new (turn(_), running(b));
         timer step(req: Req) every 100ms while turn(req);
-        on step(req), wishes(req, a, r), serving(b), members(m), if m.0 == b.0,
-            let to = (m.0, toward(&m.1, &a), toward(&m.2, &r)) {
+        on step(req), wishes(req, a, r, c), serving(b), members(m), if m.0 == b.0,
+            let to = (m.0, toward(&m.1, &a, c), toward(&m.2, &r, c)),
+            let few = to.1.len() < m.1.len().min(fewest as usize)
+            || to.2.len() < m.2.len().min(fewest as usize) {
             // Only if a majority of the next ones has just answered: or nobody might ever lead again.
-            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m,
+            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
             remember(b, 0) @ x <~ for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
-            wishes(req, ..) <- if to == m;
+            refuse membership(req,
+                    format!("at least {fewest} of each role must count: add another one first")) <~ if few;
+            wishes(req, ..) <- if to == m || few;
         }
-        timer vain(req: Req) after 10s while wishes(req, ..);
+        // Who gives way would hand the wish on, and it would go round for ever.
+        timer patience(req: Req) after 10s while wishes(req, ..);
+        event vain(req) <= patience(req);
+        vain(req) <= yields(_), wishes(req, ..);
         on vain(req) {
             refuse membership(req,
-                    String::from("too few of those who were to decide are there: start who is to join, and remove first who is down")) <~;
+                    String::from("too few of those who were to decide are there, or have caught up: start who is to join, and remove first who is down")) <~;
             wishes(req, ..) <-;
         }
         on heartbeat(b, _), top(b), if b.2 != me, wishes(req, ..) {
             redirect membership(req, b.2) <~;
             wishes(req, ..) <-;
         }
+
+        // Seats and members may differ, which only the leader sees. He asks at each audit who could vote.
+        table able(by: acceptor);
+        able(a) <= remembered(_, 0, a);
+        table amiss(why: String);
+        on audit(b), members(m) {
+            amiss(_) <-;
+            amiss(format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
+                    a.index())) <+ for a in m.1, !able(a);
+            amiss(format!("replica.{} counts, and does not report: start it, or `member remove` it",
+                    r.index())) <+ for r in m.2, !paced(r);
+            amiss(format!("acceptor.{} runs, and does not count: `member add` or `remove` it", a.index())) <+
+                able(a), if !m.1.contains(&a);
+            amiss(format!("replica.{} runs, and does not count: `member add` or `remove` it", r.index())) <+
+                paced(r), if !m.2.contains(&r);
+            able(_) <-;
+            remember(b, 0) @ a <~ acceptor(a);
+        }
+        on new leading(b) {
+            amiss(_) <-;
+            able(_) <-;
+            remember(b, 0) @ a <~ acceptor(a);
+        }
+        view warning(why: String);
+        warning(why) <= amiss(why), leading(_);
+        warning(String::from("only two acceptors or replicas count, and both are needed: add a third")) <=
+            leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
 
         // Whoever reads must have come to here, if nobody else leads.
         confirm(b, n, r, q) @ a <~ inquire(r, q), running(b), next(b, n), acceptor(a);
@@ -540,7 +582,11 @@ anabranch::protocol! {
         table question(id: Id);
         table asked(id: Id, req: Req => command: Command);
         timer press(id: Id) every 100ms while question(id);
-        reads(req, c) <= read(req, c);
+        view backlog(bytes: u64);
+        backlog(sum(c.weight())) <= reads(_, c);
+        view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
+        reads(req, c) <= read(req, c), !old crowded(_);
+        refuse read(req, String::from("too many reads wait here")) <~ read(req, _), old crowded(_);
         view wanted(req) <= reads(req, _), !question(_);
         event begin(id: Id);
         begin(unique()) <= new wanted(_);

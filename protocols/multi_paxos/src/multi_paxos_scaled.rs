@@ -13,8 +13,8 @@
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot
 //!    - independent: the sequencer has `phase1a`, `remember`, `adopt`, `rejoin`, `confirm`, `promised`, `floor`,
-//!      `lost`, `back`, `recall`, `bid`, `raised`, `absent`, `rejoined`, `replaced`, and reads nothing that lies
-//!      in partitions
+//!      `lost`, `back`, `alarm`, `recall`, `bid`, `raised`, `absent`, `rejoined`, `replaced`, and reads nothing
+//!      that lies in partitions
 //!    - replicated: partitions read `promised`, `floor`, which only grows, and change nothing of it
 //!    - outputs: on `raised` each partition does what belongs to its rows; nothing of it is durable but
 //!      forgetting
@@ -65,6 +65,7 @@ anabranch::protocol! {
     param piece_bytes: u64 = 500_000;
     param acceptors: u64 = u64::MAX;
     param replicas: u64 = u64::MAX;
+    param fewest: u64 = 2;
 
     type Members = (u64, Vec<acceptor>, Vec<replica>);
     type Ballot = (u64, u64, proposer, u64);
@@ -98,8 +99,8 @@ anabranch::protocol! {
     message inquire(by: replica, question: Id) to proposer;
     message confirm(ballot: Ballot, upto: u64, by: replica, question: Id) to arbiter;
     message confirmed(question: Id, ballot: Ballot, upto: u64, by: acceptor) to replica;
-    /// Who is to decide from now on; an empty list leaves them as they are. The answer says who does.
-    request membership(acceptors: Vec<acceptor>, replicas: Vec<replica>)
+    /// Has these count from now on, or no longer. The answer says who does.
+    request membership(acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool)
         -> (acceptors: Vec<acceptor>, replicas: Vec<replica>) else String at proposer, resend;
     message propose_to_proxy(b: Ballot, slot: u64, v: Value) to proxy routed by slot, once;
     /// A step is to be decided: keep what comes.
@@ -181,7 +182,7 @@ anabranch::protocol! {
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
-            running(b), !leading(b);
+            doubts(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),
@@ -199,7 +200,7 @@ anabranch::protocol! {
         }
 
         newest(m) <= pace(_, _, m);
-        members(m) <= newest(m), settled(low), if low >= m.0;
+        members(m) <= new (newest(m), settled(low), if low >= m.0);
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
         discord(r) <- pace(r, _, m), members(m);
         alarm(String::from("replicas began with different `acceptors` or `replicas` under [params], and may have decided apart: stop them, use one file, and `replace` all nodes of one side")) <=
@@ -211,15 +212,20 @@ anabranch::protocol! {
         paced(r) <= pace(r, ..);
         paced(_) <- audit(_);
         paced(_) <- campaign(_);
-        gave_way(b) <+ audit(b), settled(low), stood(b, low, n), if n > low;
-        gave_way(b) <+ audit(b), !paced(_);
+        event yields(b) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        yields(b) <= audit(b), !paced(_);
+        gave_way(b) <+ yields(b);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
         event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);
 
         table waiting(req: Req => command: Command);
-        waiting(req, c) <= submit(req, c), !serving(_);
+        view backlog(bytes: u64);
+        backlog(sum(c.weight())) <= waiting(_, c);
+        waiting(req, c) <= submit(req, c), !serving(_), !old crowded(_);
+        redirect submit(req, b.2) <~ submit(req, _), !serving(_), old crowded(_), top(b);
+        view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
         on new (waiting(req, c), serving(b)) {
             ready(b, req, Ok((req, c))) <=;
             waiting(req, _) <-;
@@ -237,34 +243,40 @@ anabranch::protocol! {
             next(b, n + count(req)) <+;
         }
 
-        event possible(req) <= membership(req, a, r),
+        event possible(req) <= membership(req, a, r, _),
             if a.iter().max() <= Some(&acceptor.at(acceptor.len() - 1)),
             if r.iter().max() <= Some(&replica.at(replica.len() - 1));
         refuse membership(req, String::from("the deployment has no such seats")) <~ membership(req, ..),
             !possible(req);
 
-        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>);
-        wishes(req, a, r) <= membership(req, a, r), possible(req);
+        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
+        wishes(req, a, r, c) <= membership(req, a, r, c), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
         view pacing(collect(r)) <= paced(r);
         remembers(b, 0, _) <- new (turn(_), running(b));
 
         timer step(req: Req) every 100ms while turn(req);
-        on step(req), wishes(req, a, r), serving(b), members(m), if m.0 == b.0,
-            let to = (m.0, toward(&m.1, &a), toward(&m.2, &r)) {
-            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m,
+        on step(req), wishes(req, a, r, c), serving(b), members(m), if m.0 == b.0,
+            let to = (m.0, toward(&m.1, &a, c), toward(&m.2, &r, c)),
+            let few = to.1.len() < m.1.len().min(fewest as usize)
+            || to.2.len() < m.2.len().min(fewest as usize) {
+            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
             remember(b, 0) @ x <~ for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
-            wishes(req, ..) <- if to == m;
+            refuse membership(req,
+                    format!("at least {fewest} of each role must count: add another one first")) <~ if few;
+            wishes(req, ..) <- if to == m || few;
         }
 
-        timer vain(req: Req) after 10s while wishes(req, ..);
+        timer patience(req: Req) after 10s while wishes(req, ..);
+        event vain(req) <= patience(req);
+        vain(req) <= yields(_), wishes(req, ..);
         on vain(req) {
             refuse membership(req,
-                    String::from("too few of those who were to decide are there: start who is to join, and remove first who is down")) <~;
+                    String::from("too few of those who were to decide are there, or have caught up: start who is to join, and remove first who is down")) <~;
             wishes(req, ..) <-;
         }
 
@@ -273,6 +285,34 @@ anabranch::protocol! {
             wishes(req, ..) <-;
         }
 
+        table able(by: acceptor);
+        able(a) <= remembered(_, 0, a);
+
+        table amiss(why: String);
+        on audit(b), members(m) {
+            amiss(_) <-;
+            amiss(format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
+                    a.index())) <+ for a in m.1, !able(a);
+            amiss(format!("replica.{} counts, and does not report: start it, or `member remove` it",
+                    r.index())) <+ for r in m.2, !paced(r);
+            amiss(format!("acceptor.{} runs, and does not count: `member add` or `remove` it", a.index())) <+
+                able(a), if !m.1.contains(&a);
+            amiss(format!("replica.{} runs, and does not count: `member add` or `remove` it", r.index())) <+
+                paced(r), if !m.2.contains(&r);
+            able(_) <-;
+            remember(b, 0) @ a <~ acceptor(a);
+        }
+
+        on new leading(b) {
+            amiss(_) <-;
+            able(_) <-;
+            remember(b, 0) @ a <~ acceptor(a);
+        }
+
+        view warning(why: String);
+        warning(why) <= amiss(why), leading(_);
+        warning(String::from("only two acceptors or replicas count, and both are needed: add a third")) <=
+            leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
         confirm(b, n, r, q) @ a <~ inquire(r, q), running(b), next(b, n), acceptor(a);
         on new top(b) {
             forget promise(o, ..) <- promise(o, ..), if o < b;
@@ -482,13 +522,16 @@ anabranch::protocol! {
         }
 
         table reads(req: Req => command: Command);
-        reads(req, c) <= read(req, c);
-
         table question(id: Id);
-        view wanted(req) <= reads(req, _), !question(_);
-
         table asked(id: Id, req: Req => command: Command);
         timer press(id: Id) every 100ms while question(id);
+        view backlog(bytes: u64);
+        backlog(sum(c.weight())) <= reads(_, c);
+        view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
+        reads(req, c) <= read(req, c), !old crowded(_);
+        refuse read(req, String::from("too many reads wait here")) <~ read(req, _), old crowded(_);
+        view wanted(req) <= reads(req, _), !question(_);
+
         event begin(id: Id);
         begin(unique()) <= new wanted(_);
         on begin(id) {
@@ -564,6 +607,7 @@ anabranch::protocol! {
         durable var floor(slot: Max<u64>);
         durable table lost(life: Id);
         durable table back(life: Id);
+        view alarm(why: String);
         timer recall(life: Id) every 100ms..1s while absent(life);
         event decide(number: u64);
         event complete(number: u64);
@@ -586,6 +630,8 @@ anabranch::protocol! {
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
+        alarm(String::from("it was replaced, and votes again once it counts and a majority of those who do can vote without it")) <=
+            absent(_);
         forgot(life) @ p <~ recall(life), proposer(p);
         event rejoined(life, b) <= rejoin_now(life, b, high), lost(life), floor(low), if low >= high;
         back(life) <= rejoined(life, _);

@@ -4,12 +4,13 @@
 mod counter;
 
 use anabranch::client::CallError;
+use anabranch::control::Control;
 use anabranch::core::data::Address;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch::members::{Change, change};
+use anabranch::members::{Change, Survey};
 use anabranch_multi_paxos::kv::{Command, Outcome};
 use anabranch_multi_paxos::multi_paxos::{self, Client};
 use counter::{check_counter, folder, get, increments, number, runtime, stop};
@@ -23,6 +24,17 @@ const REPLICA_0: u32 = PROPOSERS + 3;
 
 fn protocol() -> Arc<dyn Protocol> {
     Arc::new(multi_paxos::protocol())
+}
+
+/// Waits until some proposer has these words in a view.
+fn says(cluster: &LocalCluster, view: &str, words: &str) {
+    let said = (0..3000).any(|turn| {
+        std::thread::sleep(Duration::from_millis(20));
+        let control =
+            Control::connect(multi_paxos::protocol(), cluster.deployment(), NodeIndex(turn % PROPOSERS));
+        format!("{:?}", control.and_then(|mut control| control.rows(view))).contains(words)
+    });
+    assert!(said, "no {view} says: {words}");
 }
 
 #[test]
@@ -64,8 +76,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     let usual = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
     let other = usual.clone().with_param("acceptors", Value::Int(1));
     let rows = |cluster: &LocalCluster, node, table| {
-        let control =
-            anabranch::control::Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(node));
+        let control = Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(node));
         control.and_then(|mut control| control.rows(table)).expect("it runs")
     };
     let cluster = LocalCluster::start(protocol.clone(), other).expect("start");
@@ -78,11 +89,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
         std::fs::remove_dir_all(data.join(node)).expect("it has run");
     }
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
-    let raised = (0..3000).any(|_| {
-        std::thread::sleep(Duration::from_millis(20));
-        format!("{:?}", rows(&cluster, 0, "alarm")).contains("began with different")
-    });
-    assert!(raised);
+    says(&cluster, "alarm", "began with different");
     drop(cluster);
     std::fs::remove_dir_all(data).expect("removed");
 }
@@ -164,7 +171,6 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// Three acceptors and replicas become five, and then three others, while clients write; those who do not count any more go for good.
 /// With one acceptor down, a fourth that does not run would leave two of four.
 #[test]
 fn no_member_joins_without_whom_there_is_no_majority() {
@@ -178,19 +184,26 @@ fn no_member_joins_without_whom_there_is_no_majority() {
         let client = Client(client.0.with_timeout(Duration::from_secs(60)));
         increments(&client, "n", 1, 2).await;
         cluster.crash(NodeIndex(PROPOSERS));
-        let count = |seats: Range<u32>| {
-            client.membership(seats.map(multi_paxos::acceptor::from_index).collect(), Vec::new())
-        };
-        let refused = count(0..4).await;
+        let count =
+            |seat, count| client.membership(vec![multi_paxos::acceptor::from_index(seat)], Vec::new(), count);
+        let refused = count(3, true).await;
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         increments(&client, "n", 1, 2).await;
         // As the refusal says.
-        assert_eq!(count(1..3).await.expect("two are a majority of two").0.len(), 2);
-        assert_eq!(count(1..4).await.expect("and of three").0.len(), 3);
+        assert_eq!(count(0, false).await.expect("two are a majority of two").0.len(), 2);
+        says(&cluster, "warning", "only two");
+        let refused = count(1, false).await;
+        assert!(
+            matches!(&refused, Err(CallError::Refused(why)) if why.contains("must count")),
+            "{refused:?}"
+        );
+        assert_eq!(count(3, true).await.expect("and of three").0.len(), 3);
+        says(&cluster, "warning", "acceptor.3 counts, and does not vote");
         check_counter(&client, 4).await;
     });
 }
 
+/// Three acceptors and replicas become six, and then the three others, while clients write; those who do not count any more go for good.
 #[test]
 fn members_change_while_clients_write() {
     let (protocol, patience) = (protocol(), Duration::from_secs(20));
@@ -204,7 +217,9 @@ fn members_change_while_clients_write() {
     for (node, address) in addresses.iter().enumerate() {
         let node = NodeIndex(node as u32);
         if deployment.is_spare(node) {
-            change(protocol.as_ref(), &deployment, node, Change::Add(*address), patience).expect("joins");
+            Survey::take(protocol.as_ref(), &deployment)
+                .change(node, Change::Add(*address), patience)
+                .expect("joins");
             cluster.restart(node).expect("starts");
         }
     }
@@ -212,18 +227,19 @@ fn members_change_while_clients_write() {
 
     runtime().block_on(async {
         let client = Client::connect(&deployment).await.expect("connect");
-        let count = async |seats: Range<u32>| {
-            let acceptors: Vec<_> = seats.clone().map(multi_paxos::acceptor::from_index).collect();
-            let replicas: Vec<_> = seats.map(multi_paxos::replica::from_index).collect();
-            let mut now = client.membership(acceptors.clone(), replicas.clone()).await.expect("they count");
-            now.0.sort_unstable();
-            now.1.sort_unstable();
-            assert_eq!(now, (acceptors, replicas));
+        says(&cluster, "warning", "replica.4 runs, and does not count");
+        let both = |seats: Range<u32>| -> (Vec<_>, Vec<_>) {
+            let acceptors = seats.clone().map(multi_paxos::acceptor::from_index).collect();
+            (acceptors, seats.map(multi_paxos::replica::from_index).collect())
+        };
+        let count = async |seats: Range<u32>, count: bool, then: Range<u32>| {
+            let (acceptors, replicas) = both(seats);
+            assert_eq!(client.membership(acceptors, replicas, count).await.expect("granted"), both(then));
         };
         let (changed, mut written) = (Cell::new(false), 0);
         let changes = async {
-            count(0..5).await;
-            count(3..6).await;
+            count(0..6, true, 0..6).await;
+            count(0..3, false, 3..6).await;
             changed.set(true);
         };
         let writes = async {
@@ -239,8 +255,49 @@ fn members_change_while_clients_write() {
         }
         increments(&client, "n", 4, 5).await;
         check_counter(&client, written + 20).await;
-        let unknown = client.membership(vec![multi_paxos::acceptor::from_index(6)], Vec::new()).await;
+        let unknown = client.membership(vec![multi_paxos::acceptor::from_index(6)], Vec::new(), true).await;
         assert!(matches!(unknown, Err(CallError::Refused(_))), "{unknown:?}");
     });
     cluster.stop();
+}
+
+/// No leader gets anywhere then, and each hands over to the next.
+#[test]
+fn without_a_majority_of_replicas_a_wish_is_refused() {
+    let protocol = protocol();
+    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        increments(&client, "n", 1, 2).await;
+        (0..3).for_each(|replica| _ = cluster.crash(NodeIndex(REPLICA_0 + replica)));
+        let refused = client.membership(Vec::new(), vec![multi_paxos::replica::from_index(0)], false).await;
+        assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
+    });
+}
+
+/// Without a leader the first commands wait at the proposer. The others are repeated.
+#[test]
+fn what_waits_for_a_leader_is_bounded() {
+    let protocol = protocol();
+    let deployment =
+        Deployment::local(protocol.as_ref(), &[1, 3, 3]).with_param("keep_bytes", Value::Int(10));
+    let mut cluster =
+        LocalCluster::start(protocol.clone(), deployment.durable_in(&folder("waits"))).expect("start");
+    (0..4).for_each(|node| _ = cluster.crash(NodeIndex(node)));
+    cluster.restart(NodeIndex(0)).expect("starts");
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        let hasty = Client(client.0.clone().with_timeout(Duration::from_millis(50)));
+        for n in 0..10 {
+            assert!(hasty.submit(Command::Put("k".into(), number(n))).await.is_err());
+        }
+        let waiting = Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
+            .and_then(|mut control| control.rows("waiting"));
+        assert!(waiting.expect("it runs").len() < 10);
+        (1..4).for_each(|node| cluster.restart(NodeIndex(node)).expect("starts"));
+        increments(&client, "n", 4, 5).await;
+        check_counter(&client, 20).await;
+    });
 }

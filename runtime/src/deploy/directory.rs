@@ -54,6 +54,14 @@ impl Deployment {
         Ok(known)
     }
 
+    /// Takes over where nodes have moved.
+    pub fn follow(&mut self, directory: &Directory) {
+        if let Some(mut addresses) = self.addresses() {
+            move_to(directory, &mut addresses);
+            self.set_addresses(&addresses);
+        }
+    }
+
     fn read_directory(&self, path: &Path) -> io::Result<Directory> {
         let text = fs::read_to_string(path)?;
         // Earlier versions wrote no sum.

@@ -4,7 +4,7 @@
 //! A launcher writes `NAME.running.toml` beside `NAME.toml` once all nodes have addresses, again when a node ends or
 //! is back, and removes it at the end. A file left by a launcher that was killed is overwritten by the next one.
 
-use super::{DeployErrors, Deployment, directory};
+use super::{DeployErrors, Deployment};
 use anabranch_core::node::Protocol;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -68,10 +68,7 @@ impl Deployment {
             deployment.set_addresses(&running.addresses);
         }
         // Some may have moved since. What cannot be read is told by the nodes that keep it.
-        if let (Some(mut addresses), Ok(known)) = (deployment.addresses(), deployment.directory()) {
-            directory::move_to(&known, &mut addresses);
-            deployment.set_addresses(&addresses);
-        }
+        deployment.follow(&deployment.directory().unwrap_or_default());
         Ok(deployment)
     }
 }

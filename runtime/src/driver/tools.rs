@@ -65,6 +65,7 @@ impl Driver {
             pid: std::process::id(),
             peers: seen.iter().filter(|seen| !seen.absent).map(peer).collect(),
             absent: seen.iter().filter(|seen| seen.absent).map(|seen| seen.name.to_string()).collect(),
+            arbiter: self.host.arbiter().map(str::to_string),
             lag_ms: self.host.lag(now).as_millis() as u64,
             disk: store.map(|store| DiskStats {
                 waiting_bytes: store.waiting_bytes() as u64,

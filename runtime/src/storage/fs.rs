@@ -3,7 +3,7 @@
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,14 +15,20 @@ pub(crate) const LOCK: &str = "lock";
 #[derive(Debug)]
 pub struct FsDisk {
     folder: PathBuf,
-    /// The file that was used last, open for writing.
-    current: Option<(String, File)>,
-    /// How long that was when it was last looked at.
-    length: u64,
+    current: Option<Current>,
     /// Held as long as any handle is.
     lock: Arc<File>,
     /// Its device and number.
     lock_id: (u64, u64),
+}
+
+/// The file that was used last, open for writing.
+#[derive(Debug)]
+struct Current {
+    name: String,
+    file: File,
+    /// How long it was when it was last looked at.
+    length: u64,
 }
 
 impl FsDisk {
@@ -58,16 +64,16 @@ impl FsDisk {
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
         let lock_id = (file.dev(), file.ino());
-        Ok(FsDisk { folder: folder.to_owned(), current: None, length: 0, lock: Arc::new(lock), lock_id })
+        Ok(FsDisk { folder: folder.to_owned(), current: None, lock: Arc::new(lock), lock_id })
     }
 
     fn file(&mut self, op: &'static str, name: &str) -> Result<&mut File, DiskError> {
-        if self.current.as_ref().is_none_or(|(current, _)| current != name) {
+        if self.current.as_ref().is_none_or(|current| current.name != name) {
             let opened = OpenOptions::new().write(true).open(self.folder.join(name));
-            self.length = 0;
-            self.current = Some((name.to_owned(), opened.map_err(|error| fault(op, name, &error))?));
+            let file = opened.map_err(|error| fault(op, name, &error))?;
+            self.current = Some(Current { name: name.to_owned(), file, length: 0 });
         }
-        Ok(&mut self.current.as_mut().expect("opened above").1)
+        Ok(&mut self.current.as_mut().expect("opened above").file)
     }
 }
 
@@ -103,13 +109,14 @@ impl Disk for FsDisk {
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.
         let path = self.folder.join(name);
-        (self.current, self.length) = (None, 0);
+        self.current = None;
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(fault("replace", name, &error)),
             _ => {}
         }
         let file = OpenOptions::new().create_new(true).write(true).open(&path);
-        self.current = Some((name.to_owned(), file.map_err(|error| fault("create", name, &error))?));
+        let file = file.map_err(|error| fault("create", name, &error))?;
+        self.current = Some(Current { name: name.to_owned(), file, length: 0 });
         Ok(())
     }
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -121,12 +128,15 @@ impl Disk for FsDisk {
     }
     /// A file that is open takes writes and syncs, whatever has become of its name.
     fn check(&mut self) -> Result<(), DiskError> {
-        let there = match self.current.as_ref().map(|(name, _)| fs::metadata(self.folder.join(name))) {
-            // Nothing here makes a file shorter; `logrotate` does.
-            Some(Ok(file)) => file.len() >= std::mem::replace(&mut self.length, file.len()),
-            Some(Err(error)) => error.kind() != ErrorKind::NotFound,
-            None => true,
-        };
+        let there = self.current.as_mut().is_none_or(|current| {
+            // Not by its metadata: once somebody has read a file's times, Linux notes the next write's exactly, and the sync may write the inode, too.
+            match File::open(self.folder.join(&current.name)).and_then(|mut file| file.seek(SeekFrom::End(0)))
+            {
+                // Nothing here makes a file shorter; `logrotate` does.
+                Ok(length) => length >= std::mem::replace(&mut current.length, length),
+                Err(error) => error.kind() != ErrorKind::NotFound,
+            }
+        });
         let lock = fs::metadata(self.folder.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
         let same = match lock {
             Ok(lock) => lock == self.lock_id,
@@ -145,7 +155,7 @@ impl Disk for FsDisk {
             .map_err(|error| fault("rename", from, &error))
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        if self.current.as_ref().is_some_and(|(current, _)| current == name) {
+        if self.current.as_ref().is_some_and(|current| current.name == name) {
             self.current = None;
         }
         fs::remove_file(self.folder.join(name)).map_err(|error| fault("remove", name, &error))

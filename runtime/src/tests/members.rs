@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::deploy::{Deployment, directory};
 use crate::driver::Exit;
 use crate::embed::LocalCluster;
-use crate::members::{Change, ChangeError, change};
+use crate::members::{Change, ChangeError, Survey};
 use anabranch_core::node::{NodeIndex, Protocol};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -19,6 +19,16 @@ fn spare() -> (Arc<dyn Protocol>, Deployment) {
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
     deployment.roles[1].spare = 1;
     (protocol, deployment)
+}
+
+fn change(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+    change: Change,
+    patience: Duration,
+) -> Result<Vec<NodeIndex>, ChangeError> {
+    Survey::take(protocol, deployment).change(node, change, patience)
 }
 
 fn until(what: &str, mut is: impl FnMut() -> bool) {
@@ -40,10 +50,11 @@ fn a_node_joins_and_leaves_a_running_deployment() {
 
     let address = deployment.addresses().expect("addresses")[3];
     assert!(matches!(does(first, Change::Add(address)), Err(ChangeError::Impossible(_))), "it is there");
-    assert!(matches!(does(new, Change::Remove), Err(ChangeError::Impossible(_))), "it is not");
+    assert!(matches!(does(new, Change::Move(address)), Err(ChangeError::Impossible(_))), "it is not");
     assert!(does(new, Change::Add(address)).expect("joins").is_empty());
     cluster.restart(new).expect("starts");
     cluster.wait_ready(PATIENCE).expect("it is let in");
+    assert!(does(new, Change::Add(address)).expect("a repeat changes nothing").is_empty());
 
     // The first back leaves, through which requests go.
     assert!(does(first, Change::Remove).expect("leaves").is_empty());
@@ -106,6 +117,8 @@ fn a_data_folder_keeps_who_has_moved() {
 #[test]
 fn no_node_moves_within_reach_of_others_unencrypted() {
     let (protocol, deployment) = spare();
+    let cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
+    let deployment = cluster.deployment().clone();
     let outside = Change::Move(SocketAddr::from(([192, 0, 2, 1], 7000)));
     let error = change(protocol.as_ref(), &deployment, NodeIndex(1), outside, PATIENCE).expect_err("refused");
     assert!(error.to_string().contains("nothing is encrypted"), "{error}");
@@ -134,4 +147,22 @@ fn a_removal_that_waits_is_not_told_as_done() {
     let removed =
         change(protocol.as_ref(), &deployment, NodeIndex(1), Change::Remove, Duration::from_millis(100));
     assert!(matches!(removed, Err(ChangeError::Pending)), "{removed:?}");
+}
+
+/// With one of three down, the end of another one would leave no majority.
+#[test]
+fn no_node_moves_that_the_others_need() {
+    let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
+    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
+    let deployment = cluster.deployment().clone();
+    let elsewhere = SocketAddr::from(([127, 0, 0, 1], 1));
+    let moves = |node| change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), PATIENCE);
+    cluster.crash(NodeIndex(1));
+    let error = moves(NodeIndex(2)).expect_err("refused");
+    assert!(error.to_string().contains("back.0 cannot be reached either"), "{error}");
+    moves(NodeIndex(1)).expect("it is down anyway");
+    // No file of this machine says so.
+    let survey = Survey::take(protocol.as_ref(), &deployment);
+    assert_eq!(survey.deployment().addresses().expect("addresses")[1], elsewhere);
 }

@@ -237,6 +237,11 @@ impl Speculation {
 }
 
 impl<O: Outside> Host<O> {
+    /// The name of the arbiter, if this node has one or is it.
+    pub fn arbiter(&self) -> Option<&str> {
+        Some(&self.config.names[self.speculation.as_ref()?.arbiter.node? as usize])
+    }
+
     /// How far this log counts whose disk is so far: reports that, where somebody has to vouch for it.
     pub(super) fn counts(&mut self, on_disk: u64) -> u64 {
         let Some(speculation) = &mut self.speculation else { return on_disk };
