@@ -488,7 +488,7 @@ pub enum MemberVerb {
         #[command(flatten)]
         who: MemberName,
     },
-    /// Let a node go on at another address; the process at the old one ends
+    /// Let a node that is down go on at another address
     Move {
         /// Which node.
         #[command(flatten)]

@@ -110,7 +110,7 @@ fn count(
     });
     asked.map_err(|why| {
         let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
-        let help = "mend what `status` says, and run this again";
+        let help = "run this again when that is mended";
         CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
     })
 }

@@ -106,10 +106,13 @@ fn ask(
     tell: &Sender<(NodeIndex, Answer)>,
 ) {
     let moved = || moved.lock().expect("nobody panics with it");
-    let mut control: Option<Control> = None;
+    let (mut control, mut at): (Option<Control>, _) = (None, None);
     loop {
         let began = Instant::now();
-        let connected = match control.take() {
+        // At the address that it has left a process may still run.
+        let now_at = moved().address(node.0);
+        let stays = std::mem::replace(&mut at, now_at) == now_at;
+        let connected = match control.take().filter(|_| stays) {
             Some(control) => Ok(control),
             // Another launch may have chosen other ports.
             None => Deployment::load_running(path, protocol).map_err(|error| error.to_string()).and_then(

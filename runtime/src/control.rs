@@ -68,7 +68,7 @@ impl Control {
         Control::connect_within(protocol, deployment, node, PATIENCE)
     }
 
-    /// The same, if the node returns the greeting within so long.
+    /// The same, with a node that may take so long for each answer.
     pub(crate) fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -89,7 +89,6 @@ impl Control {
         };
         let socket = TcpStream::connect_timeout(&address, Duration::from_secs(3)).map_err(unreachable)?;
         socket.set_read_timeout(Some(patience))?;
-        let plain = socket.try_clone()?;
         // Somebody is there, so that nothing needs to be started.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => AskError::Declined(format!("{name} at {address}: {error}")),
@@ -104,6 +103,7 @@ impl Control {
             version: Version::new(protocol, Who::Tool),
             layout: hello::layout_hash(&layout),
             durability: 0,
+            at: 0,
             from: Who::Tool,
             to: node.0,
             incarnation: 0,
@@ -113,7 +113,7 @@ impl Control {
         };
         control.send(Kind::Hello, &hello.encode())?;
         match control.receive()? {
-            (Kind::Welcome, _) => Ok(plain.set_read_timeout(Some(PATIENCE)).map(|()| control)?),
+            (Kind::Welcome, _) => Ok(control),
             (Kind::Reject, payload) => {
                 let refusal = Refusal::decode(&payload);
                 Err(AskError::Connect(ConnectError::Refused { node: name, refusal }))

@@ -4,6 +4,7 @@
 
 use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
+use crate::metrics::{DISK, NodeStats};
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +42,8 @@ impl fmt::Display for ChangeError {
             ChangeError::Impossible(why) => f.write_str(why),
             ChangeError::Unheard(error) => write!(f, "no node could be told: {error}"),
             ChangeError::Pending => f.write_str(
-                "no node knows of the change yet, which may still be made\n  help: a node that speculates leaves once its last changes are \
-                 certain: keep it running, and mend what `status` says",
+                "no node knows of the change yet, which may still be made\n  help: keep the node running, mend what `status` says, and run \
+                 this again. A node that speculates leaves once its last changes are certain",
             ),
             ChangeError::Otherwise(Some(address)) => {
                 write!(f, "somebody else has let it be at {address}, at the same time")
@@ -53,15 +54,15 @@ impl fmt::Display for ChangeError {
 }
 impl std::error::Error for ChangeError {}
 
-/// A node that does not return a greeting within so long is out of reach.
-const GREETING: Duration = Duration::from_secs(3);
+/// A node that does not answer within so long is out of reach.
+const ANSWER: Duration = Duration::from_secs(3);
 
 /// Which nodes there are and where, as those say that can be reached.
 pub struct Survey<'a> {
     protocol: &'a dyn Protocol,
     deployment: Deployment,
     directory: Directory,
-    answers: BTreeMap<NodeIndex, Result<Control, AskError>>,
+    answers: BTreeMap<NodeIndex, Result<(Control, NodeStats), AskError>>,
 }
 
 impl<'a> Survey<'a> {
@@ -81,16 +82,17 @@ impl<'a> Survey<'a> {
             }
             let deployment = &survey.deployment;
             let ask = |node| {
-                let mut control = Control::connect_within(protocol, deployment, node, GREETING)?;
-                Ok((control.directory()?, control))
+                let mut control = Control::connect_within(protocol, deployment, node, ANSWER)?;
+                Ok((control.directory()?, control.stats()?, control))
             };
-            let answers: Vec<Result<(Directory, Control), AskError>> = std::thread::scope(|threads| {
-                let asking: Vec<_> = nodes.iter().map(|&node| threads.spawn(move || ask(node))).collect();
-                asking.into_iter().map(|asking| asking.join().expect("it does not panic")).collect()
-            });
+            let answers: Vec<Result<(Directory, NodeStats, Control), AskError>> =
+                std::thread::scope(|threads| {
+                    let asking: Vec<_> = nodes.iter().map(|&node| threads.spawn(move || ask(node))).collect();
+                    asking.into_iter().map(|asking| asking.join().expect("it does not panic")).collect()
+                });
             for (node, answer) in nodes.into_iter().zip(answers) {
-                answer.iter().for_each(|(heard, _)| _ = survey.directory.merge(heard));
-                survey.answers.insert(node, answer.map(|(_, control)| control));
+                answer.iter().for_each(|(heard, ..)| _ = survey.directory.merge(heard));
+                survey.answers.insert(node, answer.map(|(_, stats, control)| (control, stats)));
             }
         }
     }
@@ -102,7 +104,31 @@ impl<'a> Survey<'a> {
 
     /// Whether a node answers.
     pub fn runs(&self, node: NodeIndex) -> bool {
-        self.answers.get(&node).is_some_and(Result::is_ok)
+        self.stats(node).is_some()
+    }
+
+    fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {
+        Some(&self.answers.get(&node)?.as_ref().ok()?.1)
+    }
+
+    /// Whether a node has no trouble with its disk, and reaches most of those that answer. One of them may be left out.
+    fn works(&self, node: NodeIndex, without: NodeIndex) -> bool {
+        let Some(stats) = self.stats(node) else { return false };
+        let troubles = stats.troubles();
+        let troubled = |with: &str| troubles.iter().any(|trouble| trouble.with == with);
+        let others: Vec<&NodeStats> = self
+            .present()
+            .filter(|other| ![node, without].contains(other))
+            .filter_map(|other| self.stats(other))
+            .collect();
+        !troubled(DISK) && 2 * others.iter().filter(|other| troubled(&other.node)).count() <= others.len()
+    }
+
+    /// The others that do what a node does.
+    fn fellows(&self, node: NodeIndex) -> Vec<NodeIndex> {
+        let layout = self.deployment.layout();
+        let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
+        self.present().filter(|&other| other != node && part(other) == part(node)).collect()
     }
 
     fn present(&self) -> impl Iterator<Item = NodeIndex> {
@@ -156,29 +182,48 @@ impl<'a> Survey<'a> {
             Change::Add(address) | Change::Move(address) => Some(address),
             Change::Remove => None,
         };
-        let itself = self.answers.remove(&node);
-        let mut reached: Vec<(NodeIndex, Control)> =
-            self.answers.into_iter().filter_map(|(other, answer)| Some((other, answer.ok()?))).collect();
         // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];
-        let mut told = match itself.filter(|_| retires) {
-            Some(Ok(mut itself)) => itself.seat(node, address),
-            _ => Err(AskError::Declined("no node that speculates can be reached".into())),
-        };
-        for (_, control) in reached.iter_mut().filter(|(other, _)| !retires || speculates[other.0 as usize]) {
-            if told.is_ok() {
-                break;
+        let deciders: Vec<NodeIndex> = match change {
+            Change::Remove if retires => [node]
+                .into_iter()
+                .chain(self.present().filter(|&other| other != node && speculates[other.0 as usize]))
+                .collect(),
+            // To keep the change it needs its disk: so it shows that it can go on alone.
+            Change::Remove => {
+                self.fellows(node).into_iter().filter(|&other| self.works(other, node)).collect()
             }
+            _ => self.present().filter(|&other| other != node).collect(),
+        };
+        let mut told = Err(AskError::Declined("none that can decide it is within reach".into()));
+        for decider in deciders {
+            let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
+            told = control.seat(node, address);
             // It is asked once more: one that cannot keep the change, on a full disk, has ended by then and told nobody.
-            told = control.seat(node, address).and_then(|()| control.directory()).map(drop);
+            if decider != node {
+                told = told.and_then(|()| control.directory()).map(drop);
+            }
+            match told {
+                Ok(()) => break,
+                Err(AskError::Declined(_)) => {}
+                // Its answer may yet come, in the place of the next one.
+                Err(_) => {
+                    self.answers.remove(&decider);
+                    late.extend((decider != node).then_some(decider));
+                }
+            }
         }
-        told.map_err(|error| ChangeError::Unheard(error.to_string()))?;
+        told.map_err(|error| match error {
+            AskError::Declined(why) => ChangeError::Unheard(why),
+            _ => ChangeError::Pending,
+        })?;
 
         let before = self.directory.entry(node.0).map_or(0, |entry| entry.version);
         let until = Instant::now() + patience;
         let mut known = false;
-        for (other, mut control) in reached {
+        for (other, answer) in self.answers.into_iter().filter(|(other, _)| *other != node) {
+            let Ok((mut control, _)) = answer else { continue };
             loop {
                 match control.directory().map(|heard| heard.entry(node.0)) {
                     Ok(Some(entry)) if entry.version > before => match entry.address == address {
@@ -244,26 +289,22 @@ impl<'a> Survey<'a> {
         ))
     }
 
-    /// Whether the others of its role can do without a node whose process a change ends.
+    /// Whether the others can do without the process that a change ends.
     fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
-        let layout = self.deployment.layout();
-        let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
-        let (running, away): (Vec<NodeIndex>, Vec<NodeIndex>) = self
-            .present()
-            .filter(|&other| other != node && part(other) == part(node))
-            .partition(|&other| self.runs(other));
         let name = self.deployment.node_name(node);
-        match (change, away.first()) {
-            (Change::Remove, _) if running.is_empty() => Err(format!(
-                "{name} stays: no other node of its role can be reached\n  help: start one first"
-            )),
-            (Change::Move(_), Some(&other)) if self.runs(node) && running.len() <= away.len() + 1 => {
+        let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
+        let heard = peers
+            .any(|peer| peer.node == name && peer.connected && peer.silent_ms < ANSWER.as_millis() as u64);
+        match change {
+            Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
                 Err(format!(
-                    "{name} stays: a move ends its process, and {} cannot be reached either, which leaves no majority of the role\n  help: start \
-                 that first; or stop {name} yourself, and move it then",
-                    self.deployment.node_name(other)
+                    "{name} stays: no other node of its role works and can be reached\n  help: mend what `status` says"
                 ))
             }
+            // Only the protocol knows who is needed.
+            Change::Move(_) if self.runs(node) || heard => Err(format!(
+                "{name} runs\n  help: see by `status` that the others can do without it, stop it, and move it then"
+            )),
             _ => Ok(()),
         }
     }

@@ -42,7 +42,7 @@ impl Board {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {
             None => Look::Recovers,
-            Some((at, ..)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed()),
+            Some((at, _, stats)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed(), Box::new(stats)),
             Some((.., stats)) => Look::Turns(Box::new(stats)),
         }
     }
@@ -53,8 +53,8 @@ enum Look {
     /// It has not begun: the node reads its log.
     Recovers,
     Turns(Box<NodeStats>),
-    /// For so long.
-    Stuck(Duration),
+    /// For so long, since these figures.
+    Stuck(Duration, Box<NodeStats>),
 }
 
 impl Look {
@@ -62,7 +62,11 @@ impl Look {
         match self {
             Look::Recovers => Vec::new(),
             Look::Turns(stats) => stats.troubles(),
-            Look::Stuck(_) => vec![Trouble { with: "the loop".into(), text: self.live().unwrap_err() }],
+            // Nothing is known to be well again.
+            Look::Stuck(_, stats) => {
+                let stuck = Trouble { with: "the loop".into(), text: self.live().unwrap_err() };
+                [stats.troubles(), vec![stuck]].concat()
+            }
         }
     }
 
@@ -70,7 +74,7 @@ impl Look {
     fn live(&self) -> Result<(), String> {
         match self {
             Look::Recovers | Look::Turns(_) => Ok(()),
-            Look::Stuck(since) => {
+            Look::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
                 Err(format!("the node has done nothing for {time}: kill it, and start it again"))
             }

@@ -233,6 +233,7 @@ pub(crate) fn driver(
     config.version.compatible = deployment.compatible.clone();
     config.deployment = deployment.id();
     config.guests = room_for_clients(addresses.len());
+    config.address = Some(addresses[config.me as usize]);
     config.directory = deployment.directory()?;
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {

@@ -135,6 +135,26 @@ impl Resolver {
                 _ => {}
             }
         }
+        for param in &self.protocol.params {
+            let Some(Constant::Rust(default)) = &param.default else { continue };
+            let Ok(default) = syn::parse2(default.0.clone()) else { continue };
+            let deployed = |name: &String| {
+                self.names.params.contains(name) || self.protocol.roles.iter().any(|role| role.name == *name)
+            };
+            if let Some(free) = super::vars::free(&default)
+                .into_iter()
+                .find(|free| !free.lenient && deployed(&free.ident.to_string()))
+            {
+                let message = format!(
+                    "the default of `{}` is a constant, and `{}` depends on the deployment",
+                    param.name, free.ident
+                );
+                errors.push(
+                    Diagnostic::error("type", free.ident.span(), message)
+                        .help("calculate it in the rules that need it"),
+                );
+            }
+        }
         if self.protocol.roles.is_empty() {
             errors.push(
                 Diagnostic::error("roles", ast.name.span(), "a protocol needs a role").help("`role server;`"),

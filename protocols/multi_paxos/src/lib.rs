@@ -404,27 +404,26 @@ anabranch::protocol! {
         // Seats and members may differ, which only the leader sees. He asks at each audit who could vote.
         table able(by: acceptor);
         able(a) <= remembered(_, 0, a);
-        table amiss(why: String);
-        on audit(b), members(m) {
-            amiss(_) <-;
-            amiss(format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
+        able(_) <- audit(_);
+        remember(b, 0) @ a <~ audit(b), acceptor(a);
+        table amiss(ballot: Ballot, why: String);
+        amiss(..) <- audit(_);
+        on audit(b), stood(b, ..), members(m) {
+            amiss(b,
+                    format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
                     a.index())) <+ for a in m.1, !able(a);
-            amiss(format!("replica.{} counts, and does not report: start it, or `member remove` it",
+            amiss(b,
+                    format!("replica.{} counts, and does not report: start it, or `member remove` it",
                     r.index())) <+ for r in m.2, !paced(r);
-            amiss(format!("acceptor.{} runs, and does not count: `member add` or `remove` it", a.index())) <+
-                able(a), if !m.1.contains(&a);
-            amiss(format!("replica.{} runs, and does not count: `member add` or `remove` it", r.index())) <+
+            amiss(b,
+                    format!("acceptor.{} runs, and does not count: `member add` or `remove` it",
+                    a.index())) <+ able(a), if !m.1.contains(&a);
+            amiss(b,
+                    format!("replica.{} runs, and does not count: `member add` or `remove` it", r.index())) <+
                 paced(r), if !m.2.contains(&r);
-            able(_) <-;
-            remember(b, 0) @ a <~ acceptor(a);
-        }
-        on new leading(b) {
-            amiss(_) <-;
-            able(_) <-;
-            remember(b, 0) @ a <~ acceptor(a);
         }
         view warning(why: String);
-        warning(why) <= amiss(why), leading(_);
+        warning(why) <= amiss(b, why), leading(b);
         warning(String::from("only two acceptors or replicas count, and both are needed: add a third")) <=
             leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
 

@@ -41,7 +41,7 @@ pub(crate) use deeds::{Deeds, functions};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::verdict::{Assumption, Evidence, Item};
-use anabranch_dsl::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId};
+use anabranch_dsl::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which node runs a rule.
@@ -425,30 +425,33 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-/// A rule by which a timer changes state or answers, and that timer. What it only sends could be late anyway.
+/// A rule by which a timer does something, and that timer. What a timer that repeats only sends is a retry, which could come at any time;
+/// unless some rule tells the time, and so that it cannot have fired.
 pub(crate) fn acts(p: &Protocol, rules: &[RuleId]) -> Option<(RuleId, RelId)> {
-    let mut from: BTreeMap<RelId, RelId> = BTreeMap::new();
-    loop {
-        let before = from.len();
-        for id in rules {
-            let rule = &p.rules[id.index()];
-            let timer = walk::mentions(rule).iter().find_map(|m| match p.relation(m.rel).kind {
-                RelationKind::Timer(_) => Some(m.rel),
-                _ => from.get(&m.rel).copied(),
-            });
-            let Some(timer) = timer else { continue };
-            match &rule.head {
-                Head::Send { .. } | Head::Nothing => {}
-                Head::Now { rel, .. } | Head::Next { rel, .. } if p.relation(*rel).is_event() => {
-                    from.entry(*rel).or_insert(timer);
+    let timed = Deeds::of(p).iter().any(|deeds| deeds.clock.is_some());
+    (0..p.relations.len() as u32).map(RelId).find_map(|timer| {
+        let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
+        let retries = !timed && !matches!(schedule, Schedule::After { .. });
+        let mut led = BTreeSet::from([timer]);
+        loop {
+            let before = led.len();
+            for id in rules {
+                let rule = &p.rules[id.index()];
+                match &rule.head {
+                    _ if !walk::mentions(rule).iter().any(|m| led.contains(&m.rel)) => {}
+                    Head::Send { .. } if retries => {}
+                    Head::Nothing => {}
+                    Head::Now { rel, .. } | Head::Next { rel, .. } if p.relation(*rel).is_event() => {
+                        _ = led.insert(*rel)
+                    }
+                    _ => return Some((*id, timer)),
                 }
-                _ => return Some((*id, timer)),
+            }
+            if led.len() == before {
+                return None;
             }
         }
-        if from.len() == before {
-            return None;
-        }
-    }
+    })
 }
 
 /// What is taken on trust of a timer whose rows begin when the part hears of them: a lease, say, lasts longer then.

@@ -99,6 +99,19 @@ reply look(r, 1) <~ look(r, v), held(v); reply look(r, 0) <~ look(r, v), !held(v
     assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
     let told = format!("{lease} told(now_ms()) @ sink.at(0) <~ taken(..);");
     against(&told, &["held", "look"], "clock", "held(v) <- over(v)");
+    // That it has fired is told by a message as well.
+    let sends = |rules: &str| rules.replace("held(v) <- over(v);", "told(v) @ sink.at(0) <~ over(v);");
+    let out = fires(state_machine(
+        &parse(&program(&sends(lease))),
+        &Cut::new("server", "part", &["held", "look", "told"]),
+    ));
+    assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
+    against(
+        &sends(&told).replace("after 10s", "every 10s"),
+        &["held", "look", "told#1"],
+        "clock",
+        "told(v) @",
+    );
 }
 
 #[test]

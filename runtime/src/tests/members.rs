@@ -149,20 +149,26 @@ fn a_removal_that_waits_is_not_told_as_done() {
     assert!(matches!(removed, Err(ChangeError::Pending)), "{removed:?}");
 }
 
-/// With one of three down, the end of another one would leave no majority.
 #[test]
-fn no_node_moves_that_the_others_need() {
+fn a_node_moves_when_it_is_down_and_does_not_come_back_where_it_was() {
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
     let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
     let deployment = cluster.deployment().clone();
-    let elsewhere = SocketAddr::from(([127, 0, 0, 1], 1));
-    let moves = |node| change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), PATIENCE);
-    cluster.crash(NodeIndex(1));
-    let error = moves(NodeIndex(2)).expect_err("refused");
-    assert!(error.to_string().contains("back.0 cannot be reached either"), "{error}");
-    moves(NodeIndex(1)).expect("it is down anyway");
+    let (node, elsewhere) = (NodeIndex(1), SocketAddr::from(([127, 0, 0, 1], 1)));
+    let moves = || change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), PATIENCE);
+    let error = moves().expect_err("refused");
+    assert!(error.to_string().contains("back.0 runs"), "{error}");
+    cluster.crash(node);
+    until("the others have noticed", || moves().is_ok());
     // No file of this machine says so.
     let survey = Survey::take(protocol.as_ref(), &deployment);
     assert_eq!(survey.deployment().addresses().expect("addresses")[1], elsewhere);
+
+    cluster.restart(node).expect("starts");
+    let mut front =
+        crate::control::Control::connect(protocol.as_ref(), &deployment, NodeIndex(0)).expect("it runs");
+    until("it is refused", || {
+        front.stats().expect("it runs").counters.refused_reason.contains("another address")
+    });
 }

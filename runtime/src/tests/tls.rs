@@ -143,6 +143,7 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
         version: Version::new(protocol, who),
         layout: hello::layout_hash(&deployment.layout()),
         durability: 0,
+        at: 0,
         from: who,
         to: 0,
         incarnation: 1,

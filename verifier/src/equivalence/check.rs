@@ -389,7 +389,7 @@ pub fn check(
             let kinds = 0..requests.all.len();
             let found: Vec<usize> = kinds.filter(|n| found.contains(&&*requests.all[*n].name)).collect();
             let partitioned = derived.roles.iter().any(|role| role.partitioned);
-            let across = across(if partitioned { requests.all.len() } else { 0 });
+            let across = across(if partitioned { requests.all.len() } else { 0 }, read(0).derived.parting);
             unanswered = Some([across, owed(requests.all.len(), &found)].concat());
         }
         let besides = unanswered.as_mut().and_then(Vec::pop).map(|plan| course.besides(number, plan));

@@ -5,7 +5,7 @@ use crate::random::Dice;
 use crate::workload::{Asked, Requests};
 use crate::world::{Call, told};
 use anabranch_core::data::Schema;
-use anabranch_core::node::{Layout, partition_of};
+use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
 
 /// What a script is like.
@@ -21,8 +21,8 @@ pub struct Plan {
     pub crashes: u32,
     /// Timer rows that fire while anything else is under way.
     pub timers: u32,
-    /// The first argument of the second request leads to the other one of two partitions.
-    pub apart: bool,
+    /// The first argument of the second request leads to the other one of two partitions, which this bit of its route chooses.
+    pub apart: Option<u32>,
 }
 
 impl Plan {
@@ -34,7 +34,7 @@ impl Plan {
             clients: 1,
             crashes: 0,
             timers: 0,
-            apart: false,
+            apart: None,
         }
     }
 
@@ -72,10 +72,10 @@ pub fn plans(requests: &Requests, wanted: &Wanted) -> Vec<Plan> {
 }
 
 /// Plans in which one request comes twice, for two partitions, and then another one, which may ask both.
-pub fn across(kinds: usize) -> Vec<Plan> {
+pub fn across(kinds: usize, bit: u32) -> Vec<Plan> {
     let all = (0..kinds).flat_map(|twice| (0..kinds).map(move |last| [twice, twice, last]));
     let plan =
-        |first: [usize; 3]| Plan { first: first.map(Some), requests: 3, apart: true, ..Plan::alone(0) };
+        |first: [usize; 3]| Plan { first: first.map(Some), requests: 3, apart: Some(bit), ..Plan::alone(0) };
     all.filter(|first| first[0] != first[2]).map(plan).collect()
 }
 
@@ -93,7 +93,7 @@ pub fn owed(kinds: usize, unanswered: &[usize]) -> Vec<Plan> {
 pub fn any(wanted: &Wanted, dice: &mut Dice) -> Plan {
     let (requests, clients) = (dice.within(2, 4), dice.within(1, 2));
     let (crashes, timers) = (dice.below(2) as u32, dice.below(2) as u32);
-    Plan { first: [None; 3], requests, clients, crashes, timers, apart: false }.fixed(wanted)
+    Plan { first: [None; 3], requests, clients, crashes, timers, apart: None }.fixed(wanted)
 }
 
 pub(super) fn gcd(a: usize, b: usize) -> usize {
@@ -133,14 +133,6 @@ pub fn script(
                 _ => met.push((column.clone(), arg.clone())),
             }
         }
-        if plan.apart
-            && number == 1
-            && let Some(before) = own.first().and_then(|(_, call)| call.args.first())
-        {
-            let partition = |key: &Value| partition_of(key.route().into(), 2);
-            let mut keys = (0..16).map(|_| all.one(asked.request, dice, number as u32).args.remove(0));
-            args[0] = keys.find(|key| partition(key) != partition(before)).unwrap_or(before.clone());
-        }
         if let Some(after) = &asked.after {
             // The client's own requests of that kind, the latest first.
             let mut earlier = own.iter().enumerate().rev().filter(|(_, (a, _))| a.request == after.request);
@@ -156,6 +148,14 @@ pub fn script(
                     };
                 }
             }
+        }
+        if let Some(bit) = plan.apart
+            && number == 1
+            && let Some(before) = own.first().and_then(|(_, call)| call.args.first())
+        {
+            let partition = |key: &Value| (key.route() >> bit) & 1;
+            let mut keys = (0..16).map(|_| all.one(asked.request, dice, number as u32).args.remove(0));
+            args[0] = keys.find(|key| partition(key) != partition(before)).unwrap_or(before.clone());
         }
         let at = dice.below(layout.roles[roles[asked.request]].instances.max(1) as usize) as u32;
         let call = Call { request: requests.all[asked.request].name.clone(), at, args };

@@ -48,7 +48,7 @@ pub struct System {
     /// The messages that may be given in several ways, once that was asked.
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
     /// Bits of a route that do not count for the partition ([`PARTING`]).
-    parting: u32,
+    pub(crate) parting: u32,
 }
 
 /// A request that a client makes.

@@ -7,7 +7,7 @@ use super::conn::{Conn, Sock as _};
 use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
 use crate::session::attach;
 use crate::session::frame::{Header, Kind};
-use crate::session::hello::{Hello, Refusal, Welcome, Who};
+use crate::session::hello::{Hello, Refusal, Welcome, Who, address_hash};
 use crate::session::stream::Stream;
 use std::io;
 use std::time::Duration;
@@ -93,6 +93,7 @@ impl<O: Outside> Host<O> {
             version: self.config.version.clone(),
             layout: self.config.layout,
             durability: self.config.durability,
+            at: self.config.address.map_or(0, address_hash),
             from: Who::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
@@ -143,6 +144,12 @@ impl<O: Outside> Host<O> {
                 }
                 if hello.durability != self.config.durability {
                     return Err(Refusal::Durability);
+                }
+                // Started once more where it was, it would be a later life than the one that its folder begins at the new place.
+                if hello.at != 0
+                    && self.config.directory.address(from).is_some_and(|at| address_hash(at) != hello.at)
+                {
+                    return Err(Refusal::Moved);
                 }
                 self.known(from, hello.boot, hello.incarnation, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {

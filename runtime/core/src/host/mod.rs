@@ -219,6 +219,8 @@ pub struct Config {
     /// Stands for what makes a change certain in this deployment: whether nodes have logs, which speculate, and whether one is the arbiter.
     /// Nodes that differ in it do not talk. 0 under group commit.
     pub durability: u64,
+    /// Where its deployment file has it. Others refuse it if they know that it has moved from there.
+    pub address: Option<std::net::SocketAddr>,
     /// Which start of the node this is.
     pub incarnation: u64,
     /// A number that no other incarnation of any node has.
@@ -271,6 +273,7 @@ impl Config {
             version: Version::new(protocol, Who::Node(me)),
             layout: hello::layout_hash(layout),
             durability: 0,
+            address: None,
             incarnation,
             boot,
             resend,

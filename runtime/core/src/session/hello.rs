@@ -29,6 +29,8 @@ pub struct Hello {
     pub layout: u64,
     /// Of a node: [`Config::durability`](crate::host::Config::durability). Else 0.
     pub durability: u64,
+    /// Of a node: the [`address_hash`] of where it takes itself to be. Else 0.
+    pub at: u64,
     /// Who says so.
     pub from: Who,
     /// The node that it means to reach.
@@ -100,6 +102,8 @@ pub enum Refusal {
     Durability,
     /// The deployment has no such node now.
     Absent,
+    /// The deployment has the node at another address now.
+    Moved,
     /// The client's session was forgotten: what it had asked may have been done or not.
     Forgotten,
 }
@@ -151,6 +155,10 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Absent => f.write_str(
                 "the deployment has no such node now: `anabranch member add` lets it in; if it was removed, stop it",
+            ),
+            Refusal::Moved => f.write_str(
+                "`anabranch member` has given the node another address: stop this process, or, if it is the one at the new place, write that \
+                 address into its deployment file",
             ),
             Refusal::Forgotten => f.write_str(
                 "this client was away for a minute, or did not read its answers, and its session was forgotten: it begins another one",
@@ -210,9 +218,9 @@ impl Hello {
             self.received,
         ]);
         self.version.encode(&mut bytes);
-        // So greetings under group commit are those of earlier versions.
-        if self.durability != 0 {
-            bytes.extend(self.durability.to_le_bytes());
+        // So greetings of clients are those of earlier versions.
+        if (self.durability, self.at) != (0, 0) {
+            bytes.extend(words(&[self.durability, self.at]));
         }
         bytes
     }
@@ -229,15 +237,16 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Who::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let durability = match rest.rest() {
-            [] => 0,
-            word => Some(u64::from_le_bytes(word.try_into().ok()?)).filter(|n| *n != 0)?,
+        let [durability, at] = match rest.rest() {
+            [] => [0, 0],
+            words => unwords(words).filter(|words| *words != [0, 0])?,
         };
         Some(Hello {
             deployment,
             version,
             layout,
             durability,
+            at,
             from,
             to,
             incarnation,
@@ -285,6 +294,7 @@ impl Refusal {
             Refusal::Durability => (13, 0, 0),
             Refusal::Absent => (14, 0, 0),
             Refusal::Forgotten => (15, 0, 0),
+            Refusal::Moved => (16, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -311,6 +321,7 @@ impl Refusal {
             Some([13, ..]) => Refusal::Durability,
             Some([14, ..]) => Refusal::Absent,
             Some([15, ..]) => Refusal::Forgotten,
+            Some([16, ..]) => Refusal::Moved,
             Some([11, kind, who]) => Who::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }
@@ -325,6 +336,13 @@ fn unwords<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
     let (words, rest) = bytes.as_chunks::<8>();
     let words: [[u8; 8]; N] = words.try_into().ok()?;
     rest.is_empty().then(|| words.map(u64::from_le_bytes))
+}
+
+/// An address as a number, for handshakes.
+pub fn address_hash(address: std::net::SocketAddr) -> u64 {
+    let mut hasher = crate::data::StableHasher::new(2);
+    address.to_string().bytes().for_each(|byte| hasher.word(byte.into()));
+    hasher.finish()
 }
 
 /// A layout's hash, for handshakes.

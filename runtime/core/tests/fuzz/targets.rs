@@ -188,6 +188,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
         },
         layout: dice.number(),
         durability: dice.number(),
+        at: dice.number(),
         from,
         to: dice.word() as u32,
         incarnation: dice.number(),

@@ -26,6 +26,7 @@ impl<S: Sock> Client<S> {
                         version: self.version.clone(),
                         layout: self.layout_hash,
                         durability: 0,
+                        at: 0,
                         from: Who::Client(self.session),
                         to: node as u32,
                         incarnation: 0,
