@@ -54,7 +54,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         ),
         None => (
             args.deployment.clone(),
-            Report::new(args.format, &deployment, &deployment.first_nodes()),
+            Report::new(args.format, &deployment, &deployment.present_nodes()),
             Supervised::new(protocol, deployment, options),
         ),
     };

@@ -122,8 +122,12 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
                 }
                 false => "",
             };
+            let silent = match checked.silent.len() {
+                0 => String::new(),
+                rules => format!("; of its rules {rules} never gave anything"),
+            };
             return Ok(format!(
-                "Compared with `{}` when it was written: {}{but}{order}.",
+                "Compared with `{}` when it was written: {}{silent}{but}{order}.",
                 base.name,
                 checked.covered()
             ));

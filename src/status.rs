@@ -197,11 +197,17 @@ enum State {
     Down(String),
 }
 
-/// Without nodes that have left or not joined yet, as others know.
+/// Without nodes that have left or not joined yet, as others know. A role that has no others is shown as it is: nothing works then.
 fn present(mut rows: Vec<Row>) -> Vec<Row> {
     let absent = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.absent);
     let absent: BTreeSet<String> = absent.cloned().collect();
-    rows.retain(|row| !absent.contains(&row.name));
+    let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
+    let manned: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
+    for row in rows.iter_mut().filter(|row| !manned.contains(&role(row))) {
+        row.state =
+            State::Down("its seat is empty, and so are all of its role: `anabranch member add` one".into());
+    }
+    rows.retain(|row| !absent.contains(&row.name) || !manned.contains(&role(row)));
     rows
 }
 
@@ -393,6 +399,9 @@ mod tests {
         let rows = present(vec![one, up("b.0", &[]), gone]);
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
+        // Unless it was the last one.
+        let rows = present(vec![rows.into_iter().next().expect("a.0"), up("b.1", &[])]);
+        assert!(!is_well(&rows, &troubles(&rows, &BTreeMap::new())));
     }
 
     #[test]

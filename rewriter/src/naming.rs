@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `sends` | the rules send one message, or answer one request in one way |
 //! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all; the event of a block merges no matches that its rules count or draw for, and leaves ids their routing |
-//! | `alike` | rules that feed one event end in the same broadcast, if in any |
+//! | `alike` | rules that feed one event end in the same broadcast, if in any; of their answers none has to come first, which a later cut could not see any more |
 //!
 //! What the prefix of an `on` block draws belongs to all its rules, and so does what they calculate from it: without a value for
 //! that, none of them does anything. So there the prefix becomes the event, with all that it
@@ -25,7 +25,7 @@
 //! of the body is in its columns.
 
 use crate::analysis::{Against, sides, walk};
-use crate::obligations::Deeds;
+use crate::obligations::{Deeds, commute};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_dsl::fresh::Names;
@@ -119,7 +119,21 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
                 .here("named together with rules from elsewhere")
                 .help("name it by itself: `rules = [..]`"));
         }
-        None => rewrite(p, role, &rules, &wanted.event)?,
+        None => {
+            let named = rewrite(p, role, &rules, &wanted.event)?;
+            let answers = || {
+                rules.iter().filter(|id| deeds[id.index()].answers.is_some()).map(|id| &p.rules[id.index()])
+            };
+            let mut pairs =
+                answers().enumerate().flat_map(|(i, rule)| answers().take(i).map(move |rival| (rule, rival)));
+            if let Some((rule, rival)) = pairs.find(|(rule, rival)| !commute(p, rule, rival)) {
+                return Err(Against::new("alike", rule.place, "two rules may answer one request differently, and the first answer counts")
+                    .here("one rule for both would hide that from later cuts")
+                    .label(rival.place, "the other one")
+                    .help("let what remembers the request be gone once it is answered, or name each by itself: `rules = [..]`"));
+            }
+            named
+        }
     };
     let item = |name| Item { rewrite: NAME, name };
     let established = [

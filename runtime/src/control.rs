@@ -168,9 +168,21 @@ impl Control {
     }
 
     /// Lets a node be at another address from now on, or nowhere: see [`Survey::change`](crate::members::Survey::change).
-    pub fn seat(&mut self, node: NodeIndex, address: Option<SocketAddr>) -> Result<(), AskError> {
+    /// Declined if the node that `stays` has left.
+    pub fn seat(
+        &mut self,
+        node: NodeIndex,
+        address: Option<SocketAddr>,
+        stays: Option<NodeIndex>,
+    ) -> Result<(), AskError> {
         let address = address.map_or("-".to_string(), |address| address.to_string());
-        self.ask(&format!("seat {} {address}", node.0)).map(drop)
+        let stays = stays.map_or(String::new(), |stays| format!(" {}", stays.0));
+        self.ask(&format!("seat {} {address}{stays}", node.0)).map(drop)
+    }
+
+    /// Has the node write to its disk, which changes nothing.
+    pub fn probe(&mut self) -> Result<(), AskError> {
+        self.ask("probe").map(drop)
     }
 
     /// Gives the answer, and whether there is more of it.

@@ -126,7 +126,7 @@ impl Cluster {
         options: LaunchOptions,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Cluster, StartError> {
-        let all = deployment.first_nodes();
+        let all = deployment.present_nodes();
         let mut cluster = Cluster::new(protocol, deployment, options, &all)?;
         for &node in &all {
             cluster.start(node);
@@ -148,10 +148,12 @@ impl Cluster {
         }
         let layout = deployment.layout();
         let seats = (0..layout.nodes()).map(|i| layout.seat(NodeIndex(i)).expect("a node of the layout"));
-        // Nobody needs to know where a node is before it joins.
+        // Nobody needs to know where a node is before it joins, or after it has left.
+        let present = deployment.present_nodes();
         let given = |seat| {
             let address = start::address_of(&deployment, &layout, seat);
-            (address.port() != 0 || deployment.is_spare(layout.index(seat))).then_some(address)
+            let node = layout.index(seat);
+            (address.port() != 0 || deployment.is_spare(node) || !present.contains(&node)).then_some(address)
         };
         let addresses = seats.clone().map(given).collect();
         let slot =

@@ -40,7 +40,7 @@ impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ChangeError::Impossible(why) => f.write_str(why),
-            ChangeError::Unheard(error) => write!(f, "no node could be told: {error}"),
+            ChangeError::Unheard(error) => write!(f, "no node took the change: {error}"),
             ChangeError::Pending => f.write_str(
                 "no node knows of the change yet, which may still be made\n  help: keep the node running, mend what `status` says, and run \
                  this again. A node that speculates leaves once its last changes are certain",
@@ -124,6 +124,28 @@ impl<'a> Survey<'a> {
         !troubled(DISK) && 2 * others.iter().filter(|other| troubled(&other.node)).count() <= others.len()
     }
 
+    /// Whether a node's disk takes a write, which one that has nothing to do does not know. If not, it counts as out of reach.
+    fn writes(&mut self, node: NodeIndex) -> bool {
+        if let Some(Ok((control, _))) = self.answers.get_mut(&node)
+            && let Err(error) = control.probe()
+        {
+            self.answers.insert(node, Err(error));
+        }
+        self.runs(node)
+    }
+
+    /// The others that are out of reach.
+    fn away(&self, node: NodeIndex) -> Vec<NodeIndex> {
+        self.present().filter(|&other| other != node && !self.runs(other)).collect()
+    }
+
+    fn alone(&self, node: NodeIndex) -> String {
+        let name = self.deployment.node_name(node);
+        format!(
+            "{name} stays: no other node of its role works and can be reached\n  help: mend what `status` says"
+        )
+    }
+
     /// The others that do what a node does.
     fn fellows(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let layout = self.deployment.layout();
@@ -173,10 +195,8 @@ impl<'a> Survey<'a> {
         patience: Duration,
     ) -> Result<Vec<NodeIndex>, ChangeError> {
         self.check(node, change)?;
-        let mut late: Vec<NodeIndex> =
-            self.present().filter(|&other| other != node && !self.runs(other)).collect();
         if self.is_done(node, change) {
-            return Ok(late);
+            return Ok(self.away(node));
         }
         let address = match change {
             Change::Add(address) | Change::Move(address) => Some(address),
@@ -185,35 +205,34 @@ impl<'a> Survey<'a> {
         // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];
-        let deciders: Vec<NodeIndex> = match change {
-            Change::Remove if retires => [node]
-                .into_iter()
-                .chain(self.present().filter(|&other| other != node && speculates[other.0 as usize]))
-                .collect(),
-            // To keep the change it needs its disk: so it shows that it can go on alone.
-            Change::Remove => {
-                self.fellows(node).into_iter().filter(|&other| self.works(other, node)).collect()
-            }
-            _ => self.present().filter(|&other| other != node).collect(),
-        };
+        let fellows = self.fellows(node);
+        let mut stays = None;
+        if change == Change::Remove {
+            stays = fellows.iter().copied().find(|&other| self.works(other, node) && self.writes(other));
+            stays.ok_or_else(|| ChangeError::Impossible(self.alone(node)))?;
+        }
+        let mut deciders: Vec<NodeIndex> = self.present().filter(|&other| other != node).collect();
+        if retires {
+            deciders.retain(|other| speculates[other.0 as usize]);
+            deciders.insert(0, node);
+        } else {
+            // Two commands about one role turn to the same node, which takes them one after the other.
+            deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
+        }
         let mut told = Err(AskError::Declined("none that can decide it is within reach".into()));
         for decider in deciders {
-            let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
-            told = control.seat(node, address);
-            // It is asked once more: one that cannot keep the change, on a full disk, has ended by then and told nobody.
-            if decider != node {
-                told = told.and_then(|()| control.directory()).map(drop);
+            // One whose disk hangs would make the change whenever that is over.
+            if !self.writes(decider) {
+                continue;
             }
-            match told {
-                Ok(()) => break,
-                Err(AskError::Declined(_)) => {}
-                // Its answer may yet come, in the place of the next one.
-                Err(_) => {
-                    self.answers.remove(&decider);
-                    late.extend((decider != node).then_some(decider));
-                }
+            let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
+            told = control.seat(node, address, stays);
+            // Of those that speculate only some can decide it.
+            if told.is_ok() || !retires {
+                break;
             }
         }
+        let mut late = self.away(node);
         told.map_err(|error| match error {
             AskError::Declined(why) => ChangeError::Unheard(why),
             _ => ChangeError::Pending,
@@ -297,9 +316,7 @@ impl<'a> Survey<'a> {
             .any(|peer| peer.node == name && peer.connected && peer.silent_ms < ANSWER.as_millis() as u64);
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
-                Err(format!(
-                    "{name} stays: no other node of its role works and can be reached\n  help: mend what `status` says"
-                ))
+                Err(self.alone(node))
             }
             // Only the protocol knows who is needed.
             Change::Move(_) if self.runs(node) || heard => Err(format!(

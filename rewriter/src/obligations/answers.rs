@@ -47,7 +47,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                 Some(there) => ordered(c, (id, run), (other, *there)),
                 None => run.ticks == Ticks::Own,
             };
-            if keeps || alike(rule, rival) || follows(p, rule) && follows(p, rival) {
+            if keeps || equal(p, rule, rival) {
                 continue;
             }
             if at_once(p, rule, rival) {
@@ -64,7 +64,9 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             )
             .here("answers later than in the original, or from another node")
             .label(rival.place, "this answer may then be the first")
-            .help("name an event that carries the answer, and reply in one rule; or let what remembers the request be gone once it is answered"));
+            .help(
+                "let what remembers the request be gone once it is answered, or leave both rules on one node",
+            ));
         }
         if ordered(c, (id, run), (id, run))
             || alike(rule, rule)
@@ -91,6 +93,15 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
         out.push(Assumption::Other("functions that rules call make up no `Req`".into()));
     }
     Ok(out)
+}
+
+fn equal(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
+    alike(rule, rival) || follows(p, rule) && follows(p, rival)
+}
+
+/// Whether it cannot matter which of two rules answers a request first.
+pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
+    equal(p, rule, rival) || at_once(p, rule, rival)
 }
 
 /// Whether the answers of two rules to one request leave in the order in which they left before.

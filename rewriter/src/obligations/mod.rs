@@ -37,6 +37,7 @@
 mod answers;
 mod deeds;
 
+pub(crate) use answers::commute;
 pub(crate) use deeds::{Deeds, functions};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};

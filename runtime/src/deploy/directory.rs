@@ -23,9 +23,13 @@ impl Deployment {
         })
     }
 
-    /// The nodes with which the deployment begins.
-    pub fn first_nodes(&self) -> Vec<NodeIndex> {
-        (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !self.is_spare(node)).collect()
+    /// The nodes that there are, as far as this machine knows: at first those that are not spare.
+    pub fn present_nodes(&self) -> Vec<NodeIndex> {
+        // What cannot be read is told by the nodes that keep it.
+        let known = self.directory().ok();
+        let absent =
+            |node: NodeIndex| known.as_ref().map_or(self.is_spare(node), |known| known.is_absent(node.0));
+        (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !absent(node)).collect()
     }
 
     /// What is known on this machine of the [directory](anabranch_core::session::directory). Fails if the data folder cannot be
@@ -97,6 +101,13 @@ pub(crate) struct DirectoryFile {
 impl DirectoryFile {
     /// Writes it, durably when this returns. Readers see the old one or the new one.
     pub fn keep(&self, directory: &Directory) -> io::Result<()> {
+        let named = |error: io::Error| {
+            io::Error::new(error.kind(), format!("{} cannot be written: {error}", self.path.display()))
+        };
+        self.write(directory).map_err(named)
+    }
+
+    fn write(&self, directory: &Directory) -> io::Result<()> {
         let new = self.path.with_extension("directory.new");
         let mut text = String::new();
         for line in directory.changes().to_string().lines() {

@@ -27,7 +27,20 @@ impl Driver {
         match words[..] {
             ["stats"] => tell(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
             ["directory"] => tell(0, self.host.directory().to_string().as_bytes()),
-            ["seat", node, address] => self.seat(node, address),
+            ["seat", _, _, stays] if stays.parse().is_ok_and(|stays| self.host.is_left(stays)) => {
+                tell(2, b"the node that was to go on in its place has left meanwhile")
+            }
+            ["seat", node, address, ..] => self.seat(node, address),
+            ["probe"] => match self
+                .host
+                .outside
+                .directory
+                .as_ref()
+                .map_or(Ok(()), |file| file.keep(self.host.directory()))
+            {
+                Ok(()) => tell(0, b""),
+                Err(error) => tell(2, error.to_string().as_bytes()),
+            },
             ["rows", name, skip, shape, how] => {
                 self.rows(name, skip.parse().unwrap_or(0), shape, how == "brief")
             }

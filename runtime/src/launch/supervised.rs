@@ -36,7 +36,7 @@ impl Supervised {
         deployment: Deployment,
         options: LaunchOptions,
     ) -> Result<Supervised, StartError> {
-        let all = deployment.first_nodes();
+        let all = deployment.present_nodes();
         let cluster = Cluster::new(protocol, deployment, options, &all)?;
         let mut groups = groups(&cluster);
         groups.retain(|group| all.contains(&group[0]));

@@ -77,7 +77,7 @@ fn other_versions_are_named() {
 fn some_instances_join_later() {
     let deployment = parse(&GOOD.replace("instances = 2", "instances = 2\nspare = 1")).expect("good");
     assert!(deployment.is_spare(NodeIndex(2)));
-    assert_eq!(deployment.first_nodes(), [NodeIndex(0), NodeIndex(1)]);
+    assert_eq!(deployment.present_nodes(), [NodeIndex(0), NodeIndex(1)]);
     assert_eq!(deployment.layout().nodes(), 3, "they have their seats");
     check(
         "instances = 1",

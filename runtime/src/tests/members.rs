@@ -172,3 +172,17 @@ fn a_node_moves_when_it_is_down_and_does_not_come_back_where_it_was() {
         front.stats().expect("it runs").counters.refused_reason.contains("another address")
     });
 }
+
+/// Each has seen the other one there.
+#[test]
+fn of_two_removals_at_once_one_node_stays() {
+    let (protocol, deployment) = spare();
+    let cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
+    let [one, other] = [(); 2].map(|()| Survey::take(protocol.as_ref(), cluster.deployment()));
+    let mut front = crate::control::Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
+        .expect("it runs");
+    one.change(NodeIndex(1), Change::Remove, PATIENCE).expect("leaves");
+    assert!(front.seat(NodeIndex(2), None, Some(NodeIndex(1))).is_err());
+    assert!(other.change(NodeIndex(2), Change::Remove, PATIENCE).is_err());
+    assert!(!front.directory().expect("it runs").is_absent(2));
+}

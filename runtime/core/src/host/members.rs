@@ -45,6 +45,13 @@ impl<O: Outside> Host<O> {
         Ok(())
     }
 
+    /// Whether a seat is empty, or will be from the next round on.
+    pub fn is_left(&self, node: u32) -> bool {
+        let mut directory = self.config.directory.clone();
+        directory.merge(&self.news);
+        directory.is_absent(node)
+    }
+
     /// Whether it has met all nodes that there are.
     pub(super) fn has_met_all(&self) -> bool {
         let me = self.config.me as usize;
