@@ -152,9 +152,9 @@ mod tests {
         check(&probe("/ready"), &turns(true, 60_000), "503 its disk hangs");
         check(
             &probe("/live"),
-            &Look::Stuck(Duration::from_secs(11)),
+            &Look::Stuck(Duration::from_secs(11), Box::default()),
             "503 the node has done nothing for 11 s",
         );
-        check(&probe("/metrics"), &Look::Stuck(Duration::from_secs(11)), "503");
+        check(&probe("/metrics"), &Look::Stuck(Duration::from_secs(11), Box::default()), "503");
     }
 }
