@@ -108,7 +108,7 @@ reply look(r, 1) <~ look(r, v), held(v); reply look(r, 0) <~ look(r, v), !held(v
     assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
     against(
         &sends(&told).replace("after 10s", "every 10s"),
-        &["held", "look", "told#1"],
+        &["held", "look", "told#0"],
         "clock",
         "told(v) @",
     );
