@@ -184,9 +184,7 @@ impl Deployment {
 
     /// The name as a number: nodes and clients of different deployments do not talk.
     pub(crate) fn id(&self) -> u64 {
-        let mut hasher = anabranch_core::data::StableHasher::new(3);
-        self.name.bytes().for_each(|byte| hasher.word(byte.into()));
-        hasher.finish()
+        anabranch_core::data::StableHasher::of_text(3, &self.name)
     }
 
     /// Why no node may be at an address, if none may.

@@ -119,10 +119,16 @@ impl fmt::Display for StoreError {
                  the protocol bears other instances, remove the lines of `{role}` from {}",
                 list.display()
             ),
+            StoreError::Superseded { node, by, folder } if by == anabranch_core::host::DEPLOYMENT => write!(
+                f,
+                "{} may not be its last folder: the node was moved or removed by `anabranch member`. If it is to run here again, and has run \
+                 nowhere else since, remove the file `{SUPERSEDED}` in it; if it has, fetch that folder, or run `anabranch replace DEPLOYMENT {node}`",
+                folder.display()
+            ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
-                "{} is not its last folder: {by} has met a life of the node that is not in it, and what that one promised is missing here; \
-                 or the node was moved or removed by `anabranch member`, and is not to run here. Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
+                "{} is not its last folder: {by} has met a life of the node that is not in it, and what that one promised is missing here. \
+                 Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
                  remove the file `{SUPERSEDED}` in it",
                 folder.display()
             ),

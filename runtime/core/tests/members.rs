@@ -161,6 +161,23 @@ fn two_who_decide_at_once_agree_in_the_end() {
     assert!(town.host(FRONT).change(4, at(1)).is_err(), "there are four seats");
 }
 
+/// Whichever address is the greater, and however many changes the one who was away has made.
+#[test]
+fn a_change_that_few_have_heard_of_does_not_undo_a_later_one() {
+    let mut town = spread();
+    town.kill(1);
+    town.clients.clear();
+    town.part(FRONT, 2);
+    for (told, port) in [(2, 8), (2, 9), (FRONT, 1)] {
+        town.host(told).change(1, at(port)).expect("it is there");
+        town.pass(100);
+    }
+    assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1), at(9)]);
+    town.apart.clear();
+    town.pass(2500);
+    assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1); 2]);
+}
+
 /// A machine is gone for good: clients no longer wait for it.
 #[test]
 fn clients_forget_who_has_left() {

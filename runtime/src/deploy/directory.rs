@@ -125,9 +125,7 @@ impl DirectoryFile {
 
 /// The first line of a file with these others. A wrong entry would be passed on to all nodes.
 fn sum(text: &str) -> String {
-    let mut hasher = StableHasher::new(4);
-    text.bytes().for_each(|byte| hasher.word(byte.into()));
-    format!("# {:016x}", hasher.finish())
+    format!("# {:016x}", StableHasher::of_text(4, text))
 }
 
 /// Puts nodes where the directory says that they are, in a list of addresses by number.

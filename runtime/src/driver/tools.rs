@@ -27,7 +27,9 @@ impl Driver {
         match words[..] {
             ["stats"] => tell(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
             ["directory"] => tell(0, self.host.directory().to_string().as_bytes()),
-            ["seat", _, _, stays] if stays.parse().is_ok_and(|stays| self.host.is_left(stays)) => {
+            ["seat", _, _, stays]
+                if stays.parse().is_ok_and(|stays| self.host.next_directory().is_absent(stays)) =>
+            {
                 tell(2, b"the node that was to go on in its place has left meanwhile")
             }
             ["seat", node, address, ..] => self.seat(node, address),

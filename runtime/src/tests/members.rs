@@ -87,7 +87,7 @@ fn a_data_folder_keeps_who_has_moved() {
     let free = TcpListener::bind("127.0.0.1:0").expect("bind").local_addr().expect("address");
     let mut known = deployment.directory().expect("only the file");
     assert!(known.is_absent(3) && known.changes().is_empty());
-    known.set(2, Some(free), 1);
+    known.set(2, Some(free), 1, 0);
 
     deployment = deployment.durable_in(&folder);
     let seat = deployment.find_seat("back.0").expect("a seat");

@@ -14,6 +14,12 @@ impl StableHasher {
     pub fn new(seed: u64) -> StableHasher {
         StableHasher { state: seed ^ 0x9e37_79b9_7f4a_7c15 }
     }
+    /// The hash of a text.
+    pub fn of_text(seed: u64, text: &str) -> u64 {
+        let mut hasher = StableHasher::new(seed);
+        text.bytes().for_each(|byte| hasher.word(byte.into()));
+        hasher.finish()
+    }
     /// Feeds one word.
     #[inline]
     pub fn word(&mut self, word: u64) {

@@ -370,9 +370,8 @@ impl<O: Outside> Host<O> {
     /// Nobody will have this seat whose node's log ended there.
     fn vacate(&mut self, node: u32, ends: Vec<(u64, u64)>) {
         let incarnation = ends.last().map_or(0, |(last, _)| *last);
-        let mut directory = self.config.directory.clone();
-        directory.merge(&self.news);
-        directory.leave(node, incarnation, ends);
+        let mut directory = self.next_directory();
+        directory.leave(node, incarnation, ends, self.clock_ms);
         self.news.merge(&directory.changes());
     }
 

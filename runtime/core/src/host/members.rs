@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Who supersedes a node whose seat was changed.
-pub(super) const DEPLOYMENT: &str = "the deployment";
+pub const DEPLOYMENT: &str = "the deployment";
 
 impl<O: Outside> Host<O> {
     /// Which seats are empty, and where nodes are that have moved.
@@ -35,21 +35,20 @@ impl<O: Outside> Host<O> {
             return self.retire(node);
         }
         let incarnation = if node == self.config.me { self.config.incarnation } else { peer.incarnation };
-        let mut directory = self.config.directory.clone();
-        directory.merge(&self.news);
+        let mut directory = self.next_directory();
         let now_at = directory.entry(node).map(|entry| entry.address);
         if now_at != Some(address) {
-            directory.set(node, address, incarnation);
+            directory.set(node, address, incarnation, self.clock_ms);
             self.news.merge(&directory.changes());
         }
         Ok(())
     }
 
-    /// Whether a seat is empty, or will be from the next round on.
-    pub fn is_left(&self, node: u32) -> bool {
+    /// The directory as it will be from the next round on.
+    pub fn next_directory(&self) -> Directory {
         let mut directory = self.config.directory.clone();
         directory.merge(&self.news);
-        directory.is_absent(node)
+        directory
     }
 
     /// Whether it has met all nodes that there are.

@@ -36,6 +36,7 @@ mod trace;
 pub use arbiter::Breach;
 pub use conn::Sock;
 pub use counters::Counters;
+pub use members::DEPLOYMENT;
 pub use speculate::Speculates;
 pub use trace::{Input, Span};
 
@@ -891,8 +892,9 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
         match self {
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
             Exit::GivenUp { by } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
-            Exit::Superseded { by } if by == members::DEPLOYMENT => f.write_str(
-                "this node was removed, or goes on at another address (`anabranch member`): stop whatever starts it here again",
+            Exit::Superseded { by } if by == DEPLOYMENT => f.write_str(
+                "this node was removed, or goes on at another address (`anabranch member`): stop whatever starts it here again. If it is to \
+                 take a seat that another node had before, run `anabranch replace` for it first",
             ),
             Exit::Superseded { by } => {
                 write!(

@@ -4,6 +4,9 @@
 //! empty, leaves, or moves to another machine. Every change has a version of its own for each seat, and the newest counts. So it does
 //! not matter in which order, by which way or how often changes arrive: all who have heard of the same ones agree.
 //!
+//! A version is the time of its change, or one more than the version before if that is more (a hybrid logical clock, Kulkarni et al. 2014).
+//! A count would not do: a change that only one node heard of before it went down would compete with a later one that the others made without it.
+//!
 //! It has one form, text, on the wire, on disks and for tools: a line for each seat that was ever changed, with its number, version,
 //! first incarnation, address or `-`, and where logs ended of nodes that had the seat, if others may rest on them.
 
@@ -59,16 +62,17 @@ impl Directory {
     }
 
     /// Changes a seat. `incarnation` is the last that was met there: if the seat had a node, that one's time is over.
-    pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64) {
+    pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
         let nobody = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
         let old = self.entry(seat).unwrap_or(nobody);
         let since = if self.is_absent(seat) { old.since } else { old.since.max(incarnation + 1) };
-        self.entries.insert(seat, Entry { version: old.version + 1, since, address, ends: old.ends });
+        let version = old.version.saturating_add(1).max(clock_ms);
+        self.entries.insert(seat, Entry { version, since, address, ends: old.ends });
     }
 
     /// The same for a node that leaves, whose log ended there.
-    pub fn leave(&mut self, seat: u32, incarnation: u64, ends: Vec<(u64, u64)>) {
-        self.set(seat, None, incarnation);
+    pub fn leave(&mut self, seat: u32, incarnation: u64, ends: Vec<(u64, u64)>, clock_ms: u64) {
+        self.set(seat, None, incarnation, clock_ms);
         self.entries.entry(seat).and_modify(|entry| entry.ends = ends);
     }
 
@@ -163,11 +167,11 @@ mod tests {
     /// Three changes, in two of which somebody else decided at the same time.
     fn changes() -> Vec<Directory> {
         let mut base = Directory::without([3]);
-        base.set(3, at(1), 0);
+        base.set(3, at(1), 0, 0);
         let (mut one, mut other, mut third) = (base.clone(), base.clone(), base.clone());
-        one.set(1, None, 5);
-        other.set(1, at(2), 6);
-        third.leave(3, 9, vec![(4, 7), (9, 12)]);
+        one.set(1, None, 5, 0);
+        other.set(1, at(2), 6, 0);
+        third.leave(3, 9, vec![(4, 7), (9, 12)], 0);
         vec![base, one, other, third]
     }
 
@@ -193,13 +197,23 @@ mod tests {
     }
 
     #[test]
+    fn a_change_follows_those_that_it_knows_whatever_the_clock_says() {
+        let mut first = Directory::default();
+        first.set(1, at(2), 1, 9000);
+        let mut second = first.clone();
+        second.set(1, at(1), 1, 1000);
+        first.merge(&second);
+        assert_eq!(first.address(1), at(1));
+    }
+
+    #[test]
     fn a_seat_that_was_empty_is_anybodys() {
         let mut directory = Directory::without([2]);
         assert!(directory.is_absent(2) && directory.changes().is_empty());
-        directory.set(2, at(1), 0);
+        directory.set(2, at(1), 0, 0);
         assert_eq!((directory.since(2), directory.address(2)), (0, at(1)));
-        directory.set(2, None, 4);
-        directory.set(2, at(3), 0);
+        directory.set(2, None, 4, 0);
+        directory.set(2, at(3), 0, 0);
         assert_eq!((directory.since(2), directory.address(2)), (5, at(3)), "not that of whoever left");
     }
 

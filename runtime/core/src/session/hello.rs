@@ -340,9 +340,7 @@ fn unwords<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 
 /// An address as a number, for handshakes.
 pub fn address_hash(address: std::net::SocketAddr) -> u64 {
-    let mut hasher = crate::data::StableHasher::new(2);
-    address.to_string().bytes().for_each(|byte| hasher.word(byte.into()));
-    hasher.finish()
+    crate::data::StableHasher::of_text(2, &address.to_string())
 }
 
 /// A layout's hash, for handshakes.
