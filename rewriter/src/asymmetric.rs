@@ -121,7 +121,7 @@ fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
 
 /// What crosses does so in the first tick of a macro-step.
 fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
-    let events = units::first_tick(s, |events, id| first(s, events, id));
+    let events = units::first_tick(s.p, s.role, |events, id| first(s, events, id));
     for c in s.crossings.iter().filter(|c| c.to != s.up) {
         let rules = c.rules.iter().map(|id| s.rule(*id));
         let edges: Vec<&[Literal]> = rules
@@ -157,7 +157,7 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
 fn first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
     let rule = s.rule(id);
     let edge = || rule.body.iter().any(|l| first_edge(s, events, id, std::slice::from_ref(l)));
-    units::driven(s, events, id) || matches!(rule.head, Head::Now { .. }) && edge()
+    units::driven(s.p, events, id) || matches!(rule.head, Head::Now { .. }) && edge()
 }
 
 /// An edge that only first ticks can bring. What it reads grows in first ticks alone: deletions make nothing true that
@@ -185,7 +185,7 @@ fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Li
             let rule = s.rule(id);
             if view {
                 todo.extend(walk::body_mentions(&rule.body).iter().map(|m| m.rel));
-            } else if !matches!(rule.head, Head::Delete { .. }) && !units::driven(s, events, id) {
+            } else if !matches!(rule.head, Head::Delete { .. }) && !units::driven(s.p, events, id) {
                 return false;
             }
         }

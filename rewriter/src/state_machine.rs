@@ -75,7 +75,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
     let Some(deferring) = moved.iter().find(defers) else {
         return Ok("the part defers nothing");
     };
-    let first = units::first_tick(s, |events, id| units::driven(s, events, id));
+    let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
     let late =
         s.crossings.iter().find(|c| c.to == Side::Moves && !(c.way == Way::Event && first.contains(&c.rel)));
     let Some(late) = late else {

@@ -467,11 +467,7 @@ pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
 /// What a rule writes, if it has no event and needs rows of these relations only.
 pub fn unprompted(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
     let Head::Now { rel, .. } = &rule.head else { return None };
-    let holds = |m: &walk::Mention<'_>| {
-        !m.drives(p)
-            && (initial.contains(&m.rel) || !matches!(m.form, walk::Form::Atom { negated: false, .. }))
-    };
-    walk::mentions(rule).iter().all(holds).then_some(*rel)
+    walk::mentions(rule).iter().all(|m| !m.drives(p) && m.may_hold(initial)).then_some(*rel)
 }
 
 /// Relations that may change in a node's first tick though it takes nothing: tables with such rules, and what holds as long as their rows do.

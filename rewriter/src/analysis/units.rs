@@ -3,7 +3,7 @@
 use super::against::Against;
 use super::sides::{Sides, Way, local_head};
 use super::walk;
-use anabranch_dsl::ir::{Head, RelId, RelationKind, RuleId};
+use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RoleId, RuleId};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
@@ -40,30 +40,32 @@ pub fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
 }
 
 /// Whether a rule takes effect at once and has one of these events.
-pub fn driven(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
-    let rule = s.rule(id);
+pub fn driven(p: &Protocol, events: &BTreeSet<RelId>, id: RuleId) -> bool {
+    let rule = &p.rules[id.index()];
     matches!(rule.head, Head::Now { .. })
-        && walk::mentions(rule).iter().any(|m| m.drives(s.p) && events.contains(&m.rel))
+        && walk::mentions(rule).iter().any(|m| m.drives(p) && events.contains(&m.rel))
 }
 
 /// Events that hold only in the first tick of a macro-step: inputs, timers, and those of which each rule is `right`, given
 /// the events known so far.
-pub fn first_tick(s: &Sides<'_>, right: impl Fn(&BTreeSet<RelId>, RuleId) -> bool) -> BTreeSet<RelId> {
+pub fn first_tick(
+    p: &Protocol,
+    role: RoleId,
+    right: impl Fn(&BTreeSet<RelId>, RuleId) -> bool,
+) -> BTreeSet<RelId> {
     let input = |r: &RelId| {
         matches!(
-            s.relation(*r).kind,
+            p.relation(*r).kind,
             RelationKind::Message | RelationKind::Request(_) | RelationKind::Timer(_)
         )
     };
-    let mut out: BTreeSet<RelId> = s.relations.keys().copied().filter(input).collect();
+    let own = || (0..p.relations.len() as u32).map(RelId).filter(|r| p.relation(*r).role == Some(role));
+    let mut out: BTreeSet<RelId> = own().filter(input).collect();
     loop {
-        let more: Vec<RelId> = s
-            .relations
-            .keys()
-            .copied()
-            .filter(|r| !out.contains(r) && matches!(s.relation(*r).kind, RelationKind::Event))
+        let more: Vec<RelId> = own()
+            .filter(|r| !out.contains(r) && matches!(p.relation(*r).kind, RelationKind::Event))
             .filter(|r| {
-                let rules = walk::writers(s.p, *r);
+                let rules = walk::writers(p, *r);
                 !rules.is_empty() && rules.iter().all(|id| right(&out, *id))
             })
             .collect();

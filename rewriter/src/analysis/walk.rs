@@ -46,6 +46,11 @@ impl Mention<'_> {
             Form::Atom { .. } => p.relation(self.rel).is_event(),
         }
     }
+
+    /// Whether this may hold while only these relations have rows.
+    pub fn may_hold(&self, filled: &std::collections::BTreeSet<RelId>) -> bool {
+        filled.contains(&self.rel) || !matches!(self.form, Form::Atom { negated: false, .. })
+    }
 }
 
 /// All relations that a body reads, in order; look-ups inside its expressions too.

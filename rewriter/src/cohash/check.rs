@@ -10,7 +10,7 @@ use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::check::walk::{is_fresh, vars};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    Expr, Head, Literal, Place, Protocol, RelId, RelationKind, Routing, Rule, RuleId, Version,
+    Expr, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,12 +90,7 @@ pub(crate) fn check(
 /// Checks that what meets lies together.
 pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justification, Box<Refusal>> {
     whole(uses)?;
-    inputs(uses, routings)?;
-    present(uses, routings)?;
-    let mut grounds = Grounds { everywhere: uses.everywhere(), ..Grounds::default() };
-    for i in 0..uses.scopes.len() {
-        scope(uses, i, routings, &mut grounds)?;
-    }
+    let grounds = rules(uses, routings)?;
     super::ordered::check(uses, routings)?;
     // No rule reads an alarm, but each node shows its own.
     if let Some(alarm) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(|r| r.is_alarm()) {
@@ -108,6 +103,28 @@ pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justifica
         .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
     }
     Ok(justify(uses, routings, grounds))
+}
+
+fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusal>> {
+    inputs(uses, routings)?;
+    present(uses, routings)?;
+    let mut grounds = Grounds { everywhere: uses.everywhere(), ..Grounds::default() };
+    for i in 0..uses.scopes.len() {
+        scope(uses, i, routings, &mut grounds)?;
+    }
+    Ok(grounds)
+}
+
+/// Whether a role works on each key by itself, with these routings and others that follow. One that is partitioned by hand need not.
+pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> bool {
+    let mut undivided = p.clone();
+    undivided.roles[role.index()].partitioned = false;
+    let mut uses = Uses::of(&undivided, role);
+    let judge = |uses: &mut Uses<'_>, routings: &Routings| {
+        rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
+    };
+    owed(&uses).is_ok()
+        && super::infer::search(&mut uses, &super::Start { given, key: None }, judge).1.is_ok()
 }
 
 /// What no key can help.
@@ -637,6 +654,9 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
 fn fate(uses: &Uses<'_>) -> String {
     match lost(uses) {
         Some(what) => format!("{what}, so the partitions of an instance share fate"),
+        None if uses.p.role(uses.role).shares_fate => {
+            "the role shares fate already, and so do its partitions".into()
+        }
         None => "nothing that a crash takes is remembered elsewhere: partitions may restart apart".into(),
     }
 }

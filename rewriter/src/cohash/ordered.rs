@@ -1,74 +1,151 @@
 //! Item 6: streams keep what their receivers rely on.
 //!
-//! An ordered *input* is sliced: each partition takes its part of a unit, at its own time. That is right if nothing
-//! else tells the partitions apart (the receiver has no other inputs), or if the sender might as well have sent the
-//! slices one by one, since it is partitioned by the same key. In the first case nothing that leaves may say `once`: two
-//! facts of one unit that send the same would send it once in the original, and twice from two partitions. An ordered *output* becomes one stream from each
-//! partition, and nothing orders the streams among each other. That is right if outputs are held until acknowledged,
-//! or if what is streamed for a key comes from one partition and meets only itself at the receiver.
+//! An ordered *input* is sliced: each partition takes its part of a unit, at its own time. That is right if there is one
+//! stream and nothing else tells the partitions apart (the receiver has no other inputs), or if the sender might as well have
+//! sent the slices one by one, since it is partitioned by the same key. In the first case nothing that leaves may say `once`: two
+//! facts of one unit that send the same would send it once in the original, and twice from two partitions.
+//!
+//! An ordered *output* becomes one stream from each partition, and nothing orders the streams among each other. That is right in two cases:
+//! - *Nobody sees an order between keys.* Each receiver could be partitioned by the key, or is; and the sender is `held`, or nothing
+//!   but its streams reaches them.
+//! - *One node sees it, and its order counts.* The sender is `held`, has one receiver, which is not partitioned, and streams in the
+//!   first tick of a macro-step only: a unit of another partition could come before that of a second one.
+//!
+//! A role that takes a stream and sends one would pass on in any order what it got in one.
 
-use super::check::{refuse, sends};
+use super::check::{keeps_apart, refuse, sends};
 use super::uses::Uses;
+use crate::analysis::{units, walk};
 use crate::keys::{Closure, Term};
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::Refusal;
 use anabranch_dsl::ir::{AggregateFn, Head, Protocol, RelId, RelationKind, RoleId, Routing, Rule};
 
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
+    taken(uses, routings)?;
+    sent(uses, routings)?;
+    slices(uses, routings)
+}
+
+fn inputs(p: &Protocol, role: RoleId, ordered: bool) -> impl Iterator<Item = RelId> {
+    (0..p.relations.len() as u32).map(RelId).filter(move |rel| {
+        let relation = p.relation(*rel);
+        relation.role == Some(role) && is_input(relation) && relation.delivery.ordered == ordered
+    })
+}
+
+/// The rules of a role that send ordered messages, each with its message and who takes that.
+fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, RoleId)> {
+    p.rules_of(role).filter_map(|(_, rule)| {
+        let Head::Send { rel, .. } = rule.head else { return None };
+        let message = p.relation(rel);
+        (message.delivery.ordered && !message.delivery.sealed).then_some((rule, rel, message.role?))
+    })
+}
+
+fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
-    let inputs: Vec<RelId> = uses.own().filter(|rel| is_input(p.relation(*rel))).collect();
-    if let Some(stream) = inputs.iter().find(|rel| p.relation(**rel).delivery.ordered) {
-        let own = inputs.iter().find(|rel| !p.relation(**rel).delivery.ordered);
-        for input in &inputs {
-            for rule in p.rules.iter().filter(|r| sends(r, *input)) {
-                if own.is_none()
-                    || p.relation(*input).delivery.ordered && agrees(p, rule, routings.0.get(input))
-                {
-                    continue;
-                }
-                if !p.relation(*input).delivery.ordered {
-                    continue;
-                }
-                let relation = p.relation(*stream);
-                let own = p.relation(*own.expect("seen above"));
-                return Err(refuse(
-                    "ordered",
-                    rule.place,
-                    format!("a unit of `{}` would come apart", relation.name),
-                )
-                .here("its facts go to several partitions, each at its own time")
-                .note(
-                    own.place,
-                    format!("`{}` reaches them beside it, and could see one and not the other", own.name),
-                )
-                .help("partition the sender by the same key first"));
-            }
-        }
-    }
-    for (_, rule) in p.rules_of(uses.role) {
-        let Head::Send { rel, .. } = &rule.head else { continue };
-        let delivery = p.relation(*rel).delivery;
-        if !delivery.ordered || delivery.sealed || p.role(uses.role).held {
-            continue;
-        }
-        let receiver = p.relation(*rel).role.filter(|r| p.role(*r).partitioned);
-        let mut own = routings.clone();
-        let written = receiver.map(|r| Routings::written(p, r)).unwrap_or_default();
-        own.0.extend(written.0);
-        if receiver.is_none() || !alike(p, uses.role, rule, &own) {
-            let name = &p.relation(*rel).name;
+    let own = inputs(p, uses.role, false).next().map(|own| p.relation(own));
+    for stream in inputs(p, uses.role, true) {
+        let name = &p.relation(stream).name;
+        if let Some((rule, ..)) = streams(p, uses.role).next() {
             return Err(refuse(
                 "ordered",
                 rule.place,
-                format!("the stream of `{name}` would come from several partitions"),
+                format!("the order of `{name}` would not be passed on"),
             )
-            .here("nothing orders their streams among each other")
-            .help(
-                "partition the receiver by the same key first, or split with acknowledgements (`asymmetric`)",
-            ));
+            .here("each partition would send this at its own time")
+            .help("partition a role at the end of the streams, or before it is split by them"));
+        }
+        for rule in p.rules.iter().filter(|r| sends(r, stream) && !agrees(p, r, routings.0.get(&stream))) {
+            let sender = p.role(rule.role);
+            let (place, sees) = match own {
+                Some(own) => (
+                    own.place,
+                    format!("`{}` reaches them beside it, and could see one and not the other", own.name),
+                ),
+                None if sender.partitioned => {
+                    (sender.place, "the units of its partitions could come in another order at each".into())
+                }
+                None => continue,
+            };
+            return Err(refuse("ordered", rule.place, format!("a unit of `{name}` would come apart"))
+                .here("its facts go to several partitions, each at its own time")
+                .note(place, sees)
+                .help("partition the sender by the same key first"));
         }
     }
-    slices(uses, routings)
+    Ok(())
+}
+
+fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
+    let (p, held) = (uses.p, uses.p.role(uses.role).held);
+    let Some((_, _, first_to)) = streams(p, uses.role).next() else { return Ok(()) };
+    let first = units::first_tick(p, uses.role, |events, id| units::driven(p, events, id));
+    let at_once = |rule: &Rule| walk::mentions(rule).iter().any(|m| m.drives(p) && first.contains(&m.rel));
+    let one_order =
+        |(rule, _, to): (&Rule, RelId, RoleId)| to == first_to && !p.role(to).partitioned && at_once(rule);
+    if held && streams(p, uses.role).all(one_order) {
+        return Ok(());
+    }
+    for (rule, rel, to) in streams(p, uses.role) {
+        let receiver = p.role(to);
+        let beside = inputs(p, to, false).next().map(|own| p.relation(own));
+        let (place, sees) = match beside {
+            _ if !held && !receiver.partitioned => (receiver.place, "it takes them all".into()),
+            Some(own) if !held => {
+                (own.place, format!("`{}` could see a later one without an earlier one", own.name))
+            }
+            _ if !by_key(p, uses.role, to, routings) => {
+                (receiver.place, "its rules may see in which order keys come".into())
+            }
+            _ => continue,
+        };
+        let name = &p.relation(rel).name;
+        return Err(refuse(
+            "ordered",
+            rule.place,
+            format!("the stream of `{name}` would come from several partitions"),
+        )
+        .here("nothing orders their streams among each other")
+        .note(place, sees)
+        .help(match held {
+            true => {
+                "let the receivers work on each key by itself, or stream to one of them, at once on an input"
+            }
+            false => {
+                "partition the receiver by the same key first, or split with acknowledgements (`asymmetric`)"
+            }
+        }));
+    }
+    Ok(())
+}
+
+/// Whether what a role streams to another one for a key meets nothing there of other keys.
+fn by_key(p: &Protocol, role: RoleId, to: RoleId, routings: &Routings) -> bool {
+    let mut there = Routings::written(p, to);
+    for (_, rel, _) in streams(p, role).filter(|(.., receiver)| *receiver == to) {
+        let relation = p.relation(rel);
+        let columns = routable(relation).into_iter();
+        let keys: Vec<Routing> = match there.0.get(&rel) {
+            Some(written) => vec![written.clone()],
+            None => columns
+                .filter_map(|i| over_columns(relation, &relation.columns[i].name))
+                .map(Routing::By)
+                .collect(),
+        };
+        let is_senders = |key: &Routing| {
+            let mut all = routings.clone();
+            all.0.insert(rel, key.clone());
+            p.rules
+                .iter()
+                .filter(|r| sends(r, rel))
+                .all(|rule| rule.role == role && alike(p, role, rule, &all))
+        };
+        let Some(key) = keys.into_iter().find(is_senders) else { return false };
+        there.0.insert(rel, key);
+    }
+    streams(p, to).next().is_none() && keeps_apart(p, to, there)
 }
 
 /// What a sliced unit makes leave may leave twice: two of its facts may send the same, from two partitions.

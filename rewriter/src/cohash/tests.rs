@@ -388,6 +388,48 @@ fn ordered_inputs() {
     check(&other, "feeder", "k", Refused("ordered", "unit(k) @ n"));
 }
 
+#[test]
+fn ordered_outputs() {
+    let program = |sender: &str, receiver: &str, sends: &str, takes: &str| {
+        format!(
+            "protocol p; role node, shares fate{sender}; role r of node, shares fate{receiver}; role q of node, shares fate; role peer; \
+             message set(k: u64) to node; message m(k: u64) to r{}, ordered; message n(k: u64) to q, ordered; message out(k: u64) to peer; \
+             at node {{ event later(k: u64); later(k) <+ set(k); m(k) @ me <~ set(k); {sends} }} \
+             at r {{ {takes} }} at q {{ var last(k: u64) = 0; last(max(k)) <+ n(k); }}",
+            if receiver.is_empty() { "" } else { " routed by k" },
+        )
+    };
+    let by_key = "table seen(k: u64); seen(k) <= m(k); out(k) @ p <~ new seen(k), peer(p);";
+    let across = "var last(k: u64) = 0; last(max(k)) <+ m(k); out(k) @ p <~ m(_), last(k), peer(p);";
+    let (holds, refused) = (|| Holds(&["set by k"]), || Refused("ordered", "@ me <~"));
+    let (second_tick, second_receiver) = ("m(k) @ me <~ later(k);", "n(k) @ me <~ set(k);");
+    check(&program(", held", "", "", across), "node", "k", holds());
+    check(&program(", held", "", second_tick, across), "node", "k", refused());
+    check(&program(", held", "", second_tick, by_key), "node", "k", holds());
+    check(&program(", held", "", second_receiver, by_key), "node", "k", refused());
+    for sender in ["", ", held"] {
+        check(&program(sender, ", partitioned", "", by_key), "node", "k", holds());
+        check(&program(sender, ", partitioned", "", across), "node", "k", refused());
+    }
+    // It could tell that the later of two keys is there, and the earlier one not.
+    let asked =
+        program("", ", partitioned", "", &format!("{by_key} reply get(req) <~ get(req, k), seen(k);"))
+            .replace("message set", "request get(k: u64) -> () at r routed by k; message set");
+    check(&asked, "node", "k", refused());
+
+    // Receivers: of several streams by another key, and of one that they pass on.
+    let several =
+        program(", held, partitioned", "", "", by_key).replace("to node;", "to node routed by k / 2;");
+    check(&several, "r", "k", refused());
+    check(&program("", "", "", by_key), "r", "k", Holds(&["m by k"]));
+    check(
+        &program("", "", "", "n(k) @ me <~ m(k);").replace("role r of node,", "role r of node, held,"),
+        "r",
+        "k",
+        refused(),
+    );
+}
+
 /// Keys of a role in order, those refused with item and line of the place.
 fn keys(p: &Protocol, name: &str) -> Vec<String> {
     let line = |c: Candidate| match c.verdict {

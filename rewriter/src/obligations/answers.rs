@@ -106,7 +106,7 @@ pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
 
 /// Whether the answers of two rules to one request leave in the order in which they left before.
 fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
-    let kept = matches!(a.ticks, Ticks::Own | Ticks::Units);
+    let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
     let there = |id: RuleId| a.node != Node::Partition || at_home(c.p, &c.p.rules[id.index()]);
     a == b && kept && (there(one) && there(other) || closed(c))
 }

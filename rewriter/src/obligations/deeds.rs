@@ -134,9 +134,7 @@ impl FirstTick {
     fn read(&self, p: &Protocol, literal: &Literal) -> Option<Place> {
         let inside = walk::body_mentions(std::slice::from_ref(literal));
         // A join becomes true with the last of its rows.
-        let may_hold = |m: &walk::Mention<'_>| {
-            self.initial.contains(&m.rel) || !matches!(m.form, walk::Form::Atom { negated: false, .. })
-        };
+        let may_hold = |m: &walk::Mention<'_>| m.may_hold(&self.initial);
         let fixed = inside.iter().all(|m| self.statics.contains(&m.rel));
         let first = |m: &&walk::Mention<'_>| {
             let comes = self.spontaneous.contains(&m.rel);

@@ -13,6 +13,7 @@
 //! | [`Ticks::Units`] | whole ticks in their order, later |
 //! | [`Ticks::Held`] | whole ticks in their order, which count as later than they were |
 //! | [`Ticks::Steps`] | one tick in all partitions at once |
+//! | [`Ticks::Sealed`] | as `Units`, but each rule keeps its matches until then by itself: it is in no block any more |
 //!
 //! | item | asks |
 //! |---|---|
@@ -42,7 +43,9 @@ pub(crate) use deeds::{Deeds, functions};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::verdict::{Assumption, Evidence, Item};
-use anabranch_dsl::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer};
+use anabranch_dsl::ir::{
+    GroupId, Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which node runs a rule.
@@ -64,6 +67,7 @@ pub(crate) enum Ticks {
     Units,
     Held,
     Steps,
+    Sealed,
 }
 
 /// Where and when a rule runs once its role is cut.
@@ -187,6 +191,14 @@ impl<'p> Cutting<'p> {
     /// The same, or in other ticks: a sealed answer leaves the sequencer later than what it belongs to.
     fn parted<K: Ord>(&self, group: impl Fn(&Deeds<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
         self.unlike(|a, b| a != b, group)
+    }
+
+    /// The same for the rules of a block.
+    fn broken_up(
+        &self,
+        block: impl Fn(&Deeds<'p>) -> Option<GroupId>,
+    ) -> Option<(GroupId, Running, Running)> {
+        self.unlike(|a, b| a != b || a.ticks == Ticks::Sealed, block)
     }
 
     fn unlike<K: Ord>(
@@ -394,7 +406,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     for (id, run, place) in &found {
         let (message, place) = match run {
             Run { node: Node::Partition, .. } => ("each partition has a clock of its own", c.place(*id)),
-            Run { ticks: Ticks::Units, .. } => {
+            Run { ticks: Ticks::Units | Ticks::Sealed, .. } => {
                 ("the part takes a unit later than the tick that it comes from", *place)
             }
             Run { ticks: Ticks::Held, .. } => ("this tick counts as later than it was", *place),
@@ -405,8 +417,10 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };
-    let late =
-        c.rules().filter(|(_, _, run)| matches!(run.ticks, Ticks::Units | Ticks::Held)).map(|(id, ..)| id);
+    let late = c
+        .rules()
+        .filter(|(_, _, run)| matches!(run.ticks, Ticks::Units | Ticks::Held | Ticks::Sealed))
+        .map(|(id, ..)| id);
     if let Some((id, timer)) = acts(c.p, &late.collect::<Vec<_>>()) {
         let message =
             format!("`{}` may fire before the part hears of what came earlier by `now_ms()`", c.name(timer));
@@ -483,7 +497,7 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn draws(c: &Cutting<'_>) -> Result<(), Against> {
-    if let Some((_, (one, _), (other, _))) = c.parted(|d| d.shares) {
+    if let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.shares) {
         return Err(Against::new(
             "draws",
             c.place(other),
@@ -531,7 +545,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn block(c: &Cutting<'_>) -> Result<(), Against> {
-    let Some((_, (one, _), (other, _))) = c.parted(|d| d.whole) else { return Ok(()) };
+    let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.whole) else { return Ok(()) };
     let message =
         "the rules of this `on` block do all or nothing, and each half would go by its own arithmetic";
     Err(Against::new("block", c.place(other), message)

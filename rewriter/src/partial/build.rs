@@ -8,7 +8,7 @@
 //! so that all begin frozen, until the sequencer has brought what it remembers).
 
 use super::divide::{Division, Kind};
-use crate::analysis::walk::{head_exprs_mut, rename_in, rename_in_expr};
+use crate::analysis::walk::{body_mentions, head_exprs_mut, rename_in, rename_in_expr};
 use crate::keys::aggregates_of;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
@@ -479,11 +479,15 @@ impl<'d> Builder<'d> {
         };
         for (id, kind) in self.d.kinds.clone() {
             let rule = &mut self.out.rules[id.index()];
-            let timers = crate::analysis::walk::mentions(rule).iter().any(|m| {
-                matches!(self.p.relation(m.rel).kind, RelationKind::Timer(_))
-                    && !self.d.shared.contains(&m.rel)
-            });
-            let edge = rule.body.iter().any(|l| fires(l, &self.d.copied));
+            let timed = |literal: &Literal| {
+                body_mentions(std::slice::from_ref(literal)).iter().any(|m| {
+                    matches!(self.p.relation(m.rel).kind, RelationKind::Timer(_))
+                        && !self.d.shared.contains(&m.rel)
+                })
+            };
+            let in_prefix = |at: usize| rule.on.is_some_and(|(_, prefix)| at < prefix);
+            let timer = rule.body.iter().position(timed).map(in_prefix);
+            let edge = rule.body.iter().position(|l| fires(l, &self.d.copied)).map(in_prefix);
             let map = match kind {
                 Kind::Sequencer | Kind::Sealed => &self.decided,
                 Kind::Partition | Kind::Applied | Kind::Part => &self.copy,
@@ -498,13 +502,17 @@ impl<'d> Builder<'d> {
                 }
             });
             // A timer's row counts only while its partition is not frozen; an edge of a copy only if a step brought it.
-            if timers && matches!(kind, Kind::Partition | Kind::Applied | Kind::Part) {
-                rule.body.push(atom(frozen_at, Version::Old, vec![bind(&frozen_number)]));
-                rule.body.push(atom(thawed, Version::Old, vec![bind(&thawed_number)]));
-                rule.body.push(greater(&thawed_number, Some(&frozen_number)));
-            } else if edge && matches!(kind, Kind::Applied | Kind::Part) {
-                rule.body.push(atom(apply, Version::Now, vec![bind(&number)]));
-                rule.body.push(greater(&number, None));
+            if let (Some(in_prefix), Kind::Applied | Kind::Part) = (edge, kind) {
+                guard(
+                    rule,
+                    in_prefix,
+                    [atom(apply, Version::Now, vec![bind(&number)]), greater(&number, None)],
+                );
+            }
+            if let (Some(in_prefix), Kind::Partition | Kind::Applied | Kind::Part) = (timer, kind) {
+                let frozen = atom(frozen_at, Version::Old, vec![bind(&frozen_number)]);
+                let thawed = atom(thawed, Version::Old, vec![bind(&thawed_number)]);
+                guard(rule, in_prefix, [frozen, thawed, greater(&thawed_number, Some(&frozen_number))]);
             }
             if kind == Kind::Sealed {
                 rule.on = None;
@@ -740,6 +748,18 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
             }
             args.iter_mut().for_each(|a| lookups(a, totals, number));
         }
+    }
+}
+
+/// Adds a condition for a literal: to the prefix of its block, if that stands there. A rule that read more than its prefix would
+/// no longer do all or nothing with the others.
+fn guard<const N: usize>(rule: &mut Rule, in_prefix: bool, condition: [Literal; N]) {
+    match &mut rule.on {
+        Some((_, prefix)) if in_prefix => {
+            rule.body.splice(*prefix..*prefix, condition);
+            *prefix += N;
+        }
+        _ => rule.body.extend(condition),
     }
 }
 

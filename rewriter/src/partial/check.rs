@@ -58,7 +58,7 @@ fn run(kind: Kind, led: bool) -> Run {
     let (node, ticks) = match kind {
         // The decision is a tick of the original.
         Kind::Sequencer => (Node::Moves, Ticks::Own),
-        Kind::Sealed => (Node::Moves, Ticks::Units),
+        Kind::Sealed => (Node::Moves, Ticks::Sealed),
         Kind::Partition if !led => (Node::Partition, Ticks::Own),
         Kind::Partition | Kind::Applied | Kind::Part => (Node::Partition, Ticks::Steps),
     };

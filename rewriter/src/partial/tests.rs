@@ -98,6 +98,27 @@ fn a_view_of_what_the_sequencer_has_goes_there() {
 }
 
 #[test]
+fn blocks_stay_whole() {
+    let with = |rules: &str| node(&format!("{RAISE} {rules}"));
+    let sealed = |prefix: &str, told: &str| {
+        with(&format!(
+            "event size(b => count(k)) <= raise(b), kv(k, _); \
+             on raise(b), size(b, n){prefix} {{ told_all(b, n) @ peer.at(0) <~; told_all({told}, n) @ peer.at(0) <~; }}"
+        ))
+    };
+    check(&sealed("", "7"), "k", Ok(&["size_total"]));
+    check(&sealed(", let lot = random()", "lot"), "k", Err(("partial.draws", "told_all(lot")));
+    check(&sealed("", "n - b"), "k", Err(("partial.block", "told_all(n - b")));
+    // What the mechanism asks besides is asked once for the block.
+    let block = "{ told(k, t - 1) @ peer.at(0) <~; raised(k) @ peer.at(0) <~; }";
+    for prefix in ["timer due(k: u64) every 1s while kv(k, _); on due(k), top(t)", "on new top(t), kv(k, _)"]
+    {
+        let parts = ["told(k, t - 1) @ peer.at(0) <~;", "raised(k) @ peer.at(0) <~;"];
+        check(&with(&format!("{prefix} {block}")), "k", Ok(&parts));
+    }
+}
+
+#[test]
 fn proposers_are_not() {
     let p = shipped(MULTI_PAXOS);
     judge(&p, "proposer", "slot", Err(("partial.independent", "")));
