@@ -12,7 +12,9 @@
 //!
 //! The budget is counted in what was looked at, not in time: a verdict is the same on every machine.
 //!
-//! **What is no pass.** If no run came to its end, or no request was ever answered, nothing was compared: that is *vacuous*.
+//! **What is no pass.** If no run came to its end, or no request was ever answered, nothing was compared: that is *vacuous*. And
+//! where timers fire a few times only, the base may leave any client waiting, so that a protocol which answers nobody shows nothing but
+//! histories of the base. So it is *different*, too, if it never answers a request, not even in a scope of which all was seen and in which the base does.
 
 use super::course::{Course, Turn};
 use super::late::late;
@@ -32,7 +34,7 @@ use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId};
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -118,6 +120,8 @@ pub struct Checked {
     pub histories: (usize, usize),
     /// By request: how often it was asked, and in how many histories it was answered.
     pub requests: BTreeMap<String, (usize, usize)>,
+    /// Requests that the base answers in a scope in which all was seen of the derived protocol.
+    pub answerable: BTreeSet<String>,
     /// Crashes were part of it.
     pub crashes: bool,
     /// Timers fired a few times at most, since there is no end otherwise.
@@ -152,7 +156,7 @@ impl Checked {
     pub fn judgement(&self) -> Judgement {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
         match () {
-            () if self.different.is_some() => Judgement::Different,
+            () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
             () => Judgement::Matched,
@@ -171,6 +175,11 @@ impl Checked {
             .filter(|(_, (_, answered))| *answered == 0)
             .map(|(name, _)| name.as_str())
             .collect()
+    }
+
+    /// Those of them that the base answers.
+    fn withheld(&self) -> Vec<&str> {
+        self.unanswered().into_iter().filter(|name| self.answerable.contains(*name)).collect()
     }
 
     /// What was covered, in a line or two, without the verdict.
@@ -205,6 +214,7 @@ impl Checked {
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
+            "answered_by_base_alone": self.withheld(),
             "silent_rules": self.silent,
             "symbols": self.symbols,
             "base_stops": self.breaks,
@@ -218,6 +228,7 @@ impl Checked {
         self.histories.0 += compared.histories.0;
         self.histories.1 += compared.histories.1;
         self.contradicts |= compared.contradicts;
+        self.answerable.extend(compared.answerable);
         self.breaks = match compared.breaks {
             Some(why) if why == endless() => Some(why),
             other => self.breaks.take().or(other),
@@ -242,12 +253,17 @@ impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.judgement() {
             Judgement::Matched => writeln!(f, "matched: no difference in {}", self.covered())?,
-            Judgement::Different => {
-                let found = self.different.as_ref().expect("it was judged by it");
-                writeln!(f, "DIFFERENT: what clients see here, the base never shows")?;
-                write!(f, "{}", found.talk)?;
-                writeln!(f, "how it came about:\n{}", found.story)?;
-            }
+            Judgement::Different => match &self.different {
+                Some(found) => {
+                    writeln!(f, "DIFFERENT: what clients see here, the base never shows")?;
+                    write!(f, "{}", found.talk)?;
+                    writeln!(f, "how it came about:\n{}", found.story)?;
+                }
+                None => {
+                    let requests = self.withheld().join("`, `");
+                    writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
+                }
+            },
             Judgement::Vacuous if self.endless() => {
                 writeln!(f, "VACUOUS: {} of the base, so what comes after it was not compared", endless())?;
             }

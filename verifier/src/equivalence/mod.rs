@@ -139,6 +139,8 @@ pub struct Compared {
     pub contradicts: bool,
     /// Requests that were answered in a complete history of the derived system.
     pub answered: BTreeSet<String>,
+    /// Those that were in one of the base, if all of the derived system was seen.
+    pub answerable: BTreeSet<String>,
     /// Whether there was too much to see: of the base, and of the derived system.
     pub open: [bool; 2],
     /// Moves that were made; a macro-step that an engine had to run counts as [`STEP`].
@@ -269,7 +271,20 @@ fn draw_more(base: &mut World) -> bool {
 /// (`runs`) come to. If the base has too many, nothing is
 /// compared, unless it is the `last` chance: then random runs are, each with a search of its own.
 fn some_or_all(worlds: &mut Worlds, budget: Budget, runs: usize, last: bool, seed: u64) -> Compared {
-    surely(worlds, |worlds| some_or_all_once(worlds, budget, runs, last, seed))
+    let mut compared = surely(worlds, |worlds| some_or_all_once(worlds, budget, runs, last, seed));
+    // The base had a wider scope, which may be why it answers more.
+    if !compared.answerable.is_subset(&compared.answered) && !compared.verdict.refuted() {
+        compared.answerable.clear();
+        if worlds.base.again(worlds.derived.scope.clone()).is_ok() {
+            let alike = search(&mut worlds.base, &options(budget.base));
+            alike
+                .complete
+                .iter()
+                .for_each(|history| worlds.base.answered_in(history, &mut compared.answerable));
+            compared.looked += alike.transitions;
+        }
+    }
+    compared
 }
 
 fn some_or_all_once(worlds: &mut Worlds, budget: Budget, runs: usize, last: bool, seed: u64) -> Compared {
@@ -464,10 +479,14 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
         histories: (ours.histories.len(), ours.complete.len()),
         contradicts: base.contradicted,
         answered: BTreeSet::new(),
+        answerable: BTreeSet::new(),
         open: [theirs.stopped.is_some(), ours.stopped.is_some()],
         looked: permitted.looked + ours.transitions + STEP * (derived.effort().0 - before),
         breaks: permitted.breaks(),
     };
+    if ours.stopped.is_none() {
+        theirs.complete.iter().for_each(|history| base.answered_in(history, &mut compared.answerable));
+    }
     if let (Some(found), true) =
         (ours.violations.first(), theirs.violations.is_empty() && theirs.stopped.is_none())
     {
