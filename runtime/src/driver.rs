@@ -249,6 +249,7 @@ pub(crate) struct Driver {
     accept_at: Option<Instant>,
     shared: Arc<Shared>,
     board: Option<Arc<Board>>,
+    publish_at: Duration,
     started: Instant,
     base_ms: u64,
     name: String,
@@ -309,6 +310,7 @@ impl Driver {
             accept_at: None,
             shared: Arc::new(shared),
             board: None,
+            publish_at: Duration::ZERO,
             started: Instant::now(),
             base_ms: base.as_millis() as u64,
             name,
@@ -399,13 +401,16 @@ impl Driver {
             let answer = self.answer(&question, now);
             self.host.answer(link, &[answer], now);
         }
-        self.board.iter().for_each(|board| board.publish(now, || self.stats(now)));
+        if let Some(board) = self.board.as_ref().filter(|_| now >= self.publish_at) {
+            self.publish_at = board.publish(now, || self.stats(now));
+        }
         if self.host.is_ready() && !self.shared.ready.load(Ordering::Relaxed) {
             self.shared.ready.store(true, Ordering::Release);
         }
         Ok(self.host.drained(now))
     }
 
+    #[cold]
     fn accept(&mut self, now: Duration) {
         self.accept_at = None;
         while self.host.make_room(now) {

@@ -26,24 +26,24 @@ const STUCK: Duration = Duration::from_secs(10);
 
 /// What a node's loop last published.
 #[derive(Default)]
-pub(crate) struct Board(Mutex<Option<(Instant, Duration, NodeStats)>>);
+pub(crate) struct Board(Mutex<Option<(Instant, NodeStats)>>);
 
 impl Board {
-    /// Shows figures to whoever looks, if the last ones are old enough.
-    pub fn publish(&self, now: Duration, stats: impl FnOnce() -> NodeStats) {
+    /// Shows figures to whoever looks, and gives the time for the next ones.
+    #[cold]
+    pub fn publish(&self, now: Duration, stats: impl FnOnce() -> NodeStats) -> Duration {
         // While somebody reads, the loop has better things to do than to wait.
-        let Ok(mut last) = self.0.try_lock() else { return };
-        if last.as_ref().is_none_or(|(_, at, _)| now.saturating_sub(*at) >= EVERY) {
-            *last = Some((Instant::now(), now, stats()));
-        }
+        let Ok(mut last) = self.0.try_lock() else { return now };
+        *last = Some((Instant::now(), stats()));
+        now + EVERY
     }
 
     fn look(&self) -> Look {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {
             None => Look::Recovers,
-            Some((at, _, stats)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed(), Box::new(stats)),
-            Some((.., stats)) => Look::Turns(Box::new(stats)),
+            Some((at, stats)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed(), Box::new(stats)),
+            Some((_, stats)) => Look::Turns(Box::new(stats)),
         }
     }
 }

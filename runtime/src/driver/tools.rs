@@ -22,6 +22,7 @@ const ALARMS: usize = 8;
 const BEGINNING: usize = 64;
 
 impl Driver {
+    #[cold]
     pub(super) fn answer(&mut self, question: &str, now: Duration) -> Vec<u8> {
         let words: Vec<&str> = question.split(' ').collect();
         match words[..] {
@@ -59,6 +60,7 @@ impl Driver {
         }
     }
 
+    #[cold]
     pub(super) fn stats(&self, now: Duration) -> NodeStats {
         let (cpu_user_us, cpu_system_us) = cpu_us(self.shares_process);
         let mut counters = self.host.counted();

@@ -376,8 +376,9 @@ impl<O: Outside> Host<O> {
     }
 
     /// This node leaves as soon as all that it has written counts.
+    #[cold]
     pub(super) fn leave(&mut self) {
-        if !self.leaves || self.config.directory.is_absent(self.config.me) {
+        if self.config.directory.is_absent(self.config.me) {
             return;
         }
         if self.stable < self.appended {

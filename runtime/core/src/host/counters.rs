@@ -83,6 +83,7 @@ pub struct Counters {
 }
 
 impl Counters {
+    #[inline]
     pub(super) fn batch(&mut self, inputs: u64) {
         let bucket = (u64::BITS - inputs.leading_zeros()) as usize;
         if self.batches.len() <= bucket {

@@ -141,10 +141,9 @@ impl<O: Outside> Host<O> {
     /// Ends a round: closes its frames, logs its record, releases what is stable, and writes.
     pub(super) fn give(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.log_round(now)?;
-        self.settle_cuts();
-        self.tell_stable();
-        self.answer_barriers();
-        self.settle(now);
+        if self.speculation.is_some() {
+            self.pass_on_logs(now);
+        }
         let before = self.pressed;
         self.pressed = self.under_pressure(now);
         if self.pressed {
@@ -172,6 +171,15 @@ impl<O: Outside> Host<O> {
         dirty.clear();
         self.dirty_clients = dirty;
         Ok(())
+    }
+
+    /// Where nodes speculate: tells and asks how far logs are stable.
+    #[inline(never)]
+    fn pass_on_logs(&mut self, now: Duration) {
+        self.settle_cuts();
+        self.tell_stable();
+        self.answer_barriers();
+        self.settle(now);
     }
 
     fn log_round(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
@@ -218,6 +226,13 @@ impl<O: Outside> Host<O> {
             self.spans.drain(..).for_each(|span| self.outside.traced(&span));
             return self.tell_round();
         }
+        self.hold(on.clone(), now);
+        self.release()
+    }
+
+    /// Lets the round's outputs wait for its record, and for these of other nodes.
+    #[inline(never)]
+    fn hold(&mut self, on: Points, now: Duration) {
         let (peers, clients) = (&self.peers, &self.clients);
         let waits =
             |peer: &&u32| self.speculation.as_ref().is_none_or(|speculation| !speculation.with(**peer));
@@ -227,7 +242,7 @@ impl<O: Outside> Host<O> {
             round: self.counters.rounds,
             at: now,
             record: self.appended,
-            on: on.clone(),
+            on,
             peers: outside.map(|&p| (p, peers[p as usize].stream.mark())).collect(),
             clients: self
                 .dirty_clients
@@ -247,7 +262,6 @@ impl<O: Outside> Host<O> {
             }
             self.held.push_back(held);
         }
-        self.release()
     }
 
     /// Begins the calls that need not wait for the disk: a crash that loses what they rest on ends them, too. Where nodes speculate, a
@@ -338,6 +352,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Lets everything leave that waits for records that are stable.
+    #[inline(never)]
     fn release(&mut self) -> Result<(), Exit<O::Error>> {
         while let Some(held) = self.held.front()
             && held.record <= self.stable
@@ -425,6 +440,7 @@ impl<O: Outside> Host<O> {
         })
     }
 
+    #[cold]
     fn tell_pressure(&mut self) {
         for peer in 0..self.peers.len() {
             let state = &mut self.peers[peer];

@@ -17,6 +17,7 @@ const LAST_WAIT: Duration = Duration::from_secs(3);
 const LAST_WORK: Duration = Duration::from_secs(1);
 
 impl<O: Outside> Host<O> {
+    #[cold]
     pub(super) fn house(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.house_at = now + self.config.pace.look;
         for peer in 0..self.peers.len() as u32 {

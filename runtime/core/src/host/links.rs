@@ -86,6 +86,7 @@ impl<O: Outside> Host<O> {
         }
     }
 
+    #[cold]
     pub(super) fn greet(&mut self, number: usize, peer: u32, now: Duration) {
         let state = &self.peers[peer as usize];
         let hello = Hello {
@@ -108,6 +109,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// A stranger introduces itself on a link that is out of the table.
+    #[cold]
     pub(super) fn introduced(
         &mut self,
         number: usize,
@@ -197,6 +199,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// A node that was greeted agrees.
+    #[cold]
     pub(super) fn welcomed(
         &mut self,
         number: usize,
@@ -325,6 +328,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// The same for a link that is out of the table.
+    #[cold]
     pub(super) fn closed(&mut self, number: usize, link: Link<O::Sock>, now: Duration) {
         self.counters.bytes_in += link.conn.bytes_in;
         self.counters.bytes_out += link.conn.bytes_out;

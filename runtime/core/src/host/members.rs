@@ -66,10 +66,8 @@ impl<O: Outside> Host<O> {
     }
 
     /// Takes over what was heard, and passes it on before anything else.
+    #[cold]
     pub(super) fn take_news(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
-        if self.news.is_empty() {
-            return Ok(());
-        }
         let news = std::mem::take(&mut self.news);
         let changed = self.config.directory.merge(&news);
         if changed.is_empty() {

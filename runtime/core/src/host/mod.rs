@@ -6,7 +6,8 @@
 //! the simulator tries is what runs.
 //!
 //! A [`Host::round`] takes what has arrived (up to a bound), runs a macro-step on it, and writes once to each destination.
-//! Batching is adaptive by itself: what arrives during a round is the next round's batch.
+//! Batching is adaptive by itself: what arrives during a round is the next round's batch. At a small load a round finds the processor's
+//! caches cold, and costs by the code that it runs through: so what few rounds need is kept out of line (`#[cold]`).
 //!
 //! **Durability.** A round's log record is appended; its frames are closed but not released until the record is stable.
 //! The host goes on ticking meanwhile, so that many rounds share a sync. Where nodes speculate (`speculate.rs`), only
@@ -637,10 +638,14 @@ impl<O: Outside> Host<O> {
         (self.now, self.clock_ms) = (now, clock_ms);
         self.counters.rounds += 1;
         self.take_all(now, look)?;
-        self.take_news(now)?;
+        if !self.news.is_empty() {
+            self.take_news(now)?;
+        }
         self.step(clock_ms, look)?;
         self.give(now)?;
-        self.leave();
+        if self.leaves {
+            self.leave();
+        }
         if now >= self.house_at {
             self.house(now)?;
         }
@@ -705,11 +710,9 @@ impl<O: Outside> Host<O> {
 
     /// Runs a macro-step on what has arrived and on what is due.
     fn step<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
-        self.was_cut_off()?;
-        if let Some(record) = self.undo_lost()? {
-            look.undone(record);
+        if self.speculation.is_some() {
+            self.face_losses(look)?;
         }
-        self.judge_broken()?;
         if self.stands_still() {
             return Ok(());
         }
@@ -717,6 +720,16 @@ impl<O: Outside> Host<O> {
             Err(Exit::Broken(broken)) => self.broken(broken),
             other => other,
         }
+    }
+
+    /// Where nodes speculate: draws the consequences of what was heard of their logs.
+    #[inline(never)]
+    fn face_losses<L: Onlooker>(&mut self, look: &mut L) -> Result<(), Exit<O::Error>> {
+        self.was_cut_off()?;
+        if let Some(record) = self.undo_lost()? {
+            look.undone(record);
+        }
+        self.judge_broken()
     }
 
     fn work<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {

@@ -500,6 +500,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// The program broke its own rules. Where the state may be void that says nothing yet: the round is taken back, and its inputs wait.
+    #[cold]
     pub(super) fn broken(&mut self, broken: Broken) -> Result<(), Exit<O::Error>> {
         let uncertain = |speculation: &mut Box<Speculation>| !speculation.on.is_empty();
         let Some(mut speculation) = self.speculation.take_if(uncertain) else { return Err(broken.into()) };
@@ -573,6 +574,7 @@ impl<O: Outside> Host<O> {
 
     /// Goes back to the state after so many entries of the journal, and takes again what came later and is not lost. Gives the
     /// last record before that.
+    #[cold]
     fn undo(&mut self, speculation: &mut Speculation, cut: usize) -> Result<u64, Exit<O::Error>> {
         let began = self.outside.clock();
         let mut state = speculation.journal.state(cut).map_err(|_| Exit::Differs)?;

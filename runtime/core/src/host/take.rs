@@ -451,6 +451,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Closes a link that is out of the table, for a reason.
+    #[cold]
     fn end(
         &mut self,
         number: usize,

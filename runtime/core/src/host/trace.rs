@@ -48,6 +48,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// A traced frame was taken, by itself.
+    #[cold]
     pub(super) fn trace(&mut self, cause: Cause, input: Input, now: Duration) {
         self.traced = Some((cause, input));
         if let Input::Requests(..) = input {
@@ -56,6 +57,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Works on a traced input.
+    #[cold]
     pub(super) fn traced_step<L: Onlooker>(
         &mut self,
         (from, input): (Cause, Input),

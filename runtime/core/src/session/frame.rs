@@ -28,6 +28,7 @@
 //! buffer that outlives its connection.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 /// The version of this format; checked in the handshake and in every frame.
 pub const VERSION: u8 = 2;
@@ -158,6 +159,7 @@ impl Cause {
     const KIND: u8 = 1;
 
     /// Of a whole frame.
+    #[inline]
     pub fn of(frame: &[u8]) -> Option<Cause> {
         let head = frame.get(HEADER..HEADER + Cause::LEN)?;
         let known = dependencies(frame) >= Cause::LEN && head[0] == Cause::KIND;
@@ -208,7 +210,9 @@ fn seal(frame: &mut [u8]) {
 }
 
 fn checksum(frame: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
+    // A new one asks what the processor can do, which for a short frame takes half as long as the sum.
+    static NEW: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
+    let mut hasher = NEW.clone();
     hasher.update(&frame[..24]);
     hasher.update(&frame[28..]);
     hasher.finalize()

@@ -66,6 +66,7 @@ impl Stream {
     }
 
     /// The payload of the open frame, which is opened if there is none.
+    #[inline]
     pub fn payload(&mut self, kind: Kind) -> &mut Vec<u8> {
         match self.open {
             Some((_, open)) => assert!(open == kind, "one kind of frame at a time"),
@@ -78,6 +79,7 @@ impl Stream {
     }
 
     /// Frames that are opened from now on come of this. Gives how many were closed for that.
+    #[inline]
     pub fn caused_by(&mut self, cause: Option<Cause>, pressed: bool) -> u64 {
         match cause {
             Some(cause) => self.headed(&cause.bytes(), pressed),
@@ -113,6 +115,7 @@ impl Stream {
     }
 
     /// The payload bytes of the open frame.
+    #[inline]
     pub fn open_len(&self) -> usize {
         let head = frame::HEADER + self.head.len();
         self.open.map_or(0, |(start, _)| (self.end() - start) as usize - head)
@@ -143,6 +146,7 @@ impl Stream {
     }
 
     /// Closes the open frame, if any; it is not released yet.
+    #[inline]
     pub fn close(&mut self, pressed: bool) {
         self.end_frame(pressed, false);
     }
@@ -175,6 +179,7 @@ impl Stream {
     }
 
     /// Lets everything leave.
+    #[inline]
     pub fn release_all(&mut self) {
         self.released = self.mark();
     }
@@ -199,11 +204,13 @@ impl Stream {
     }
 
     /// What may be written now.
+    #[inline]
     pub fn unwritten(&self) -> &[u8] {
         &self.buf[(self.written - self.base) as usize..(self.released - self.base) as usize]
     }
 
     /// Counts bytes as written.
+    #[inline]
     pub fn wrote(&mut self, n: usize) {
         self.written += n as u64;
         assert!(self.written <= self.released, "only what was released is written");
@@ -211,6 +218,7 @@ impl Stream {
     }
 
     /// Bytes that are kept: not acknowledged or not even written.
+    #[inline]
     pub fn queued(&self) -> usize {
         (self.end() - self.acked) as usize
     }
@@ -283,6 +291,7 @@ impl Stream {
     }
 
     /// A sequenced frame arrived.
+    #[inline]
     pub fn accept(&mut self, seq: u64, bytes: usize) -> Accept {
         if seq <= self.received {
             return Accept::Duplicate;
@@ -315,6 +324,7 @@ impl Stream {
     }
 
     /// Bytes received that the other side does not know to have arrived.
+    #[inline]
     pub fn untold(&self) -> usize {
         if self.told == self.received { 0 } else { self.untold.max(1) }
     }
