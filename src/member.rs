@@ -56,7 +56,10 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (address, text) = match wanted {
         Change::Add(at) | Change::Move(at) if stays => (Some(at), format!("{name} is there, at {at}")),
         Change::Add(at) => (Some(at), format!("{name} may join: start it at {at}, unless it runs")),
-        Change::Move(at) => (Some(at), format!("{name} goes on at {at}: start it there")),
+        Change::Move(at) => (
+            Some(at),
+            format!("{name} goes on at {at}: start it there, with its folder or after `anabranch replace`"),
+        ),
         Change::Remove => (None, format!("{name} has left")),
     };
     match who.format {

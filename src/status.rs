@@ -75,7 +75,8 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
         let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let down = launchers.flat_map(|running| running.down).collect();
-        let rows = present(seen.iter().map(|seen| seen.row(began)).collect());
+        let directory = moved.lock().expect("nobody panics with it").clone();
+        let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory);
         let troubles = troubles(&rows, &down);
         let well = is_well(&rows, &troubles);
         if !well && start.elapsed() < wait {
@@ -197,10 +198,10 @@ enum State {
     Down(String),
 }
 
-/// Without nodes that have left or not joined yet, as others know. A role that has no others is shown as it is: nothing works then.
-fn present(mut rows: Vec<Row>) -> Vec<Row> {
-    let absent = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.absent);
-    let absent: BTreeSet<String> = absent.cloned().collect();
+/// All seats' rows without those of nodes that have left or not joined yet, by the newest that any node knows. A role that has no others is shown as it is: nothing works then.
+fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
+    let absent = (0..).zip(&rows).filter(|(seat, _)| directory.is_absent(*seat));
+    let absent: BTreeSet<String> = absent.map(|(_, row)| row.name.clone()).collect();
     let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
     let manned: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
     for row in rows.iter_mut().filter(|row| !manned.contains(&role(row))) {
@@ -391,16 +392,12 @@ mod tests {
 
     #[test]
     fn nobody_misses_a_node_that_has_left() {
-        let mut one = up("a.0", &[]);
-        if let State::Up(stats) = &mut one.state {
-            stats.absent = vec!["b.1".into()];
-        }
         let gone = Row { name: "b.1".into(), state: State::Down("nothing at b.1".into()), rate: None };
-        let rows = present(vec![one, up("b.0", &[]), gone]);
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
         // Unless it was the last one.
-        let rows = present(vec![rows.into_iter().next().expect("a.0"), up("b.1", &[])]);
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &Directory::without([1]));
         assert!(!is_well(&rows, &troubles(&rows, &BTreeMap::new())));
     }
 

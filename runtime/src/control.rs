@@ -104,6 +104,7 @@ impl Control {
             layout: hello::layout_hash(&layout),
             durability: 0,
             at: 0,
+            seat: Default::default(),
             from: Who::Tool,
             to: node.0,
             incarnation: 0,

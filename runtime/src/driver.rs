@@ -171,6 +171,9 @@ impl Outside for World {
             None => Ok(()),
         }
     }
+    fn met(&mut self, lives: &BTreeMap<u32, host::Life>) {
+        self.store.iter_mut().for_each(|store| store.keep_met(lives));
+    }
     fn forgets(&self) -> bool {
         self.store.is_none()
     }

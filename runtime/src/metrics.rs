@@ -205,7 +205,7 @@ impl NodeStats {
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
                 let refused = match &self.counters.refused_reason {
                     reason if reason.is_empty() => String::new(),
-                    reason => format!(" (the last connection refused: {reason})"),
+                    reason => format!(" (the last refusal, of this or another connection: {reason})"),
                 };
                 let (time, awaited) = (time(peer.silent_ms), peer.missed());
                 say(

@@ -224,7 +224,7 @@ pub(crate) fn driver(
         }
         (observer, _) => observer,
     };
-    let names = (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();
+    let names = deployment.node_names().into();
     let boot = crate::transport::fresh_boot();
     let mut config = Config::new(protocol.as_ref(), &layout, seat, names, incarnation, boot);
     config.limits = deployment.limits;
@@ -234,6 +234,7 @@ pub(crate) fn driver(
     config.deployment = deployment.id();
     config.guests = room_for_clients(addresses.len());
     config.address = Some(addresses[config.me as usize]);
+    config.met = opened.as_ref().map(Store::met).unwrap_or_default();
     config.directory = deployment.directory()?;
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {

@@ -89,6 +89,10 @@ enum Job {
     },
     /// From the snapshot's thread: the image's length, if it is on the disk.
     Written(Snapshot, Result<u64, DiskError>),
+    Note {
+        name: &'static str,
+        text: String,
+    },
     End(End),
 }
 
@@ -183,6 +187,11 @@ impl Wal {
     pub fn sync(&mut self) {
         self.wanted = self.last();
         self.begin_group();
+    }
+
+    /// Writes a small file beside the log, when the disk has time.
+    pub(crate) fn note(&mut self, name: &'static str, text: String) {
+        self.give(Job::Note { name, text });
     }
 
     fn begin_group(&mut self) {
@@ -366,6 +375,13 @@ impl Server {
                     }
                     self.written(written);
                 }
+                Job::Note { name, text } => {
+                    if let Err(error) =
+                        self.log.beside().and_then(|mut disk| write_note(&mut disk, name, &text))
+                    {
+                        tracing::warn!("the file `{name}` stays as it was: {error}");
+                    }
+                }
                 Job::End(end) => {
                     // The folder is free when nobody writes there.
                     let _ = self.snapshot.take().map(JoinHandle::join);
@@ -414,6 +430,34 @@ fn write_beside(
     };
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(write);
     thread.map_err(|error| fs::fault("start", "the snapshot's thread", &error))
+}
+
+/// A small file beside the log.
+pub(crate) fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<String>, DiskError> {
+    match disk.read(name) {
+        Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => Ok(None),
+        read => Ok(Some(String::from_utf8_lossy(&read?).into_owned())),
+    }
+}
+
+/// Writes one, whole or not at all.
+pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Result<(), DiskError> {
+    let new = format!("{name}.tmp");
+    disk.create(&new)?;
+    disk.write(&new, 0, text.as_bytes())?;
+    disk.sync(&new)?;
+    disk.rename(&new, name)?;
+    disk.sync_dir()
+}
+
+/// A text behind a line with its checksum: for files of which a wrong line would have healthy nodes refused.
+pub(crate) fn summed(text: &str) -> String {
+    format!("# {:016x}\n{text}", anabranch_core::data::StableHasher::of_text(4, text))
+}
+
+/// The text of such a file, unless it is damaged.
+pub(crate) fn unsummed(file: &str) -> Option<&str> {
+    file.split_once('\n').map(|(_, text)| text).filter(|text| summed(text) == file)
 }
 
 /// The disk of a folder, made if it is not there.

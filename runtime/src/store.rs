@@ -9,15 +9,18 @@
 //!
 //! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
 //!
-//! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life refuse
+//! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
 //! it. Nor would it do to try again until its lives have caught up: so the folder notes that it is not the last one
 //! (`superseded`). The same happens to one that was restored from an old copy.
 
 use crate::deploy::{Deployment, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
-use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use crate::storage::{read_note, summed, unsummed, write_note};
+use anabranch_core::disk::{Disk, DiskError};
+use anabranch_core::host::Life;
 use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -171,26 +174,11 @@ pub(crate) const SUPERSEDED: &str = "superseded";
 /// In a node's folder: the arbiter of its last life, if that had one.
 const ARBITER: &str = "arbiter";
 
+/// In a node's folder: the last life of each other node that it has met.
+const MET: &str = "met";
+
 /// In a node's folder: a number that no other folder has.
 const ORIGIN: &str = "origin";
-
-/// A small file beside the log.
-fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<String>, DiskError> {
-    match disk.read(name) {
-        Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => Ok(None),
-        read => Ok(Some(String::from_utf8_lossy(&read?).into_owned())),
-    }
-}
-
-/// Writes one, whole or not at all.
-fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Result<(), DiskError> {
-    let new = format!("{name}.tmp");
-    disk.create(&new)?;
-    disk.write(&new, 0, text.as_bytes())?;
-    disk.sync(&new)?;
-    disk.rename(&new, name)?;
-    disk.sync_dir()
-}
 
 /// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
 /// node leaves one only when there is nothing left to decide.
@@ -376,6 +364,10 @@ pub(crate) struct Store {
     rounds: u64,
     folder: PathBuf,
     contested: bool,
+    /// Of all nodes, by number. Numbers are others when the deployment has grown.
+    names: Vec<String>,
+    /// What the file [`MET`] said at the start.
+    met: String,
 }
 
 impl Store {
@@ -392,6 +384,7 @@ impl Store {
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
         follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
+        let met = read_note(&mut disk, MET)?.as_deref().and_then(unsummed).unwrap_or_default().to_owned();
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
             log: match contested {
@@ -417,7 +410,29 @@ impl Store {
             recovered: Some(recovered),
             folder,
             contested,
+            names: deployment.node_names(),
+            met,
         })
+    }
+
+    /// The lives of other nodes that earlier ones of this node have met.
+    pub fn met(&self) -> BTreeMap<u32, Life> {
+        let life = |line: &str| {
+            let [name, incarnation, boot] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+            let node = self.names.iter().position(|known| known == name)?;
+            Some((node as u32, Life { incarnation: incarnation.parse().ok()?, boot: boot.parse().ok()? }))
+        };
+        self.met.lines().filter_map(life).collect()
+    }
+
+    /// Keeps them for later ones. Folders in a log cannot be lost, and need not be told from empty ones.
+    pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
+        let line = |(node, life): (&u32, &Life)| {
+            format!("{} {} {}\n", self.names[*node as usize], life.incarnation, life.boot)
+        };
+        if !self.contested {
+            self.wal.note(MET, summed(&lives.iter().map(line).collect::<String>()));
+        }
     }
 
     pub fn incarnation(&self) -> u64 {

@@ -174,8 +174,39 @@ fn a_change_that_few_have_heard_of_does_not_undo_a_later_one() {
     }
     assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1), at(9)]);
     town.apart.clear();
-    town.pass(2500);
+    // A greeting that was lost is given up after five seconds.
+    town.pass(8000);
     assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1); 2]);
+}
+
+/// Nobody is left whom it knows: the new one has a higher number than it, or a lower one.
+#[test]
+fn who_was_away_while_all_others_changed_hears_of_it() {
+    for (away, new) in [(0, 2), (2, 0)] {
+        let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 2]);
+        town.directory = Directory::without([new]);
+        [1, new].into_iter().for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        town.host(1).change(new, at(1)).expect("there is a seat");
+        town.pass(1500);
+        town.host(new).change(1, None).expect("it is there");
+        town.pass(200);
+        town.start(away, 1, 200);
+        town.pass(2500);
+        assert_eq!(met(&mut town, away), 1);
+        assert!(town.host(away).directory().is_absent(1) && town.host(away).is_ready());
+        assert_eq!(town.host(away).counted().refused, 0, "nobody is told of a fault");
+    }
+}
+
+#[test]
+fn a_node_does_not_move_to_an_empty_folder_though_nobody_has_met_it() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
+    town.start(0, 2, 100);
+    town.host(0).change(1, at(9)).expect("it is there");
+    town.pass(10);
+    town.start(1, 1, 200);
+    town.pass(200);
+    assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1]);
 }
 
 /// A machine is gone for good: clients no longer wait for it.

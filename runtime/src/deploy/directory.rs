@@ -5,7 +5,7 @@
 //! by name: their numbers are others when the deployment has grown.
 
 use super::{Deployment, Durability};
-use anabranch_core::data::StableHasher;
+use crate::storage::{summed, unsummed};
 use anabranch_core::node::{NodeIndex, Seat};
 use anabranch_core::session::directory::Directory;
 use std::ffi::OsStr;
@@ -69,10 +69,7 @@ impl Deployment {
     fn read_directory(&self, path: &Path) -> io::Result<Directory> {
         let text = fs::read_to_string(path)?;
         // Earlier versions wrote no sum.
-        if let Some((first, rest)) = text.split_once('\n')
-            && first.starts_with('#')
-            && first != sum(rest)
-        {
+        if text.starts_with('#') && unsummed(&text).is_none() {
             return Err(io::Error::other("it is damaged"));
         }
         let numbered = text.lines().filter_map(|line| {
@@ -86,8 +83,12 @@ impl Deployment {
     /// Where a node keeps what it knows of it, if it keeps anything.
     pub(crate) fn directory_file(&self, seat: Seat) -> Option<DirectoryFile> {
         let path = self.data_dir.join(format!("{}.directory", self.seat_name(seat)));
-        let names = (0..self.layout().nodes()).map(|node| self.node_name(NodeIndex(node))).collect();
-        (self.durability != Durability::Off).then_some(DirectoryFile { path, names })
+        (self.durability != Durability::Off).then(|| DirectoryFile { path, names: self.node_names() })
+    }
+
+    /// The names of all nodes, by number.
+    pub(crate) fn node_names(&self) -> Vec<String> {
+        (0..self.layout().nodes()).map(|node| self.node_name(NodeIndex(node))).collect()
     }
 }
 
@@ -116,16 +117,11 @@ impl DirectoryFile {
             text += &format!("{} {rest}\n", self.names[number]);
         }
         let mut file = File::create(&new)?;
-        file.write_all(format!("{}\n{text}", sum(&text)).as_bytes())?;
+        file.write_all(summed(&text).as_bytes())?;
         file.sync_all()?;
         fs::rename(new, &self.path)?;
         File::open(self.path.parent().expect("a file in a folder"))?.sync_all()
     }
-}
-
-/// The first line of a file with these others. A wrong entry would be passed on to all nodes.
-fn sum(text: &str) -> String {
-    format!("# {:016x}", StableHasher::of_text(4, text))
 }
 
 /// Puts nodes where the directory says that they are, in a list of addresses by number.

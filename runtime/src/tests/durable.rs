@@ -110,6 +110,29 @@ fn number(row: Value) -> u64 {
     }
 }
 
+/// All machines come back after a power cut, and one has not mounted the volume with its data folder.
+#[test]
+fn an_empty_folder_is_noticed_though_all_were_restarted() {
+    let folder = Folder::new("unmounted");
+    let protocol = Mock::new(Keeper::default(), &["server"]).shared();
+    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(&folder.0);
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    while !folder.0.join("server.0/met").exists() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let nodes = [NodeIndex(0), NodeIndex(1)];
+    nodes.into_iter().for_each(|node| _ = cluster.crash(node));
+    std::fs::remove_dir_all(folder.0.join("server.1")).expect("removed");
+    std::fs::remove_file(folder.0.join("nodes")).expect("removed");
+    nodes.into_iter().for_each(|node| cluster.restart(node).expect("nothing on its machine tells"));
+    let began = std::time::Instant::now();
+    while !cluster.ended(NodeIndex(1)) {
+        assert!(began.elapsed() < Duration::from_secs(20), "it serves");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert!(matches!(cluster.crash(NodeIndex(1)), Some(Exit::Superseded { .. })));
+}
+
 #[test]
 fn another_deployments_folder_is_refused() {
     let folder = Folder::new("foreign");

@@ -144,6 +144,7 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
         layout: hello::layout_hash(&deployment.layout()),
         durability: 0,
         at: 0,
+        seat: Default::default(),
         from: who,
         to: 0,
         incarnation: 1,

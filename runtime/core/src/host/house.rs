@@ -30,6 +30,9 @@ impl<O: Outside> Host<O> {
             self.beat(number, now);
         }
         self.forget_clients(now);
+        if std::mem::take(&mut self.met_anew) {
+            self.outside.met(&self.config.met);
+        }
         self.cut_off_silent(now);
         self.speculation.iter_mut().for_each(|speculation| speculation.assure());
         if self.speculation.is_none() && self.appended > self.stable {

@@ -1,10 +1,11 @@
 //! Connections: accepting, dialling, handshakes, closing.
 //!
 //! Of two nodes, the one with the higher number dials. A connection that replaces an older one with the same
-//! node or client closes the older one.
+//! node or client closes the older one. A node that has joined or moved dials the higher ones, too, only to tell them so: they may have
+//! been away, and know nobody else who is still there.
 
 use super::conn::{Conn, Sock as _};
-use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
+use super::{Client, Exit, Host, Life, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
 use crate::session::attach;
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::{Hello, Refusal, Welcome, Who, address_hash};
@@ -65,7 +66,7 @@ impl<O: Outside> Host<O> {
         self.links.get_mut(number)?.as_mut().map(|link| &mut link.conn.sock)
     }
 
-    /// Dials a node with a lower number.
+    /// Dials a node.
     pub(super) fn dial(&mut self, peer: u32, now: Duration) {
         let state = &mut self.peers[peer as usize];
         state.backoff = (state.backoff * 2).clamp(FIRST_BACKOFF, LAST_BACKOFF);
@@ -95,6 +96,7 @@ impl<O: Outside> Host<O> {
             layout: self.config.layout,
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
+            seat: self.config.directory.change_of(self.config.me),
             from: Who::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
@@ -140,9 +142,16 @@ impl<O: Outside> Host<O> {
             // Whoever looks for what is wrong gets in.
             Who::Tool => link.with = With::Tool,
             Who::Node(from) => {
-                // Of two nodes the higher one dials, so a lower one is no node of this deployment.
-                if from <= config.me || from as usize >= self.peers.len() {
+                let seat = hello.seat.change_of(from);
+                if from == config.me
+                    || from as usize >= self.peers.len()
+                    || from < config.me && seat.is_empty()
+                {
                     return Err(Refusal::Malformed);
+                }
+                if from < config.me || seat.entry(from) > config.directory.entry(from) {
+                    self.news.merge(&seat);
+                    return Err(Refusal::Noted);
                 }
                 if hello.durability != self.config.durability {
                     return Err(Refusal::Durability);
@@ -231,13 +240,12 @@ impl<O: Outside> Host<O> {
         if self.peers[peer as usize].absent {
             return Err(Refusal::Absent);
         }
-        let state = &self.peers[peer as usize];
-        if state.boot.is_some_and(|known| known != boot) {
-            if incarnation < state.incarnation {
+        if let Some(last) = self.config.met.get(&peer).filter(|last| last.boot != boot) {
+            if incarnation < last.incarnation {
                 return Err(Refusal::Superseded);
             }
             let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
-            if incarnation == state.incarnation {
+            if incarnation == last.incarnation {
                 if self.connection(peer).is_some_and(lately) {
                     return Err(Refusal::Double);
                 }
@@ -269,6 +277,8 @@ impl<O: Outside> Host<O> {
             state.acked = 0;
         }
         state.incarnation = incarnation;
+        let life = Life { incarnation, boot };
+        self.met_anew |= self.config.met.insert(peer, life) != Some(life);
         if attach(&mut state.boot, &mut state.stream, boot, knows_us, received) {
             return Ok(state.stream.received());
         }
@@ -282,7 +292,7 @@ impl<O: Outside> Host<O> {
     fn met(&mut self, peer: u32, number: usize, now: Duration) {
         let state = &mut self.peers[peer as usize];
         state.link = Some(number);
-        state.backoff = Duration::ZERO;
+        (state.dial_at, state.backoff) = (None, Duration::ZERO);
         state.pressed = false;
         (state.moved_at, state.little_at) = (now, now);
         state.complained = false;
@@ -333,12 +343,12 @@ impl<O: Outside> Host<O> {
         self.counters.bytes_in += link.conn.bytes_in;
         self.counters.bytes_out += link.conn.bytes_out;
         self.free.push(number);
-        let me = self.config.me;
+        let config = &self.config;
         let lost = |peer: u32, state: &mut Peer| {
             if state.link == Some(number) {
                 state.link = None;
                 state.pressed = false;
-                if peer < me && !state.absent {
+                if config.dials(peer) {
                     state.dial_at = Some(now + state.backoff.max(FIRST_BACKOFF));
                 }
             }
@@ -370,6 +380,9 @@ impl<O: Outside> Host<O> {
 
     /// Another node refuses to talk: says so once, and tries again later.
     pub(super) fn refused_by(&mut self, peer: u32, refusal: Refusal) -> Result<(), Exit<O::Error>> {
+        if refusal == Refusal::Noted {
+            return Ok(());
+        }
         self.refused(&refusal);
         let by = self.peer_name(peer).to_string();
         match refusal {

@@ -28,13 +28,14 @@ impl<O: Outside> Host<O> {
     /// Lets a node be at another address from the next round on, or nowhere: `None`. The process that had its seat is out
     /// of date then. Fails with the reason if that cannot be.
     pub fn change(&mut self, node: u32, address: Option<SocketAddr>) -> Result<(), String> {
-        let Some(peer) = self.peers.get(node as usize) else {
+        if node as usize >= self.peers.len() {
             return Err(format!("there is no node {node}"));
-        };
+        }
         if address.is_none() && self.speculation.as_ref().is_some_and(|speculation| speculation.with(node)) {
             return self.retire(node);
         }
-        let incarnation = if node == self.config.me { self.config.incarnation } else { peer.incarnation };
+        let met = self.config.met.get(&node).map_or(0, |life| life.incarnation);
+        let incarnation = if node == self.config.me { self.config.incarnation } else { met };
         let mut directory = self.next_directory();
         let now_at = directory.entry(node).map(|entry| entry.address);
         if now_at != Some(address) {
@@ -83,6 +84,9 @@ impl<O: Outside> Host<O> {
                 false => self.reseat(seat, now),
             }
         }
+        for (peer, state) in (0..).zip(&mut self.peers).filter(|(_, state)| state.link.is_none()) {
+            state.dial_at = state.dial_at.or(self.config.dials(peer).then_some(now));
+        }
         self.ready |= self.has_met_all();
         match left || self.config.incarnation < self.config.directory.since(me) {
             true => Err(Exit::Superseded { by: DEPLOYMENT.into() }),
@@ -115,7 +119,7 @@ impl<O: Outside> Host<O> {
         let state = &mut self.peers[peer as usize];
         state.absent = absent;
         (state.backoff, state.complained) = (Duration::ZERO, false);
-        state.dial_at = (peer < self.config.me && !absent).then_some(now);
+        state.dial_at = self.config.dials(peer).then_some(now);
         self.house_at = now;
         tracing::info!(
             node = %self.name(), peer = %self.peer_name(peer),

@@ -55,7 +55,7 @@ use conn::Conn;
 use rustc_hash::FxHashMap;
 use speculate::Speculation;
 use std::borrow::Cow;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -86,6 +86,9 @@ pub trait Outside {
     fn moved(&mut self, _directory: &Directory) -> Result<(), Self::Error> {
         Ok(())
     }
+
+    /// It has met new lives of other nodes. After a restart these should be in [`Config::met`]; nothing waits until that is so.
+    fn met(&mut self, _lives: &BTreeMap<u32, Life>) {}
 
     /// Whether nothing is logged: the node's durable state need not survive.
     fn forgets(&self) -> bool;
@@ -247,9 +250,26 @@ pub struct Config {
     pub speculates: Option<Speculates>,
     /// Which seats are empty, and where nodes are that have moved, as far as that is known.
     pub directory: Directory,
+    /// By node: the last life that this one has met, also before it was restarted ([`Outside::met`]).
+    pub met: BTreeMap<u32, Life>,
+}
+
+/// One start of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Life {
+    /// Which one it is.
+    pub incarnation: u64,
+    /// What tells it from a start with the same number in another folder.
+    pub boot: u64,
 }
 
 impl Config {
+    /// Whether this node dials another one while they have no connection.
+    fn dials(&self, peer: u32) -> bool {
+        let (me, directory) = (self.me, &self.directory);
+        !directory.is_absent(peer) && (peer < me || peer > me && directory.address(me).is_some())
+    }
+
     /// For a seat in a deployment of a protocol.
     pub fn new(
         protocol: &dyn Protocol,
@@ -288,6 +308,7 @@ impl Config {
             pace: Pace::default(),
             speculates: None,
             directory: Directory::default(),
+            met: BTreeMap::new(),
         }
     }
 }
@@ -491,6 +512,8 @@ pub struct Host<O: Outside> {
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
     ready: bool,
+    /// It has met a life of which the world has not been told.
+    met_anew: bool,
     /// What others have said of the directory and this round takes over.
     news: Directory,
     /// Since when it knows of the directory what others know: it has met one of them, or has nobody to meet.
@@ -517,7 +540,7 @@ impl<O: Outside> Host<O> {
         let (me, nodes) = (config.me, config.names.len() as u32);
         let peer = |peer: u32| {
             let absent = config.directory.is_absent(peer);
-            Peer { dial_at: (peer < me && !absent).then_some(now), absent, ..Peer::default() }
+            Peer { dial_at: config.dials(peer).then_some(now), absent, ..Peer::default() }
         };
         let peers: Vec<Peer> = (0..nodes).map(peer).collect();
         let alone = (0..nodes).all(|peer| peer == me || peers[peer as usize].absent);
@@ -577,6 +600,7 @@ impl<O: Outside> Host<O> {
             awake_at: now,
             // A single node has nobody to meet.
             ready: alone,
+            met_anew: false,
             news: Directory::default(),
             informed_at: alone.then_some(now),
             counters: Counters::default(),
@@ -913,7 +937,8 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                 write!(
                     f,
                     "{by} knows a later start of this node, or that it was removed: this process is out of date and has ended; see that \
-                     the node runs once. If it does, and its clock was ahead at an earlier start, wait for as long as it was ahead, or restart the other nodes, too"
+                     the node runs once. If it does, and its clock was ahead at an earlier start, wait for as long as it was ahead, or restart the other nodes, too, \
+                     without the file `met` in their folders"
                 )
             }
             Exit::CutOff { record } => write!(

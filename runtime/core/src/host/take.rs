@@ -471,9 +471,13 @@ impl<O: Outside> Host<O> {
                 self.counters.malformed_reason = reason;
             }
             End::Refused(refusal) => {
-                self.refused(&refusal);
+                if refusal != Refusal::Noted {
+                    self.refused(&refusal);
+                }
                 // Whoever waits to join asks again and again.
-                if !matches!(refusal, Refusal::Stopping | Refusal::Absent) && self.may_complain(now) {
+                if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
+                    && self.may_complain(now)
+                {
                     tracing::warn!(node = %self.name(), so_far = self.counters.refused, "handshake refused: {refusal}");
                 }
                 link.conn.push(Header::side(Kind::Reject), &refusal.encode());

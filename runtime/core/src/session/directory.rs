@@ -61,11 +61,12 @@ impl Directory {
         self.entry(seat).map_or(0, |entry| entry.since)
     }
 
-    /// Changes a seat. `incarnation` is the last that was met there: if the seat had a node, that one's time is over.
+    /// Changes a seat. `incarnation` is the last that was met there: if the seat had a node, that one's time is over. Its
+    /// first one is in any case, also if whoever decides has not met it: so an empty folder is not taken for the node's.
     pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
         let nobody = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
         let old = self.entry(seat).unwrap_or(nobody);
-        let since = if self.is_absent(seat) { old.since } else { old.since.max(incarnation + 1) };
+        let since = if self.is_absent(seat) { old.since } else { old.since.max(incarnation.max(1) + 1) };
         let version = old.version.saturating_add(1).max(clock_ms);
         self.entries.insert(seat, Entry { version, since, address, ends: old.ends });
     }
@@ -92,6 +93,12 @@ impl Directory {
     pub fn changes(&self) -> Directory {
         let entries = self.entries.iter().filter(|(_, entry)| entry.version > 0);
         Directory { entries: entries.map(|(&seat, entry)| (seat, entry.clone())).collect() }
+    }
+
+    /// What was changed of one seat.
+    pub fn change_of(&self, seat: u32) -> Directory {
+        let entry = self.entry(seat).filter(|entry| entry.version > 0);
+        Directory { entries: entry.map(|entry| (seat, entry)).into_iter().collect() }
     }
 
     /// Whether it says nothing.

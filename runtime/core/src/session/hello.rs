@@ -3,6 +3,7 @@
 //! The dialling side sends a [`Hello`]; the accepting side answers with a [`Welcome`], or with a reason and
 //! closes. Two different programs, two layouts, or a client of another deployment never get further.
 
+use super::directory::Directory;
 use super::version::{Version, is_name};
 use crate::wire::Reader;
 use std::fmt;
@@ -31,6 +32,8 @@ pub struct Hello {
     pub durability: u64,
     /// Of a node: the [`address_hash`] of where it takes itself to be. Else 0.
     pub at: u64,
+    /// Of a node that has joined or moved: its own entry in the directory. Who missed that would refuse it, or look for it elsewhere.
+    pub seat: Directory,
     /// Who says so.
     pub from: Who,
     /// The node that it means to reach.
@@ -106,6 +109,8 @@ pub enum Refusal {
     Moved,
     /// The client's session was forgotten: what it had asked may have been done or not.
     Forgotten,
+    /// No fault: what the greeting says of its seat was taken over, and of the two nodes the higher one dials next.
+    Noted,
 }
 
 impl fmt::Display for Refusal {
@@ -135,13 +140,14 @@ impl fmt::Display for Refusal {
                 "this node fell too far behind and messages to it were dropped: it must be restarted",
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
+            Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping"),
             Refusal::Deployment => {
                 f.write_str("the other side belongs to another deployment of this protocol: check the addresses")
             }
             Refusal::Superseded => f.write_str(
                 "this process is out of date: the node was started again since, perhaps elsewhere; it must not go on. If it runs once, its \
-                 clock was ahead at an earlier start: restart the nodes that remember that, or wait as long as it was ahead",
+                 folder is not its last one, or its clock was ahead at an earlier start",
             ),
             Refusal::Double => f.write_str(
                 "another process serves as this node already: was it started twice? Stop one of them",
@@ -219,8 +225,9 @@ impl Hello {
         ]);
         self.version.encode(&mut bytes);
         // So greetings of clients are those of earlier versions.
-        if (self.durability, self.at) != (0, 0) {
+        if (self.durability, self.at) != (0, 0) || !self.seat.is_empty() {
             bytes.extend(words(&[self.durability, self.at]));
+            bytes.extend(self.seat.to_string().bytes());
         }
         bytes
     }
@@ -237,9 +244,12 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Who::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let [durability, at] = match rest.rest() {
-            [] => [0, 0],
-            words => unwords(words).filter(|words| *words != [0, 0])?,
+        let ([durability, at], seat) = match rest.rest() {
+            [] => ([0, 0], Directory::default()),
+            rest => {
+                let (words, seat) = rest.split_at_checked(2 * 8)?;
+                (unwords(words)?, Directory::decode(seat, u32::MAX)?)
+            }
         };
         Some(Hello {
             deployment,
@@ -247,6 +257,7 @@ impl Hello {
             layout,
             durability,
             at,
+            seat,
             from,
             to,
             incarnation,
@@ -295,6 +306,7 @@ impl Refusal {
             Refusal::Absent => (14, 0, 0),
             Refusal::Forgotten => (15, 0, 0),
             Refusal::Moved => (16, 0, 0),
+            Refusal::Noted => (17, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -322,6 +334,7 @@ impl Refusal {
             Some([14, ..]) => Refusal::Absent,
             Some([15, ..]) => Refusal::Forgotten,
             Some([16, ..]) => Refusal::Moved,
+            Some([17, ..]) => Refusal::Noted,
             Some([11, kind, who]) => Who::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

@@ -27,6 +27,7 @@ impl<S: Sock> Client<S> {
                         layout: self.layout_hash,
                         durability: 0,
                         at: 0,
+                        seat: Default::default(),
                         from: Who::Client(self.session),
                         to: node as u32,
                         incarnation: 0,
