@@ -73,6 +73,9 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
             out.logged.insert(n);
         }
     }
+    for n in &out.logged {
+        at_once(s, &s.crossings[*n])?;
+    }
     let mixed = tables(s).any(|r| s.relation(r).durable) && tables(s).any(|r| !s.relation(r).durable);
     if mixed {
         for n in &out.logged {
@@ -171,6 +174,28 @@ fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<Rul
             return (relations, durable);
         }
     }
+}
+
+/// A logged fact is not sent again once the tick that took it is durable: so what it leads to must be durable with that tick.
+fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
+    let there: Vec<RuleId> = s.rules_on(crossing.to).collect();
+    let led = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
+    let lasts = |id: &RuleId| {
+        super::units::durable_head(s, *id).is_some()
+            && !matches!(s.rule(*id).head, Head::Delete { forget: true, .. })
+    };
+    for defers in led.into_iter().map(|id| s.rule(id)) {
+        let (Head::Next { rel, .. } | Head::Delete { rel, .. }) = defers.head else { continue };
+        if let Some(id) = walk::set_off(s.p, &there, BTreeSet::from([rel])).into_iter().find(lasts) {
+            let message =
+                format!("a crash after the tick that takes `{}` would lose this", s.name(crossing.rel));
+            return Err(Against::new("durable", s.rule(id).place, message)
+                .here("durable only with a later tick")
+                .label(defers.place, "takes effect in the next tick")
+                .help("write what is durable in the tick that the fact comes in, or leave these rules where they are"));
+        }
+    }
+    Ok(())
 }
 
 /// What a logged fact leads to is durable throughout.

@@ -5,6 +5,7 @@ use anabranch_dsl::ir::{
     Version,
 };
 use anabranch_dsl::strata::head_exprs;
+use std::collections::BTreeSet;
 
 pub use anabranch_dsl::check::walk::{body_exprs, exprs, holes};
 
@@ -48,7 +49,7 @@ impl Mention<'_> {
     }
 
     /// Whether this may hold while only these relations have rows.
-    pub fn may_hold(&self, filled: &std::collections::BTreeSet<RelId>) -> bool {
+    pub fn may_hold(&self, filled: &BTreeSet<RelId>) -> bool {
         filled.contains(&self.rel) || !matches!(self.form, Form::Atom { negated: false, .. })
     }
 }
@@ -177,6 +178,28 @@ pub fn timers_on(p: &Protocol, rel: RelId) -> Vec<RelId> {
 pub fn writers(p: &Protocol, rel: RelId) -> Vec<RuleId> {
     let writes = |r: &Rule| matches!(&r.head, Head::Now { rel: h, .. } | Head::Next { rel: h, .. } | Head::Delete { rel: h, .. } | Head::Send { rel: h, .. } if *h == rel);
     ids(p).filter(|id| writes(&p.rules[id.index()])).collect()
+}
+
+/// Whether a rule has an event.
+pub fn is_driven(p: &Protocol, rule: &Rule) -> bool {
+    mentions(rule).iter().any(|m| m.drives(p))
+}
+
+/// Those of some rules that a change of these relations sets off within its macro-step, at any distance: by an event or an edge, or since they
+/// need no event.
+pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
+    let mut out = BTreeSet::new();
+    loop {
+        let follows = |id: &&RuleId| {
+            let rule = &p.rules[id.index()];
+            let any = !is_driven(p, rule) || rule.body.iter().any(|l| matches!(l, Literal::NewJoin(..)));
+            !out.contains(*id)
+                && mentions(rule).iter().any(|m| changed.contains(&m.rel) && (any || m.drives(p)))
+        };
+        let Some(id) = among.iter().find(follows) else { return out };
+        out.insert(*id);
+        changed.extend(super::local_head(p, &p.rules[id.index()]));
+    }
 }
 
 /// Whether an invariant or other property reads a relation.

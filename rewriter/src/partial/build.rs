@@ -8,7 +8,7 @@
 //! so that all begin frozen, until the sequencer has brought what it remembers).
 
 use super::divide::{Division, Kind};
-use crate::analysis::walk::{body_mentions, head_exprs_mut, rename_in, rename_in_expr};
+use crate::analysis::walk::{head_exprs_mut, rename_in, rename_in_expr};
 use crate::keys::aggregates_of;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
@@ -434,60 +434,47 @@ impl<'d> Builder<'d> {
             let original = self.p.relation(rel).clone();
             let read =
                 self.p.rules.iter().any(|r| crate::analysis::walk::mentions(r).iter().any(|m| m.rel == rel));
+            let timer = matches!(original.kind, RelationKind::Timer(_));
             if original.role != Some(self.role)
-                || !is_input(&original)
+                || !(is_input(&original) || timer)
                 || self.d.shared.contains(&rel)
                 || !read
             {
                 continue;
             }
             let name = &original.name;
-            let late = self.free.declare(&format!("{name}_late"));
+            // A timer that fires while its partition is frozen fires again.
+            let late = (!timer).then(|| self.free.declare(&format!("{name}_late")));
             let now = self.free.declare(&format!("{name}_now"));
             let event = self.relation(&original, now.clone(), self.role, RelationKind::Event);
             self.released.insert(rel, event);
-            let (x, n) = (vars(&original.columns).join(", "), &self.names);
-            let _ = write!(
-                self.at_partitions,
-                "table {late}({columns});\n\
-                 {now}({x}) <= {name}({x}), old {frozen_at}(__f), old {thawed}(__t), if __t > __f;\n\
-                 {late}({x}) <= {name}({x}), old {frozen_at}(__f), old {thawed}(__t), if __t <= __f;\n\
-                 on {thaw}(__f, _), {frozen_at}(__f), {late}({x}) {{ {now}({x}) <+; {late}({x}) <-; }}\n",
-                columns = declared(&original.columns),
-                frozen_at = n.frozen_at,
-                thawed = n.thawed,
-                thaw = n.thaw,
-            );
+            let (x, Names { frozen_at, thawed, thaw, .. }) =
+                (vars(&original.columns).join(", "), &self.names);
+            let comes = format!("{name}({x}), old {frozen_at}(__f), old {thawed}(__t)");
+            let taken = format!("{now}({x}) <= {comes}, if __t > __f;\n");
+            self.at_partitions += &match late {
+                None => taken,
+                Some(late) => format!(
+                    "table {late}({columns});\n{taken}{late}({x}) <= {comes}, if __t <= __f;\n\
+                     on {thaw}(__f, _), {frozen_at}(__f), {late}({x}) {{ {now}({x}) <+; {late}({x}) <-; }}\n",
+                    columns = declared(&original.columns),
+                ),
+            };
         }
     }
 
     /// Rules go where they run and read what is there.
     fn rules(&mut self) {
-        let mark = || RelationKind::Var(None);
-        let frozen_at = self.number(self.names.frozen_at.clone(), self.role, mark());
-        let thawed = self.number(self.names.thawed.clone(), self.role, mark());
-        let apply = self.applied;
-        let number = self.names.number.clone();
-        let [frozen_number, thawed_number] =
-            ["frozen_number", "thawed_number"].map(|wanted| self.free.fresh(wanted));
-        // One variable is greater than another, or than nothing.
-        let greater = |one: &str, other: Option<&str>| {
-            let tokens = |name: &str| Tokens::name(name).0;
-            let (left, right) = (tokens(one), other.map_or(quote!(0), tokens));
-            let vars = [one].into_iter().chain(other).map(str::to_owned).collect();
-            Literal::If(Expr { tokens: Tokens(quote!(#left > #right)), vars, var: None, ..variable(one) })
-        };
+        for mark in [self.names.frozen_at.clone(), self.names.thawed.clone()] {
+            self.number(mark, self.role, RelationKind::Var(None));
+        }
+        let number = &self.names.number;
+        let name = Tokens::name(number).0;
+        let positive = Expr { tokens: Tokens(quote!(#name > 0)), var: None, ..variable(number) };
+        let stepping = [atom(self.applied, Version::Now, vec![bind(number)]), Literal::If(positive)];
         for (id, kind) in self.d.kinds.clone() {
             let rule = &mut self.out.rules[id.index()];
-            let timed = |literal: &Literal| {
-                body_mentions(std::slice::from_ref(literal)).iter().any(|m| {
-                    matches!(self.p.relation(m.rel).kind, RelationKind::Timer(_))
-                        && !self.d.shared.contains(&m.rel)
-                })
-            };
-            let in_prefix = |at: usize| rule.on.is_some_and(|(_, prefix)| at < prefix);
-            let timer = rule.body.iter().position(timed).map(in_prefix);
-            let edge = rule.body.iter().position(|l| fires(l, &self.d.copied)).map(in_prefix);
+            let edge = rule.body.iter().position(|l| fires(l, &self.d.copied));
             let map = match kind {
                 Kind::Sequencer | Kind::Sealed => &self.decided,
                 Kind::Partition | Kind::Applied | Kind::Part => &self.copy,
@@ -501,18 +488,16 @@ impl<'d> Builder<'d> {
                     *rel = *to;
                 }
             });
-            // A timer's row counts only while its partition is not frozen; an edge of a copy only if a step brought it.
-            if let (Some(in_prefix), Kind::Applied | Kind::Part) = (edge, kind) {
-                guard(
-                    rule,
-                    in_prefix,
-                    [atom(apply, Version::Now, vec![bind(&number)]), greater(&number, None)],
-                );
-            }
-            if let (Some(in_prefix), Kind::Partition | Kind::Applied | Kind::Part) = (timer, kind) {
-                let frozen = atom(frozen_at, Version::Old, vec![bind(&frozen_number)]);
-                let thawed = atom(thawed, Version::Old, vec![bind(&thawed_number)]);
-                guard(rule, in_prefix, [frozen, thawed, greater(&thawed_number, Some(&frozen_number))]);
+            // An edge of a copy counts only if a step brought it.
+            if let (Some(at), Kind::Applied | Kind::Part) = (edge, kind) {
+                match &mut rule.on {
+                    // A rule that read more than its prefix would no longer do all or nothing with the others.
+                    Some((_, prefix)) if at < *prefix => {
+                        rule.body.splice(*prefix..*prefix, stepping.clone());
+                        *prefix += stepping.len();
+                    }
+                    _ => rule.body.extend(stepping.clone()),
+                }
             }
             if kind == Kind::Sealed {
                 rule.on = None;
@@ -748,18 +733,6 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
             }
             args.iter_mut().for_each(|a| lookups(a, totals, number));
         }
-    }
-}
-
-/// Adds a condition for a literal: to the prefix of its block, if that stands there. A rule that read more than its prefix would
-/// no longer do all or nothing with the others.
-fn guard<const N: usize>(rule: &mut Rule, in_prefix: bool, condition: [Literal; N]) {
-    match &mut rule.on {
-        Some((_, prefix)) if in_prefix => {
-            rule.body.splice(*prefix..*prefix, condition);
-            *prefix += N;
-        }
-        _ => rule.body.extend(condition),
     }
 }
 

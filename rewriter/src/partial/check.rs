@@ -1,7 +1,7 @@
 //! The precondition of partial partitioning and of sealing.
 
 use super::divide::{Division, Kind, driven, edge, local_head};
-use crate::analysis::Against;
+use crate::analysis::{Against, walk};
 use crate::cohash::uses::Uses;
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Term, aggregates_of};
@@ -37,14 +37,17 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     independent(p, &uses, d)?;
     left(p, role, d)?;
     let refuse = |why: Against| why.refuse(super::NAME);
-    let led = led(p, role, d);
-    let cutting = Cutting::running(p, role, |id| run(d.kinds[&id], led.contains(&id)));
+    let led = led(p, d);
+    // A view holds in its partition whatever has changed it.
+    let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
+    let cutting = Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id)));
     obligations::check(&cutting).map_err(refuse)?;
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;
     let masked = d.partitions(p, role);
     let mut partitions = Uses::of(&masked, role);
     applied(p, &uses, d, &partitions.everywhere())?;
+    durable(p, &led)?;
     sealed(p, role, &uses, d)?;
     let mut inner = crate::cohash::check::meet(&mut partitions, &d.routings)?;
     let (owed, assumed) = obligations::answers(&cutting, super::NAME).map_err(refuse)?;
@@ -66,26 +69,35 @@ fn run(kind: Kind, led: bool) -> Run {
 }
 
 /// The rules of the partitions that a step makes happen, at any distance.
-fn led(p: &Protocol, role: RoleId, d: &Division) -> BTreeSet<RuleId> {
-    let mut rules: BTreeSet<RuleId> = BTreeSet::new();
-    let mut relations: BTreeSet<RelId> = BTreeSet::new();
-    loop {
-        let before = rules.len();
-        for (id, rule) in
-            p.rules_of(role).filter(|(id, _)| !matches!(d.kinds[id], Kind::Sequencer | Kind::Sealed))
-        {
-            let driven = crate::analysis::walk::mentions(rule)
-                .iter()
-                .any(|m| m.drives(p) && relations.contains(&m.rel));
-            if driven || d.kinds[&id] != Kind::Partition {
-                rules.insert(id);
-                relations.extend(local_head(rule));
-            }
-        }
-        if rules.len() == before {
-            return rules;
+fn led(p: &Protocol, d: &Division) -> BTreeSet<RuleId> {
+    let of_kinds = |kinds: &[Kind]| -> Vec<RuleId> {
+        d.kinds.iter().filter(|(_, kind)| kinds.contains(kind)).map(|(id, _)| *id).collect()
+    };
+    let first = of_kinds(&[Kind::Applied, Kind::Part]);
+    let changed = first.iter().filter_map(|id| local_head(&p.rules[id.index()])).collect();
+    walk::set_off(p, &of_kinds(&[Kind::Partition]), changed).into_iter().chain(first).collect()
+}
+
+/// A crash between a decision and its application must not keep half of a tick.
+fn durable(p: &Protocol, led: &BTreeSet<RuleId>) -> Result<(), Box<Refusal>> {
+    for rule in led.iter().map(|id| &p.rules[id.index()]) {
+        let head = local_head(rule).filter(|head| p.relation(*head).durable);
+        if let (Some(head), false) = (head, matches!(rule.head, Head::Delete { forget: true, .. })) {
+            return Err(refuse(
+                "partial",
+                "durable",
+                rule.place,
+                format!(
+                    "a step would be durable at the sequencer, and what it does to `{}` not yet",
+                    p.relation(head).name
+                ),
+                "a crash between the two keeps one without the other",
+                &[],
+                "if it only cleans up, say `forget`; else let the partition do it on an event of its own",
+            ));
         }
     }
+    Ok(())
 }
 
 fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
@@ -124,7 +136,7 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
         ));
     }
     for (_, rule) in p.rules_of(role) {
-        for m in crate::analysis::walk::mentions(rule) {
+        for m in walk::mentions(rule) {
             let relation = p.relation(m.rel);
             let travels = relation.delivery;
             if is_input(relation) && (travels.ordered || travels.logged || travels.sealed) {
@@ -177,8 +189,7 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
 /// Something is left for the partitions.
 fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let r = p.role(role);
-    let read =
-        |rel: RelId| crate::analysis::walk::readers(p, rel).iter().any(|id| p.rules[id.index()].role == role);
+    let read = |rel: RelId| walk::readers(p, rel).iter().any(|id| p.rules[id.index()].role == role);
     let mut inputs = (0..p.relations.len() as u32).map(RelId).filter(|i| p.relation(*i).role == Some(role));
     if !inputs.any(|i| is_input(p.relation(i)) && !d.shared.contains(&i) && read(i)) {
         let place = d.pulled.map_or(r.place, |(_, place)| place);
@@ -479,21 +490,6 @@ fn applied(
                 "negate it where it is derived",
             ));
         }
-        let durable = local_head(rule).filter(|h| p.relation(*h).durable);
-        if let (Some(head), false) = (durable, scope.forgets()) {
-            return Err(refuse(
-                "partial",
-                "durable",
-                rule.place,
-                format!(
-                    "a step would be durable at the sequencer, and what it does to `{}` not yet",
-                    p.relation(head).name
-                ),
-                "a crash between the two keeps one without the other",
-                &[],
-                "if it only cleans up, say `forget`; else let the partition do it on an event of its own",
-            ));
-        }
     }
     Ok(())
 }
@@ -598,7 +594,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     };
     // The parts are added up, or compared, as they are.
     let head = anabranch_dsl::strata::head_exprs(&rule.head);
-    if !head.into_iter().any(|e| crate::analysis::walk::aggregate(e).is_some()) {
+    if !head.into_iter().any(|e| walk::aggregate(e).is_some()) {
         return apart(
             "each partition would compute this with its own part",
             "derive the aggregate alone, and compute with it in what is sent",
@@ -645,7 +641,7 @@ fn tells_partition(
             return terms.is_none_or(|terms| closure.determines(terms, key));
         }
         // Two rules may give one row for two keys.
-        let [writer] = crate::analysis::walk::writers(p, read.rel)[..] else { return false };
+        let [writer] = walk::writers(p, read.rel)[..] else { return false };
         if relation.kind != RelationKind::Event || through.contains(&read.rel) {
             return false;
         }

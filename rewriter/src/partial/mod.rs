@@ -12,7 +12,7 @@
 //!   tick: the sequencer neither deletes, nor replaces, nor defers.
 //! - `view`: partitions compare with copies in rules that have an event. A copy is brought anew after a crash, and a
 //!   view over it would become new again. Nor is there a `new (..)` over a copy and what has the key, which either can make true.
-//! - `durable`: a step writes nothing durable at the partitions, deletions by `forget` excepted: a crash between the
+//! - `durable`: a step leads to nothing durable at the partitions, at any distance, deletions by `forget` excepted: a crash between the
 //!   decision and its application would keep half of a tick.
 //! - `timer`: the sequencer's timers lead to nothing that partitions notice; those of the partitions repeat.
 //! - `negated`, `ordered`, `machine`, `invariant`, `needless`: cases that are not treated.

@@ -119,6 +119,20 @@ fn blocks_stay_whole() {
 }
 
 #[test]
+fn a_step_leads_to_nothing_durable() {
+    for (way, at) in [
+        ("event doomed(k) <= raise(_), kv(k, _); kept(k) <- doomed(k);", "kept(k) <- doomed"),
+        (
+            "kv(k, v) <- raise(_), kv(k, v); view gone(k) <= kept(k), !kv(k, _); kept(k) <- new gone(k);",
+            "kept(k) <- new",
+        ),
+    ] {
+        let rules = format!("{RAISE} durable table kept(k: u64); kept(k) <= get(k); {way}");
+        check(&node(&rules), "k", Err(("partial.durable", at)));
+    }
+}
+
+#[test]
 fn proposers_are_not() {
     let p = shipped(MULTI_PAXOS);
     judge(&p, "proposer", "slot", Err(("partial.independent", "")));
@@ -234,7 +248,14 @@ fn timers_and_the_rest() {
     let every = format!(
         "{RAISE} timer again(k: u64) every 1s while kv(k, _); told(k, t) @ p <~ again(k), top(t), peer(p);"
     );
-    check(&node(&every), "k", Ok(&["old frozen_at(frozen_number)"]));
+    check(
+        &node(&every),
+        "k",
+        Ok(&["again_now(x0) <= again(x0), old frozen_at(f),", "<~ again_now(k), top(t)"]),
+    );
+    // While a step is applied, the timer has not fired.
+    let unless = format!("{every} kv(k, v) <- raise(_), kv(k, v), !again(k);");
+    check(&node(&unless), "k", Ok(&["<- raise_seen(_), kv(k, v), !again_now(k);"]));
     check(&node(&every.replace("every", "after")), "k", Err(("partial.timer", "again")));
     let shared = format!(
         "{RAISE} timer bump(t: u64) every 1s while top(t); told(k, v) @ p <~ bump(_), kv(k, v), peer(p);"

@@ -350,6 +350,14 @@ fn durable_and_volatile() {
     assert!(print(&out.protocol).contains("to part, logged;"), "{}", print(&out.protocol));
     against(
         &format!(
+            "durable table kept(t: u64); event e(t) <= ask(_, t); event f(t) <+ e(t); kept(t) <= f(t); told(t) @ sink.at(0) <~ new kept(t); {rest}"
+        ),
+        &["f", "kept", "told"],
+        "durable",
+        "kept(t) <= f",
+    );
+    against(
+        &format!(
             "durable table kept(t: u64); kept(t) <= ask(_, t); table seen(t: u64); seen(t) <= ask(_, t); told(t) @ sink.at(0) <~ new (kept(t), seen(t)); {rest}"
         ),
         &["kept", "told", "seen"],
