@@ -496,6 +496,9 @@ pub enum MemberVerb {
         /// Where it listens from now on
         #[arg(value_name = "ADDRESS")]
         address: String,
+        /// It will never start at its old address again: go on though too many of its role cannot be told
+        #[arg(long)]
+        old_is_gone: bool,
     },
 }
 

@@ -46,6 +46,9 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             survey = Survey::take(protocol, &deployment);
         }
     }
+    if matches!(args.verb, MemberVerb::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
+        survey.check(node, wanted).and_then(|()| survey.fences(node)).map_err(|error| failed(error, ""))?;
+    }
     let stays = survey.is_done(node, wanted) && survey.runs(node);
     let late = survey.change(node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
     if let Change::Add(_) = wanted {

@@ -74,8 +74,12 @@ impl<'a> Survey<'a> {
         let mut tried = BTreeSet::new();
         loop {
             survey.deployment.follow(&survey.directory);
+            // All that the file has from the beginning may have left.
+            let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
+            let seats = (0..deployment.layout().nodes()).map(NodeIndex);
+            let asked = seats.filter(|node| nobody || !survey.directory.is_absent(node.0));
             let nodes: Vec<NodeIndex> =
-                survey.present().filter(|&node| tried.insert((node, survey.address(node)))).collect();
+                asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
             if nodes.is_empty() {
                 survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
                 return survey;
@@ -186,6 +190,23 @@ impl<'a> Survey<'a> {
         self.allows(node, change).and_then(|()| self.spares(node, change)).map_err(ChangeError::Impossible)
     }
 
+    /// Fails unless every majority of a node's role has one within reach besides it. Else its old process, if that is started again, may find enough
+    /// that have not heard of a move, and decide with them beside the new one. Roles of two are not taken to vote.
+    pub fn fences(&self, node: NodeIndex) -> Result<(), ChangeError> {
+        let fellows = self.fellows(node);
+        let away = fellows.iter().filter(|&&other| !self.runs(other));
+        let away: Vec<String> = away.map(|&other| self.deployment.node_name(other)).collect();
+        if fellows.len() < 2 || 2 * (away.len() + 1) <= fellows.len() + 1 {
+            return Ok(());
+        }
+        Err(ChangeError::Impossible(format!(
+            "{} cannot be told, and with {} at its old address that is a majority of the role\n  help: start them first; or see to it that the \
+             node never starts at its old address again, and say `--old-is-gone`",
+            away.join(", "),
+            self.deployment.node_name(node)
+        )))
+    }
+
     /// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
     /// hear of it when they connect to others.
     pub fn change(
@@ -238,7 +259,7 @@ impl<'a> Survey<'a> {
             _ => ChangeError::Pending,
         })?;
 
-        let before = self.directory.entry(node.0).map_or(0, |entry| entry.version);
+        let before = self.directory.version(node.0);
         let until = Instant::now() + patience;
         let mut known = false;
         for (other, answer) in self.answers.into_iter().filter(|(other, _)| *other != node) {

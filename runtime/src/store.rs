@@ -418,9 +418,12 @@ impl Store {
     /// The lives of other nodes that earlier ones of this node have met.
     pub fn met(&self) -> BTreeMap<u32, Life> {
         let life = |line: &str| {
-            let [name, incarnation, boot] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+            let [name, incarnation, boot, seat] = line.split(' ').collect::<Vec<_>>()[..] else {
+                return None;
+            };
             let node = self.names.iter().position(|known| known == name)?;
-            Some((node as u32, Life { incarnation: incarnation.parse().ok()?, boot: boot.parse().ok()? }))
+            let [incarnation, boot, seat] = [incarnation, boot, seat].map(|number| number.parse().ok());
+            Some((node as u32, Life { incarnation: incarnation?, boot: boot?, seat: seat? }))
         };
         self.met.lines().filter_map(life).collect()
     }
@@ -428,7 +431,7 @@ impl Store {
     /// Keeps them for later ones. Folders in a log cannot be lost, and need not be told from empty ones.
     pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
         let line = |(node, life): (&u32, &Life)| {
-            format!("{} {} {}\n", self.names[*node as usize], life.incarnation, life.boot)
+            format!("{} {} {} {}\n", self.names[*node as usize], life.incarnation, life.boot, life.seat)
         };
         if !self.contested {
             self.wal.note(MET, summed(&lives.iter().map(line).collect::<String>()));

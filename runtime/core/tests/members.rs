@@ -9,7 +9,7 @@ use anabranch_core::session::directory::Directory;
 use anabranch_core::value::Value;
 use std::net::SocketAddr;
 use town::Town;
-use town::mock::{Behaviour, Cx, Echo, Keeper, Mock};
+use town::mock::{ASK, Behaviour, Cx, Echo, Keeper, Mock};
 
 /// A front gives the number of each request to all backs, which keep it.
 #[derive(Clone, Default)]
@@ -207,6 +207,38 @@ fn a_node_does_not_move_to_an_empty_folder_though_nobody_has_met_it() {
     town.start(1, 1, 200);
     town.pass(200);
     assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1]);
+}
+
+/// It is started again where it was, often. Node 2 knows of no move, and meets it first.
+#[test]
+fn a_process_at_the_old_address_does_nothing_and_ends_nobody() {
+    let mut town = spread();
+    [1, 2].into_iter().for_each(|node| drop(town.kill(node)));
+    town.host(FRONT).change(1, at(9)).expect("it is there");
+    town.pass(50);
+
+    town.apart = vec![(1, FRONT), (2, FRONT)];
+    town.address = at(1);
+    town.start(1, 7, 201);
+    town.address = None;
+    town.start(2, 2, 202);
+    town.pass(200);
+    assert_eq!(met(&mut town, 2), 1);
+    // Whoever has heard of the move dials elsewhere.
+    town.apart = vec![(2, 1)];
+    town.pass(8000);
+    assert_eq!(town.host(1).directory().address(1), at(9), "the refusal has told it");
+    let steps = town.host(1).counted().steps;
+    assert!(town.host(1).ask(ASK, Req { session: 1, number: 1 }, &2u64.to_le_bytes()).is_ok());
+    town.pass(10);
+    assert_eq!(town.host(1).counted().steps, steps);
+
+    town.kill(1);
+    town.apart.clear();
+    town.address = at(9);
+    town.start(1, 2, 203);
+    town.pass(8000);
+    assert_eq!((met(&mut town, 1), &town.ended[..]), (2, &[][..]));
 }
 
 /// A machine is gone for good: clients no longer wait for it.

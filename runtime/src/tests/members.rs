@@ -173,6 +173,17 @@ fn a_node_moves_when_it_is_down_and_does_not_come_back_where_it_was() {
     });
 }
 
+#[test]
+fn a_move_that_a_majority_would_not_know_of_is_not_safe() {
+    let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
+    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
+    for (down, safe) in [(1, true), (2, false)] {
+        cluster.crash(NodeIndex(down));
+        assert_eq!(Survey::take(protocol.as_ref(), cluster.deployment()).fences(NodeIndex(1)).is_ok(), safe);
+    }
+}
+
 /// Each has seen the other one there.
 #[test]
 fn of_two_removals_at_once_one_node_stays() {

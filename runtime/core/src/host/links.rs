@@ -160,6 +160,8 @@ impl<O: Outside> Host<O> {
                 if hello.at != 0
                     && self.config.directory.address(from).is_some_and(|at| address_hash(at) != hello.at)
                 {
+                    let seat = self.config.directory.change_of(from).to_string();
+                    link.conn.push(Header::side(Kind::Directory), seat.as_bytes());
                     return Err(Refusal::Moved);
                 }
                 self.known(from, hello.boot, hello.incarnation, now)?;
@@ -240,7 +242,7 @@ impl<O: Outside> Host<O> {
         if self.peers[peer as usize].absent {
             return Err(Refusal::Absent);
         }
-        if let Some(last) = self.config.met.get(&peer).filter(|last| last.boot != boot) {
+        if let Some(last) = self.config.last_met(peer).filter(|last| last.boot != boot) {
             if incarnation < last.incarnation {
                 return Err(Refusal::Superseded);
             }
@@ -277,7 +279,7 @@ impl<O: Outside> Host<O> {
             state.acked = 0;
         }
         state.incarnation = incarnation;
-        let life = Life { incarnation, boot };
+        let life = Life { incarnation, boot, seat: self.config.directory.version(peer) };
         self.met_anew |= self.config.met.insert(peer, life) != Some(life);
         if attach(&mut state.boot, &mut state.stream, boot, knows_us, received) {
             return Ok(state.stream.received());

@@ -13,6 +13,7 @@ use super::{Exit, Host, Link, Outside, PATIENCE, With};
 use crate::session::Fate;
 use crate::session::directory::Directory;
 use crate::session::frame::{Header, Kind};
+use crate::session::hello::Refusal;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ impl<O: Outside> Host<O> {
         if address.is_none() && self.speculation.as_ref().is_some_and(|speculation| speculation.with(node)) {
             return self.retire(node);
         }
-        let met = self.config.met.get(&node).map_or(0, |life| life.incarnation);
+        let met = self.config.last_met(node).map_or(0, |life| life.incarnation);
         let incarnation = if node == self.config.me { self.config.incarnation } else { met };
         let mut directory = self.next_directory();
         let now_at = directory.entry(node).map(|entry| entry.address);
@@ -88,9 +89,19 @@ impl<O: Outside> Host<O> {
             state.dial_at = state.dial_at.or(self.config.dials(peer).then_some(now));
         }
         self.ready |= self.has_met_all();
+        self.see_place();
         match left || self.config.incarnation < self.config.directory.since(me) {
             true => Err(Exit::Superseded { by: DEPLOYMENT.into() }),
             false => Ok(()),
+        }
+    }
+
+    /// A process at an address that its node has left must not act as the node, not even towards those who have not heard of the move. It stays,
+    /// since it may be right after all: the node may move back, or here next.
+    pub(super) fn see_place(&mut self) {
+        let was = std::mem::replace(&mut self.misplaced, self.config.is_misplaced());
+        if self.misplaced && !was {
+            tracing::error!(node = %self.name(), "does nothing: {}", Refusal::Moved);
         }
     }
 

@@ -261,9 +261,21 @@ pub struct Life {
     pub incarnation: u64,
     /// What tells it from a start with the same number in another folder.
     pub boot: u64,
+    /// The version of its seat in the directory when it was met.
+    pub seat: u64,
 }
 
 impl Config {
+    /// The last life of a node that was met, unless its seat was changed since: that may have been a process at the address that it had left.
+    fn last_met(&self, peer: u32) -> Option<Life> {
+        self.met.get(&peer).copied().filter(|life| life.seat >= self.directory.version(peer))
+    }
+
+    /// Whether this node is elsewhere by the directory than by its own deployment file.
+    fn is_misplaced(&self) -> bool {
+        self.directory.address(self.me).zip(self.address).is_some_and(|(is, here)| is != here)
+    }
+
     /// Whether this node dials another one while they have no connection.
     fn dials(&self, peer: u32) -> bool {
         let (me, directory) = (self.me, &self.directory);
@@ -503,6 +515,8 @@ pub struct Host<O: Outside> {
     stopping: Option<Duration>,
     /// It leaves the deployment for good, and works on nothing more.
     leaves: bool,
+    /// It knows that the node has moved away from here, so it only passes that on.
+    misplaced: bool,
     /// When this round began, and what the clock said then.
     now: Duration,
     clock_ms: u64,
@@ -553,7 +567,7 @@ impl<O: Outside> Host<O> {
         });
         speculation.iter_mut().for_each(|speculation| speculation.follow(&config.directory));
         let unheard = speculation.as_ref().is_some_and(|speculation| speculation.arbiter.is_unheard());
-        Ok(Host {
+        let mut host = Host {
             node,
             out,
             self_inbox: Vec::new(),
@@ -596,6 +610,7 @@ impl<O: Outside> Host<O> {
             behind: false,
             stopping: None,
             leaves: false,
+            misplaced: false,
             quiet_since: now,
             awake_at: now,
             // A single node has nobody to meet.
@@ -611,7 +626,9 @@ impl<O: Outside> Host<O> {
             fresh: true,
             config,
             outside,
-        })
+        };
+        host.see_place();
+        Ok(host)
     }
 
     /// The node.

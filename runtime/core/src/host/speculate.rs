@@ -544,9 +544,9 @@ impl<O: Outside> Host<O> {
         self.speculation.as_ref().is_some_and(|speculation| speculation.broken.is_some())
     }
 
-    /// Whether nothing is worked on until such a fault is judged.
+    /// Whether nothing is worked on: until such a fault is judged, or since the node is not to act any more.
     pub(super) fn stands_still(&self) -> bool {
-        self.leaves || self.is_in_doubt() || self.has_finished()
+        self.leaves || self.misplaced || self.is_in_doubt() || self.has_finished()
     }
 
     /// Goes back to the state before it took the first thing that rests on something lost, if there is any. Between taking things in and

@@ -221,6 +221,12 @@ impl<O: Outside> Host<O> {
                 (With::Greeted(peer) | With::Node(peer), Kind::Reject) => {
                     return Err(End::RefusedBy(peer, Refusal::decode(payload)));
                 }
+                (With::Greeted(_) | With::Node(_), Kind::Directory) => {
+                    let Some(said) = Directory::decode(payload, self.peers.len() as u32) else {
+                        return Err(End::Malformed("malformed directory".into()));
+                    };
+                    self.news.merge(&said);
+                }
                 // They are lost with this node, as those that come a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
                 (With::Node(peer), kind) => {
@@ -305,12 +311,6 @@ impl<O: Outside> Host<O> {
                                 link.conn.push(Header::side(Kind::Stable), &said);
                                 self.dirty_peers.push(peer);
                             }
-                        }
-                        Kind::Directory => {
-                            let Some(said) = Directory::decode(payload, self.peers.len() as u32) else {
-                                return Err(End::Malformed("malformed directory".into()));
-                            };
-                            self.news.merge(&said);
                         }
                         Kind::Bye => return Err(End::Closed),
                         kind => return Err(End::Malformed(format!("unexpected {kind:?} from a node"))),

@@ -56,6 +56,11 @@ impl Directory {
         self.entry(seat)?.address
     }
 
+    /// The version of a seat; 0 if it was never changed.
+    pub fn version(&self, seat: u32) -> u64 {
+        self.entries.get(&seat).map_or(0, |entry| entry.version)
+    }
+
     /// The first incarnation that may have the seat.
     pub fn since(&self, seat: u32) -> u64 {
         self.entry(seat).map_or(0, |entry| entry.since)

@@ -159,6 +159,8 @@ pub struct Town {
     pub quick: bool,
     /// Who never reaches whom.
     pub apart: Vec<(u32, u32)>,
+    /// Where nodes that start take themselves to be, if they tell.
+    pub address: Option<std::net::SocketAddr>,
     /// Connections between nodes.
     wires: Vec<((u32, u32), Weak<RefCell<[Half; 2]>>)>,
     /// By node; who was started again comes last.
@@ -194,6 +196,7 @@ impl Town {
             quick: false,
             committing,
             apart,
+            address: None,
             hosts,
             clients,
             ended,
@@ -225,6 +228,7 @@ impl Town {
         let mut config = Config::new(&*self.protocol, &self.layout, seat, names, incarnation, boot);
         (config.limits, config.guests, config.durability) = (self.limits, self.guests, self.durability);
         config.directory = self.directory.clone();
+        config.address = self.address;
         config.numbers_tell_time = true;
         let (mut fresh, mut desk) = (self.protocol.node(setup), Desk::default());
         if let Some((log, ends)) = log {
