@@ -213,7 +213,10 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
                 .iter()
                 .filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None })
                 .filter(|a| {
-                    !a.negated && a.version == Version::Now && s.relation(a.rel).kind == RelationKind::Message
+                    // No rule sends the answer to a call, and it comes all the same.
+                    let sent =
+                        s.relation(a.rel).kind == RelationKind::Message && s.relation(a.rel).call.is_none();
+                    !a.negated && a.version == Version::Now && sent
                 });
             let fits = triggers.any(|t| {
                 let place =

@@ -447,13 +447,15 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
     }
 }
 
-/// Relations that may have rows when a node has taken nothing: what is static, variables, what is durable, and what follows from such.
+/// Relations that may have rows when a node has taken nothing: what is static, variables, where a machine stands, what is durable, and what follows from such.
 pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
     let all = (0..p.relations.len()).map(|i| RelId(i as u32));
     let kept = |rel: &RelId| {
         let relation = p.relation(*rel);
-        matches!(relation.kind, RelationKind::Instances(_) | RelationKind::Var(_))
-            || relation.durable && !relation.is_event()
+        matches!(
+            relation.kind,
+            RelationKind::Instances(_) | RelationKind::Var(_) | RelationKind::MachineNext(_)
+        ) || relation.durable && !relation.is_event()
     };
     let mut out: BTreeSet<RelId> = all.filter(kept).collect();
     while let Some(rel) =
@@ -493,7 +495,10 @@ pub fn only_gains(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool 
         for m in walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)) {
             let relation = p.relation(m.rel);
             let merges = relation.columns.iter().any(|column| column.lattice.is_some());
-            if merges || walk::aggregates(rule) || !matches!(m.form, walk::Form::Atom { negated: false, .. })
+            let replaced = merges || matches!(relation.kind, RelationKind::MachineNext(_));
+            if replaced
+                || walk::aggregates(rule)
+                || !matches!(m.form, walk::Form::Atom { negated: false, .. })
             {
                 return false;
             }

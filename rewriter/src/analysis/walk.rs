@@ -198,7 +198,11 @@ pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> 
         };
         let Some(id) = among.iter().find(follows) else { return out };
         out.insert(*id);
-        changed.extend(super::local_head(p, &p.rules[id.index()]));
+        let Some(head) = super::local_head(p, &p.rules[id.index()]) else { continue };
+        let machine = p.relation(head).kind.machine();
+        let same =
+            |rel: &RelId| *rel == head || machine.is_some() && p.relation(*rel).kind.machine() == machine;
+        changed.extend((0..p.relations.len() as u32).map(RelId).filter(same));
     }
 }
 

@@ -69,6 +69,16 @@ fn one_row_for_all() {
 }
 
 #[test]
+fn votes_that_a_call_gives() {
+    let text =
+        program("").replace("message poke", "call f(n: u64) -> (m: u64) at follower;\nmessage poke").replace(
+            "yes(n, me) @ leader.at(0) <~ ask(n, _), ready(true);",
+            "f(0) <~ alarm(); yes(n, me) @ leader.at(0) <~ f.done(n, _);",
+        );
+    against(&text, &[], "echo", "yes(n, me)");
+}
+
+#[test]
 fn votes_that_nobody_asked_for() {
     let text = program("").replace(
         "yes(n, me) @ leader.at(0) <~ ask(n, _), ready(true);",

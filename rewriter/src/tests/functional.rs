@@ -231,6 +231,8 @@ fn first_ticks() {
     );
     let note = "note(k) @ sink.at(0) <~ get(_, k);";
     against(&format!("{rest} t(0) <= sink(_), !asked(_); {note}"), &["note"], "start", "t(0)");
+    let machine = "machine m(slot: u64, c: u64) -> (done: u64) = M; m(0, k) <= get(_, k);";
+    against(&format!("{rest} {machine} t(n) <= m.next(n); {note}"), &["note"], "start", "t(n)");
     against(
         &format!("{rest} t(k) <= v(k); note(k) @ sink.at(0) <~ new t(k);"),
         &["note"],
