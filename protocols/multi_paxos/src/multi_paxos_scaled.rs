@@ -253,11 +253,17 @@ anabranch::protocol! {
         wishes(req, a, r, c) <= membership(req, a, r, c), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
-        view pacing(collect(r)) <= paced(r);
-        remembers(b, 0, _) <- new (turn(_), running(b));
+
+        table reporting(by: replica);
+        reporting(r) <= pace(r, ..);
+        view pacing(collect(r)) <= reporting(r);
+        on new (turn(_), running(b)) {
+            remembers(b, 0, _) <-;
+            reporting(_) <-;
+        }
 
         timer step(req: Req) every 100ms while turn(req);
-        on step(req), wishes(req, a, r, c), serving(b), members(m), if m.0 == b.0,
+        on step(req), wishes(req, a, r, c), serving(b), members(m), newest(n), if m.0 == b.0 && n.0 <= m.0,
             let to = (m.0, toward(&m.1, &a, c), toward(&m.2, &r, c)),
             let few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
@@ -309,6 +315,8 @@ anabranch::protocol! {
 
         view warning(why: String);
         warning(why) <= amiss(b, why), leading(b);
+        warning(format!("a change of members, and all later ones, wait for a majority of the replicas {:?}: start them, or `replace` those that are lost",
+                n.2.iter().map(|r| r.index()).collect::<Vec<_>>())) <= newest(n), members(m), if n.0 > m.0;
         warning(String::from("only two acceptors or replicas count, and both are needed: add a third")) <=
             leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
         confirm(b, n, r, q) @ a <~ inquire(r, q), running(b), next(b, n), acceptor(a);

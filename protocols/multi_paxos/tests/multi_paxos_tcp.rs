@@ -203,6 +203,27 @@ fn no_member_joins_without_whom_there_is_no_majority() {
     });
 }
 
+/// The leader has heard of the dead one a moment ago. A step to it and one other could neither be finished nor be taken back.
+#[test]
+fn no_replica_leaves_just_after_another_has_died() {
+    let protocol = protocol();
+    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        increments(&client, "n", 1, 2).await;
+        cluster.crash(NodeIndex(PROPOSERS + 3));
+        // What it sent last has arrived by then.
+        increments(&client, "n", 1, 2).await;
+        let remove =
+            |seat| client.membership(Vec::new(), vec![multi_paxos::replica::from_index(seat)], false);
+        let refused = remove(1).await;
+        assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
+        assert_eq!(remove(0).await.expect("the others are there").1.len(), 2);
+    });
+}
+
 /// Three acceptors and replicas become six, and then the three others, while clients write; those who do not count any more go for good.
 #[test]
 fn members_change_while_clients_write() {

@@ -61,7 +61,7 @@
 //!      `settled_to_ender` by txn
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! 7. cohash: partition requester, begin_to_requester by txn
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
@@ -72,7 +72,7 @@
 //!    - needs: senders route by columns that they send: `begin_to_requester` by txn
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! 8. cohash: partition announcer, decided_to_announcer by txn
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
@@ -83,7 +83,7 @@
 //!    - needs: senders route by columns that they send: `decided_to_announcer` by txn
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! Taken on trust:
 //!

@@ -43,7 +43,7 @@
 //!      by txn
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! Taken on trust:
 //!

@@ -37,7 +37,7 @@
 //!    - needs: senders route by columns that they send: `begin_to_broadcaster` by ballot
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! 5. cohash: partition leader, propose by req
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
@@ -48,7 +48,7 @@
 //!    - needs: senders route by columns that they send: `propose` by req
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: the role shares fate already, and so do its partitions
 //!
 //! 6. cohash: partition participant, ask by ballot
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,

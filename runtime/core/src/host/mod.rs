@@ -954,8 +954,8 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                 write!(
                     f,
                     "{by} knows a later start of this node, or that it was removed: this process is out of date and has ended; see that \
-                     the node runs once. If it does, and its clock was ahead at an earlier start, wait for as long as it was ahead, or restart the other nodes, too, \
-                     without the file `met` in their folders"
+                     the node runs once. If it began with an empty folder, also by `replace`, run `anabranch replace` now. If its clock was ahead at an earlier \
+                     start, wait for as long, or restart the other nodes, too, without the file `met` in their folders"
                 )
             }
             Exit::CutOff { record } => write!(
