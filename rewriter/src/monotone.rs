@@ -37,7 +37,7 @@
 use crate::analysis::accumulate::{Growing, Growth};
 use crate::analysis::forget::{Forgetting, forgetting};
 use crate::analysis::walk::Form;
-use crate::analysis::{Against, Cone, Sides, Way, cone, maps, walk};
+use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::functional;
@@ -82,9 +82,18 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-/// State may cross as insertions if it only grows, row by row.
+/// State may cross as insertions if it only grows, row by row, from nothing.
 fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Against> {
     match growing.relation(rel)? {
+        Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
+            let message = format!(
+                "`{}` may have rows from the beginning, which are never new, and would not cross",
+                s.name(rel)
+            );
+            Err(Against::new("start", s.relation(rel).place, message)
+                .here("a rule of it reads only instances and variables")
+                .help("move the view, and let what it reads cross"))
+        }
         Growth::Rows => Ok(()),
         Growth::Count => Err(Against::new(
             "exported-count",
@@ -206,17 +215,7 @@ fn stored(
 fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     maps_only_counts(s, id)?;
-    growing.body(id, &rule.body)?;
-    if let Some(m) = walk::mentions(rule).into_iter().find(|m| m.form == Form::Lookup && !s.is_static(m.rel))
-    {
-        return Err(Against::new(
-            "lookup",
-            m.place,
-            format!("a look-up in `{}` says what is there now", s.name(m.rel)),
-        )
-        .here("looked up here")
-        .help("join with an atom instead"));
-    }
+    growing.rule(id)?;
     if let Head::Now { rel, .. } = &rule.head {
         growing.relation(*rel).map_err(|why| why.label(rule.place, "what crosses is kept by this rule"))?;
     }

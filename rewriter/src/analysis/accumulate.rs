@@ -124,7 +124,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     if let Some(count) = counts(self.s.rule(id))? {
                         growth = count;
                     }
-                    self.body(id, &self.s.rule(id).body.clone())?;
+                    self.rule(id)?;
                 }
                 Ok(growth)
             }
@@ -135,6 +135,25 @@ impl<'s, 'p> Growing<'s, 'p> {
                 Err(Against::new("grows", relation.place, format!("`{}` lasts for one tick", relation.name)))
             }
         }
+    }
+
+    /// Whether what a rule derives stays: its body stays true, and its head the same.
+    pub fn rule(&mut self, id: RuleId) -> Result<(), Against> {
+        let rule = self.s.rule(id);
+        self.holds(rule, &rule.body)?;
+        let looked_up = |m: &walk::Mention<'_>| m.form == Form::Lookup && !self.s.is_static(m.rel);
+        walk::mentions(rule).into_iter().find(looked_up).map_or(Ok(()), |m| Err(self.lookup(&m)))
+    }
+
+    fn lookup(&self, m: &walk::Mention<'_>) -> Against {
+        let name = self.s.name(m.rel);
+        Against::new(
+            "lookup",
+            m.place,
+            format!("a look-up in `{name}` says what is there now, which may be too little"),
+        )
+        .here("looked up here")
+        .help(format!("join with an atom `{name}(..)` instead"))
     }
 
     /// Whether a body, once true for some values, stays true for them: positive atoms over what grows, and thresholds.
@@ -159,15 +178,7 @@ impl<'s, 'p> Growing<'s, 'p> {
             }
             let name = self.s.name(m.rel);
             match m.form {
-                Form::Lookup => {
-                    return Err(Against::new(
-                        "lookup",
-                        m.place,
-                        format!("a look-up in `{name}` says what is there now, which may be too little"),
-                    )
-                    .here("looked up here")
-                    .help(format!("join with an atom `{name}(..)` instead")));
-                }
+                Form::Lookup => return Err(self.lookup(&m)),
                 Form::Atom { negated: true, .. } => {
                     return Err(Against::new(
                         "negation",

@@ -447,19 +447,32 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
     }
 }
 
-/// Relations that may have rows when a node has taken nothing: what is static, variables, where a machine stands, what is durable, and what follows from such.
-pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
-    let all = (0..p.relations.len()).map(|i| RelId(i as u32));
-    let kept = |rel: &RelId| {
-        let relation = p.relation(*rel);
+/// Relations that may have rows before a new node's first tick: instances, variables, where a machine stands, and views of such.
+pub fn given(p: &Protocol) -> BTreeSet<RelId> {
+    let has = |rel: &RelId| {
         matches!(
-            relation.kind,
+            p.relation(*rel).kind,
             RelationKind::Instances(_) | RelationKind::Var(_) | RelationKind::MachineNext(_)
-        ) || relation.durable && !relation.is_event()
+        )
     };
-    let mut out: BTreeSet<RelId> = all.filter(kept).collect();
-    while let Some(rel) =
-        p.rules.iter().filter_map(|rule| unprompted(p, rule, &out)).find(|rel| !out.contains(rel))
+    let first = (0..p.relations.len() as u32).map(RelId).filter(has).collect();
+    without_input(p, first, |rel| p.relation(rel).kind == RelationKind::View)
+}
+
+/// Relations that may have rows when a node has taken nothing: those, what is durable, and what follows from such.
+pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
+    let kept = |rel: &RelId| p.relation(*rel).durable && !p.relation(*rel).is_event();
+    let first = (0..p.relations.len() as u32).map(RelId).filter(kept).chain(given(p)).collect();
+    without_input(p, first, |_| true)
+}
+
+/// Adds those of some relations that get rows from others without an event.
+fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) -> bool) -> BTreeSet<RelId> {
+    while let Some(rel) = p
+        .rules
+        .iter()
+        .filter_map(|rule| unprompted(p, rule, &out))
+        .find(|rel| some(*rel) && !out.contains(rel))
     {
         out.insert(rel);
     }

@@ -21,7 +21,12 @@ pub fn tell(
 ) -> String {
     let own = derived.system.protocol.name.clone();
     let (lines, shown) = lines(derived, moves);
-    let odd = permitted.and_then(|all| odd(all, &shown, complete));
+    let state = super::shrink::replay(derived, moves).1;
+    let last = derived.history(state.history).clone();
+    let waits = |operation: usize| shown.0[operation].told.is_none() && !last.0[operation].unknown;
+    let unanswered =
+        (0..shown.0.len()).find(|&operation| complete && shown.0[operation].taken && waits(operation));
+    let odd = permitted.and_then(|all| odd(all, &shown, complete, unanswered));
     let mut out = String::new();
     for line in &lines {
         match (&odd, line) {
@@ -45,10 +50,7 @@ pub fn tell(
             }
         }
     }
-    let state = super::shrink::replay(derived, moves).1;
-    let last = derived.history(state.history).clone();
-    let silent =
-        shown.0.iter().zip(&last.0).any(|(shown, operation)| shown.told.is_none() && !operation.unknown);
+    let silent = (0..shown.0.len()).any(waits);
     match &odd {
         Some((operation, could)) if shown.0[*operation].told.is_none() => {
             let asked = derived.operation_name(*operation);
@@ -67,10 +69,15 @@ pub fn tell(
     out
 }
 
-/// The operation whose answer the base could not have given beside the others, and what it could have said instead.
-fn odd(permitted: &[Shown], shown: &Shown, complete: bool) -> Option<(usize, Vec<String>)> {
+/// The operation whose answer the base could not have given beside the others, and what it could have said instead. `silent` is the
+/// first for which a client waits for ever.
+fn odd(
+    permitted: &[Shown],
+    shown: &Shown,
+    complete: bool,
+    silent: Option<usize>,
+) -> Option<(usize, Vec<String>)> {
     // The last one first: what came before it is most often innocent. One that waits for ever holds up those after it.
-    let silent = shown.0.iter().position(|s| s.taken && s.told.is_none()).filter(|_| complete);
     let mut places: Vec<usize> = (0..shown.0.len()).rev().filter(|i| shown.0[*i].told.is_some()).collect();
     places.sort_by_key(|i| std::cmp::Reverse(shown.0[*i].after.count_ones()));
     silent.into_iter().chain(places).find_map(|i| {
