@@ -241,6 +241,22 @@ fn a_process_at_the_old_address_does_nothing_and_ends_nobody() {
     assert_eq!((met(&mut town, 1), &town.ended[..]), (2, &[][..]));
 }
 
+#[test]
+fn a_process_at_the_old_address_does_not_wake_when_its_node_moves_back() {
+    let mut town = spread();
+    town.kill(1);
+    town.host(FRONT).change(1, at(9)).expect("it is there");
+    town.pass(50);
+    town.address = at(1);
+    town.start(1, 7, 201);
+    town.pass(200);
+    assert!(town.ended.is_empty(), "{:?}", town.ended);
+    town.kill(2);
+    town.host(FRONT).change(1, at(1)).expect("it is there");
+    town.pass(2500);
+    assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1]);
+}
+
 /// A machine is gone for good: clients no longer wait for it.
 #[test]
 fn clients_forget_who_has_left() {

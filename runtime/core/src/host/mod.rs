@@ -228,6 +228,8 @@ pub struct Config {
     pub address: Option<std::net::SocketAddr>,
     /// Which start of the node this is.
     pub incarnation: u64,
+    /// Whether it begins without its state, and the protocol is told so.
+    pub replaced: bool,
     /// A number that no other incarnation of any node has.
     pub boot: u64,
     /// By tag: whether the request may be repeated.
@@ -309,6 +311,7 @@ impl Config {
             durability: 0,
             address: None,
             incarnation,
+            replaced: false,
             boot,
             resend,
             early_answers,

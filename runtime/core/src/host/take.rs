@@ -478,7 +478,7 @@ impl<O: Outside> Host<O> {
                 if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
                     && self.may_complain(now)
                 {
-                    tracing::warn!(node = %self.name(), so_far = self.counters.refused, "handshake refused: {refusal}");
+                    tracing::warn!(node = %self.name(), so_far = self.counters.refused, "handshake refused; the other side is told: {refusal}");
                 }
                 link.conn.push(Header::side(Kind::Reject), &refusal.encode());
                 let _ = link.conn.flush(None, now);
