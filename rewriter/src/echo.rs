@@ -147,6 +147,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
         if !matches!(rule.head, Head::Delete { forget: true, .. }) {
             continue;
         }
+        cone::forgets_early(s, cone, *id, "key")?;
         let crossing = s.crossings.iter().filter(|c| c.to == cone::down(s) && c.rules.contains(id));
         let mut seen = 0;
         for c in crossing {

@@ -284,6 +284,7 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
 }
 
 fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
+    cone::forgets_early(s, cone, id, "negation")?;
     let rule = s.rule(id);
     let mut event = None;
     for m in s.reads(id).into_iter().filter(|m| cone.relations.contains(&m.rel)) {

@@ -4,8 +4,9 @@
 //! original fires a row exactly when the rewritten protocol does. Whether such a rule reads nothing else of the cone is
 //! for the rewrite to ask.
 
+use super::against::Against;
 use super::sides::{Side, Sides};
-use super::walk::Form;
+use super::walk::{Form, Mention};
 use anabranch_dsl::ir::{Head, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;
 
@@ -77,4 +78,20 @@ pub fn timer_of(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
 /// The side that a cone lies on.
 pub fn down(s: &Sides<'_>) -> Side {
     s.up.other()
+}
+
+/// A `forget` rule may be late, but not early: so it must not go by the absence of what may be on its way.
+pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Against> {
+    let absent = |m: &Mention<'_>| !matches!(m.form, Form::Atom { negated: false, .. });
+    let Some(m) = s.reads(id).into_iter().find(|m| absent(m) && cone.relations.contains(&m.rel)) else {
+        return Ok(());
+    };
+    Err(Against::new(
+        item,
+        m.place,
+        format!("`{}` may be on its way, so its absence is no reason to forget", s.name(m.rel)),
+    )
+    .here("read here")
+    .label(s.rule(id).place, "in this rule")
+    .help("forget by what is there"))
 }

@@ -66,6 +66,15 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
                     .here("it crosses as state")
                     .help("derive it from durable tables alone, or from volatile ones alone"));
                 }
+                Durability::Volatile if !reached(s, crossing).1.is_empty() => {
+                    let name = s.name(crossing.rel);
+                    let message = format!(
+                        "`{name}` ends in a durable table, so it is sent again after a crash that has emptied it"
+                    );
+                    return Err(Against::new("durable", crossing.place, message)
+                        .here("it crosses as state")
+                        .help(format!("make `{name}` durable, or let an event cross to the durable table")));
+                }
                 Durability::Volatile => {}
             }
         }

@@ -4,7 +4,7 @@
 //! **Precondition**, beside what every cut owes (`crate::obligations`; items as refusals name them):
 //! - `agree`: atoms that meet in a rule, negated ones and look-ups included, are routed alike in every binding. What
 //!   is the same in every partition need not be: instances of roles, replicated tables, what follows from such alone.
-//!   Events of `forget` rules neither, since those may see them late or never.
+//!   Events of `forget` rules neither, since those may see them late or never; unless all else that they read is absence.
 //! - `timer`: timers carry the key, and route as their `while` does.
 //! - `head`: a local head is routed like its body, deletions included, whose key is no `_`.
 //! - `same`: a rule whose body holds in every partition neither sends, nor writes what is routed, nor waits for an edge.

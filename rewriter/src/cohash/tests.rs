@@ -354,6 +354,18 @@ fn what_never_ends_or_fires_once() {
 }
 
 #[test]
+fn forgetting_by_what_is_absent() {
+    let program = |unless: &str| {
+        format!(
+            "protocol p; role node; request put(k: u64) -> () at node; at node {{ table kv(k: u64); table pinned(k: u64); \
+             kv(k) <= put(_, k); pinned(k) <= put(_, k), old kv(k); reply put(r) <~ put(r, k), kv(k); forget kv(k) <- put(_, k), {unless}; }}"
+        )
+    };
+    check(&program("!pinned(k)"), "node", "k", Holds(&["put by k"]));
+    check(&program("!pinned(0)"), "node", "k", Refused("agree", "pinned(0)"));
+}
+
+#[test]
 fn ordered_inputs() {
     let program = |own: &str, sender: &str| {
         format!(

@@ -86,11 +86,20 @@ impl<'p> Uses<'p> {
     }
 
     /// The readings of a scope that must meet: not those of what every partition has, and for `forget` rules not
-    /// their events.
+    /// their events. Unless only these say in which partition the rest is read: what is absent there may lie in another.
     pub fn meeting<'s>(&'s self, scope: &'s Scope<'p>) -> Vec<&'s Read> {
-        let exempt =
-            |r: &Read| scope.forgets() && r.mode == Mode::Positive && self.p.relation(r.rel).is_event();
-        scope.closure.reads.iter().filter(|r| !self.same.contains(&r.rel) && !exempt(r)).collect()
+        let all = scope.closure.reads.iter().filter(|r| !self.same.contains(&r.rel));
+        if scope.forgets() {
+            let event = |r: &&Read| r.mode == Mode::Positive && self.p.relation(r.rel).is_event();
+            let rest: Vec<&Read> = all.clone().filter(|r| !event(r)).collect();
+            let everywhere = self.everywhere();
+            if rest.is_empty()
+                || rest.iter().any(|r| r.mode == Mode::Positive && !everywhere.contains(&r.rel))
+            {
+                return rest;
+            }
+        }
+        all.collect()
     }
 
     /// Whether a scope reads a row that lies in one partition. What is absent there is absent in all others too, so a negated

@@ -69,6 +69,11 @@ fn one_row_for_all() {
 }
 
 #[test]
+fn forgetting_by_what_has_not_come() {
+    against(&program("forget open(n, _) <- begin(n, _), !open(0, _);"), &[], "key", "open(0, _)");
+}
+
+#[test]
 fn votes_that_a_call_gives() {
     let text =
         program("").replace("message poke", "call f(n: u64) -> (m: u64) at follower;\nmessage poke").replace(

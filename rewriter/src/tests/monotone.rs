@@ -360,6 +360,8 @@ fn durable_and_volatile() {
         &["kept", "told"],
     );
     assert!(print(&out.protocol).contains("to part, logged;"), "{}", print(&out.protocol));
+    let of_state = "durable table kept(t: u64); kept(t) <= asked(_, t); told(t) @ sink.at(0) <~ new kept(t);";
+    against(&format!("{of_state} {rest}"), &["kept", "told"], "durable", "asked(_, t)");
     against(
         &format!(
             "durable table kept(t: u64); event e(t) <= ask(_, t); event f(t) <+ e(t); kept(t) <= f(t); told(t) @ sink.at(0) <~ new kept(t); {rest}"
