@@ -4,7 +4,6 @@ use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::client::ConnectError;
 use anabranch::control::{AskError, Control};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -40,12 +39,10 @@ fn connect(
     deployment: &Deployment,
     node: NodeIndex,
 ) -> std::result::Result<Control, AskError> {
-    match Control::connect(protocol, deployment, node) {
-        Err(AskError::Connect(ConnectError::Unreachable { .. } | ConnectError::Refused { .. })) => {
-            Control::connect(protocol, Survey::take(protocol, deployment).deployment(), node)
-        }
-        other => other,
-    }
+    Control::connect(protocol, deployment, node).or_else(|error| {
+        let survey = Survey::take(protocol, deployment);
+        if survey.runs(node) { Control::connect(protocol, survey.deployment(), node) } else { Err(error) }
+    })
 }
 
 fn counters(

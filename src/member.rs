@@ -49,6 +49,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     if matches!(args.verb, MemberVerb::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
         survey.check(node, wanted).and_then(|()| survey.fences(node)).map_err(|error| failed(error, ""))?;
     }
+    let was_gone = wanted == Change::Remove && survey.is_done(node, wanted);
     let stays = survey.is_done(node, wanted) && survey.runs(node);
     let late = survey.change(node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
     if let Change::Add(_) = wanted {
@@ -63,6 +64,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             Some(at),
             format!("{name} goes on at {at}: start it there, with its folder or after `anabranch replace`"),
         ),
+        Change::Remove if was_gone => (None, format!("{name} has left before, or has never joined")),
         Change::Remove => (None, format!("{name} has left")),
     };
     match who.format {
@@ -71,7 +73,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             println!("{text}");
             if uncounted {
                 println!(
-                    "to the protocol it is a node that is down: what needs all nodes of its role fails, or waits, until `member add` fills the seat"
+                    "to the protocol it is a node that is down: if anything needs all nodes of its role, it fails, or waits, until `member add` fills the seat"
                 );
             }
             if !late.is_empty() {

@@ -14,6 +14,7 @@ use anabranch::metrics::{DISK, NodeStats, PeerStats, size, time};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -53,20 +54,31 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         std::thread::sleep(Duration::from_millis(50));
     };
     let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(Directory::default())));
-    // A thread for each, so that none that hangs keeps the others from the screen.
-    let mut seen = Vec::new();
-    for node in nodes(&deployment, None)? {
+    // A thread for each node and address, so that none that hangs keeps the others from the screen.
+    let begin = |node: NodeIndex, at: Option<SocketAddr>| {
         let (path, tell, moved) = (file_of(&args.deployment), tell.clone(), moved.clone());
-        std::thread::spawn(move || ask(&path, protocol, node, &moved, &tell));
-        seen.push(Seen { name: deployment.node_name(node), answer: None, rate: None });
-    }
+        std::thread::spawn(move || ask(&path, protocol, node, at, &moved, &tell));
+        Seen { name: deployment.node_name(node), at, answer: None, rate: None }
+    };
+    let mut seen: Vec<Seen> = nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
+    let directory = || moved.lock().expect("nobody panics with it").clone();
     let began = Instant::now();
     let mut out = std::io::stdout();
     loop {
         let until = Instant::now() + if args.watch { EVERY } else { SILENT };
-        while let Ok((node, answer)) = told.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        while let Ok((node, at, answer)) = told.recv_timeout(until.saturating_duration_since(Instant::now()))
+        {
+            // At the address that it has left a process may still run.
             let node: NodeIndex = node;
-            seen[node.0 as usize].take(answer);
+            if seen[node.0 as usize].at == at {
+                seen[node.0 as usize].take(answer);
+            }
+            let directory = directory();
+            for (node, seen) in
+                (0..).zip(&mut seen).filter(|(node, seen)| seen.at != directory.address(*node))
+            {
+                *seen = begin(NodeIndex(node), directory.address(node));
+            }
             // A rate takes two answers.
             if !args.watch && seen.iter().all(|seen| seen.rate.is_some() || seen.failed()) {
                 break;
@@ -75,8 +87,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
         let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let down = launchers.flat_map(|running| running.down).collect();
-        let directory = moved.lock().expect("nobody panics with it").clone();
-        let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory);
+        let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
         let troubles = troubles(&rows, &down);
         let well = is_well(&rows, &troubles);
         if !well && start.elapsed() < wait {
@@ -98,22 +109,21 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     }
 }
 
-/// Asks a node again and again, until nobody listens. `moved` is what any node has said of where the others are.
+/// Asks a node again and again, until nobody listens or the node is no longer `at` that address (`None`: that of the file). `moved` is what
+/// any node has said of where the others are.
 fn ask(
     path: &Path,
     protocol: &'static dyn Protocol,
     node: NodeIndex,
+    at: Option<SocketAddr>,
     moved: &Mutex<Directory>,
-    tell: &Sender<(NodeIndex, Answer)>,
+    tell: &Sender<(NodeIndex, Option<SocketAddr>, Answer)>,
 ) {
     let moved = || moved.lock().expect("nobody panics with it");
-    let (mut control, mut at): (Option<Control>, _) = (None, None);
+    let mut control: Option<Control> = None;
     loop {
         let began = Instant::now();
-        // At the address that it has left a process may still run.
-        let now_at = moved().address(node.0);
-        let stays = std::mem::replace(&mut at, now_at) == now_at;
-        let connected = match control.take().filter(|_| stays) {
+        let connected = match control.take() {
             Some(control) => Ok(control),
             // Another launch may have chosen other ports.
             None => Deployment::load_running(path, protocol).map_err(|error| error.to_string()).and_then(
@@ -130,9 +140,8 @@ fn ask(
             control = Some(connected);
             Ok(stats)
         });
-        // One that has moved is found before the others have answered twice.
         let pause = if answer.is_ok() { EVERY } else { EVERY / 2 };
-        if tell.send((node, answer)).is_err() {
+        if tell.send((node, at, answer)).is_err() || moved().address(node.0) != at {
             return;
         }
         std::thread::sleep(pause.saturating_sub(began.elapsed()));
@@ -151,6 +160,8 @@ fn words(error: AskError) -> String {
 /// What a node last said.
 struct Seen {
     name: String,
+    /// Where it is asked, if it has joined or moved.
+    at: Option<SocketAddr>,
     answer: Option<(Instant, Answer)>,
     /// Requests a second between its last two answers.
     rate: Option<u64>,
