@@ -188,7 +188,13 @@ fn answer(rule: &Rule) -> Option<(&Expr, Vec<&Expr>)> {
 /// Whether two rules say the same, whatever they read. Two redirections are never alike: the second one is obeyed too.
 fn alike(a: &Rule, b: &Rule) -> bool {
     let says = |r: &Rule| -> Option<Vec<String>> {
-        let constant = |e: &&Expr| e.vars.is_empty() && e.holes.is_empty();
+        // Two nodes may answer. By words, so that what `format!` captures is seen.
+        let of_node = |e: &Expr| {
+            let text = e.tokens.0.to_string();
+            text.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .any(|word| matches!(word, "me" | "partition"))
+        };
+        let constant = |e: &&Expr| e.vars.is_empty() && e.holes.is_empty() && !of_node(e);
         let (_, said) = answer(r)?;
         said.iter().all(constant).then(|| said.iter().map(|e| e.tokens.0.to_string()).collect())
     };

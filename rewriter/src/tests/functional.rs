@@ -241,6 +241,22 @@ fn first_ticks() {
     );
 }
 
+#[test]
+fn me_is_not_the_same_at_two_nodes() {
+    let rules = |said: &str| {
+        format!(
+            "reply put(r) <~ put(r, ..); event g(r) <= get(r, _); again(r) @ server.after(me) <~ get(r, _);
+            reply get(r, {said}) <~ g(r); reply get(r, {said}) <~ again(r);"
+        )
+    };
+    let cut = |said| {
+        let text = program(&rules(said)).replace("role sink;", "role sink; message again(r: Req) to server;");
+        functional(&parse(&text), &Cut::new("server", "part", &["get"]))
+    };
+    fires(cut("0"));
+    assert_eq!(cut("me.index()").err().map(|refusal| refusal.item.name), Some("answers"));
+}
+
 /// Columns called like something that has a meaning in rules: generated rules have other variables for them.
 #[test]
 fn names_with_a_meaning() {
