@@ -45,6 +45,8 @@ pub enum StoreError {
     },
     /// The node has only ever run here with other folders than this one.
     Foreign(PathBuf),
+    /// The file is damaged that says which lives of other nodes it has met.
+    Met(PathBuf),
     /// The deployment keeps folders in logs, and this one holds state that is in none.
     Original(PathBuf),
     /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
@@ -134,6 +136,12 @@ impl fmt::Display for StoreError {
                  Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
                  remove the file `{SUPERSEDED}` in it",
                 folder.display()
+            ),
+            StoreError::Met(file) => write!(
+                f,
+                "{} is damaged, by which the node tells whether another one has lost its folder\n  help: see that all other nodes have their own \
+                 folders, with volumes mounted, and delete the file",
+                file.display()
             ),
             StoreError::Foreign(folder) => write!(
                 f,
@@ -384,7 +392,9 @@ impl Store {
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
         follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
-        let met = read_note(&mut disk, MET)?.as_deref().and_then(unsummed).unwrap_or_default().to_owned();
+        let met =
+            read_note(&mut disk, MET)?.map_or(Some(String::new()), |file| unsummed(&file).map(str::to_owned));
+        let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
             log: match contested {

@@ -131,6 +131,11 @@ fn an_empty_folder_is_noticed_though_all_were_restarted() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(matches!(cluster.crash(NodeIndex(1)), Some(Exit::Superseded { .. })));
+    // Nor does a node go on without knowing.
+    cluster.crash(NodeIndex(0));
+    std::fs::write(folder.0.join("server.0/met"), "").expect("written");
+    let error = cluster.restart(NodeIndex(0)).expect_err("it is refused");
+    assert!(error.to_string().contains("met is damaged"), "{error}");
 }
 
 #[test]
