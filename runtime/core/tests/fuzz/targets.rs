@@ -189,7 +189,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
         layout: dice.number(),
         durability: dice.number(),
         at: dice.number(),
-        seat: ["", "3 9 2 10.0.0.7:1\n"][dice.below(2) as usize].parse().expect("an entry"),
+        seat: ["", "3 9 2 10.0.0.7:1\n"][dice.below(2)].parse().expect("an entry"),
         from,
         to: dice.word() as u32,
         incarnation: dice.number(),
