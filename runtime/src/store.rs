@@ -88,7 +88,7 @@ impl fmt::Display for StoreError {
             StoreError::Gone { node, folder } => write!(
                 f,
                 "its state is gone: {} is empty, and the node has run before. To start empty may lose acknowledged writes: \
-                 mount or restore the folder, or, if it is lost, run `anabranch replace DEPLOYMENT {node}`",
+                 mount or restore the folder (copy beside it, and rename), or, if it is lost, run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
             ),
             StoreError::Original(folder) => write!(

@@ -88,6 +88,10 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     for node in ["proposer.0", "proposer.1", "replica.1", "replica.2"] {
         std::fs::remove_dir_all(data.join(node)).expect("it has run");
     }
+    // The others have never met those that begin now.
+    for node in ["acceptor.0", "acceptor.1", "acceptor.2", "replica.0"] {
+        let _ = std::fs::remove_file(data.join(node).join("met"));
+    }
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
     says(&cluster, "alarm", "began with different");
     drop(cluster);

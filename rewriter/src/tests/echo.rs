@@ -70,7 +70,7 @@ fn one_row_for_all() {
 
 #[test]
 fn forgetting_by_what_has_not_come() {
-    against(&program("forget open(n, _) <- begin(n, _), !open(0, _);"), &[], "key", "open(0, _)");
+    against(&program("forget open(n, _) <- begin(n, _), !open(0, _);"), &[], "key", "!open(0, _)");
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn a_node_does_not_move_to_an_empty_folder_though_nobody_has_met_it() {
 
 /// It is started again where it was, often. Node 2 knows of no move, and meets it first.
 #[test]
-fn a_process_at_the_old_address_does_nothing_and_ends_nobody() {
+fn a_process_at_the_old_address_ends_and_nobody_else() {
     let mut town = spread();
     [1, 2].into_iter().for_each(|node| drop(town.kill(node)));
     town.host(FRONT).change(1, at(9)).expect("it is there");
@@ -227,13 +227,9 @@ fn a_process_at_the_old_address_does_nothing_and_ends_nobody() {
     // Whoever has heard of the move dials elsewhere.
     town.apart = vec![(2, 1)];
     town.pass(8000);
-    assert_eq!(town.host(1).directory().address(1), at(9), "the refusal has told it");
-    let steps = town.host(1).counted().steps;
-    assert!(town.host(1).ask(ASK, Req { session: 1, number: 1 }, &2u64.to_le_bytes()).is_ok());
-    town.pass(10);
-    assert_eq!(town.host(1).counted().steps, steps);
+    assert!(matches!(&town.ended[..], [(1, why)] if why.contains("another address")), "{:?}", town.ended);
+    town.ended.clear();
 
-    town.kill(1);
     town.apart.clear();
     town.address = at(9);
     town.start(1, 2, 203);
@@ -241,20 +237,21 @@ fn a_process_at_the_old_address_does_nothing_and_ends_nobody() {
     assert_eq!((met(&mut town, 1), &town.ended[..]), (2, &[][..]));
 }
 
+/// Its data folder says that the node is elsewhere. It may have come from there.
 #[test]
-fn a_process_at_the_old_address_does_not_wake_when_its_node_moves_back() {
+fn a_process_that_knows_of_another_address_waits_until_its_node_moves_to_it() {
     let mut town = spread();
     town.kill(1);
     town.host(FRONT).change(1, at(9)).expect("it is there");
     town.pass(50);
-    town.address = at(1);
-    town.start(1, 7, 201);
+    (town.address, town.directory) = (at(1), town.host(FRONT).directory().clone());
+    town.start(1, 2, 201);
+    town.host(1).ask(ASK, Req { session: 1, number: 1 }, &2u64.to_le_bytes()).expect("a request");
     town.pass(200);
-    assert!(town.ended.is_empty(), "{:?}", town.ended);
-    town.kill(2);
+    assert_eq!(town.host(1).counted().steps, 0);
     town.host(FRONT).change(1, at(1)).expect("it is there");
     town.pass(2500);
-    assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1]);
+    assert!(town.host(1).counted().steps > 0 && town.ended.is_empty(), "{:?}", town.ended);
 }
 
 /// A machine is gone for good: clients no longer wait for it.

@@ -89,8 +89,8 @@ impl<O: Outside> Host<O> {
             state.dial_at = state.dial_at.or(self.config.dials(peer).then_some(now));
         }
         self.ready |= self.has_met_all();
-        // Its folder may be one that was left behind, whose starts have outnumbered those of the node meanwhile.
-        left |= self.misplaced && !self.config.is_misplaced() && !self.config.replaced;
+        // Its folder was left behind, and its starts must not outnumber those of the node, which may move back.
+        left |= !self.misplaced && self.config.is_misplaced() && !self.config.replaced;
         self.see_place();
         match left || self.config.incarnation < self.config.directory.since(me) {
             true => Err(Exit::Superseded { by: DEPLOYMENT.into() }),
@@ -98,8 +98,8 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// A process at an address that its node has left must not act as the node, not even towards those who have not heard of the move. It stays
-    /// to hear of later ones: the node may have moved back.
+    /// A process at an address that its node has left must not act as the node, not even towards those who have not heard of the move. One that
+    /// begins with such a directory waits: it may have come with its data folder from there, and hears next that it has moved here.
     pub(super) fn see_place(&mut self) {
         let was = std::mem::replace(&mut self.misplaced, self.config.is_misplaced());
         if self.misplaced && !was {
