@@ -175,6 +175,12 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
+/// A client that waits longer than a leader does before it refuses a change of members.
+async fn patient(cluster: &LocalCluster) -> Client {
+    let client = Client::connect(cluster.deployment()).await.expect("connect");
+    Client(client.0.with_timeout(Duration::from_secs(60)))
+}
+
 /// With one acceptor down, a fourth that does not run would leave two of four.
 #[test]
 fn no_member_joins_without_whom_there_is_no_majority() {
@@ -184,8 +190,7 @@ fn no_member_joins_without_whom_there_is_no_majority() {
     deployment.roles[1].spare = 1;
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
-        let client = Client::connect(cluster.deployment()).await.expect("connect");
-        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        let client = patient(&cluster).await;
         increments(&client, "n", 1, 2).await;
         cluster.crash(NodeIndex(PROPOSERS));
         let count =
@@ -214,10 +219,9 @@ fn no_replica_leaves_just_after_another_has_died() {
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
-        let client = Client::connect(cluster.deployment()).await.expect("connect");
-        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        let client = patient(&cluster).await;
         increments(&client, "n", 1, 2).await;
-        cluster.crash(NodeIndex(PROPOSERS + 3));
+        cluster.crash(NodeIndex(REPLICA_0));
         // What it sent last has arrived by then.
         increments(&client, "n", 1, 2).await;
         let remove =
@@ -293,8 +297,7 @@ fn without_a_majority_of_replicas_a_wish_is_refused() {
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
-        let client = Client::connect(cluster.deployment()).await.expect("connect");
-        let client = Client(client.0.with_timeout(Duration::from_secs(60)));
+        let client = patient(&cluster).await;
         increments(&client, "n", 1, 2).await;
         (0..3).for_each(|replica| _ = cluster.crash(NodeIndex(REPLICA_0 + replica)));
         let refused = client.membership(Vec::new(), vec![multi_paxos::replica::from_index(0)], false).await;
