@@ -19,6 +19,7 @@ use anabranch_core::data::Schema;
 use anabranch_core::host::{self, Config, Host, Outside};
 use anabranch_core::node::{Batch, Broken, Node, NodeIndex, Protocol, Seat};
 use anabranch_core::session::directory::Directory;
+use anabranch_core::session::lineage::Life;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::collections::BTreeMap;
@@ -171,7 +172,7 @@ impl Outside for World {
             None => Ok(()),
         }
     }
-    fn met(&mut self, lives: &BTreeMap<u32, host::Life>) {
+    fn met(&mut self, lives: &BTreeMap<u32, Life>) {
         self.store.iter_mut().for_each(|store| store.keep_met(lives));
     }
     fn forgets(&self) -> bool {

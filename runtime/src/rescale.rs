@@ -14,7 +14,7 @@ use crate::start;
 use crate::storage::{FsDisk, LogError};
 use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
-use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered};
+use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered, claim};
 use anabranch_core::node::{Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, partition_of};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
@@ -193,9 +193,10 @@ pub fn rescale(
         let mut image = Vec::new();
         fresh.snapshot(&mut image);
         let failed = |e: &dyn fmt::Display| RescaleError::Write(name.clone(), e.to_string());
-        let disk = FsDisk::open(&staging.join(&name)).map_err(|e| failed(&e))?;
+        let mut disk = FsDisk::open(&staging.join(&name)).map_err(|e| failed(&e))?;
         let identity = store::identity(protocol, &after, *seat);
-        let opened = Log::open_from(disk, &identity, LogOptions::default(), least);
+        claim(&mut disk, &identity, least.saturating_sub(1), false).map_err(|e| failed(&e))?;
+        let opened = Log::open(disk, &identity, LogOptions::default());
         let (_, mut log) = opened.map_err(|e| RescaleError::Open(name.clone(), Box::new(e.into())))?;
         log.snapshot(0, &image).and_then(|()| log.close()).map_err(|e: LogError| failed(&e))?;
     }

@@ -234,8 +234,9 @@ pub(crate) fn driver(
     config.deployment = deployment.id();
     config.guests = room_for_clients(addresses.len());
     config.address = Some(addresses[config.me as usize]);
-    config.replaced = opened.as_ref().is_some_and(Store::replaced);
-    config.met = opened.as_ref().map(Store::met).unwrap_or_default();
+    if let Some(store) = &opened {
+        (config.replaced, config.met, config.lineage) = (store.replaced(), store.met(), store.lineage());
+    }
     config.directory = deployment.directory()?;
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {

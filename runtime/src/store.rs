@@ -10,16 +10,16 @@
 //! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
 //!
 //! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
-//! it. Nor would it do to try again until its lives have caught up: so the folder notes that it is not the last one
-//! (`superseded`). The same happens to one that was restored from an old copy.
+//! it ([`Lineage`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
+//! was restored from an old copy, or in part.
 
 use crate::deploy::{Deployment, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
 use crate::storage::{read_note, summed, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
-use anabranch_core::host::Life;
 use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
+use anabranch_core::session::lineage::{Life, Lineage};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -44,7 +44,14 @@ pub enum StoreError {
         folder: PathBuf,
     },
     /// The node has only ever run here with other folders than this one.
-    Foreign(PathBuf),
+    Foreign {
+        /// Its name.
+        node: String,
+        /// The folder.
+        folder: PathBuf,
+        /// Where the others are noted.
+        list: PathBuf,
+    },
     /// The file is damaged that says which lives of other nodes it has met.
     Met(PathBuf),
     /// The deployment keeps folders in logs, and this one holds state that is in none.
@@ -132,8 +139,8 @@ impl fmt::Display for StoreError {
             ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
-                "{} is not its last folder: {by} has met a life of the node that is not in it, and what that one promised is missing here. \
-                 Find the last one; if it is lost, run `anabranch replace DEPLOYMENT {node}`; if it is this one after all, \
+                "{} is not its last folder, or not all of it: {by} has seen the node with more than is in it, and what it promised then is missing. \
+                 Bring the whole folder; if that is lost, run `anabranch replace DEPLOYMENT {node}`; to have the others judge again, \
                  remove the file `{SUPERSEDED}` in it",
                 folder.display()
             ),
@@ -143,11 +150,12 @@ impl fmt::Display for StoreError {
                  folders, with volumes mounted, and delete the file",
                 file.display()
             ),
-            StoreError::Foreign(folder) => write!(
+            StoreError::Foreign { node, folder, list } => write!(
                 f,
                 "{} is not the folder with which the node has run here: it may be of another deployment with the same name. Bring the \
-                 right one; if it is this one, of a node that was replaced elsewhere, remove the file `{ORIGIN}` in it",
-                folder.display()
+                 right one; if it is this one, of a node that was replaced elsewhere, remove the lines `{node}.{ORIGIN}` from {}",
+                folder.display(),
+                list.display()
             ),
             StoreError::Data(folder, error) => {
                 write!(f, "the data folder {} cannot be used: {error}", folder.display())
@@ -209,7 +217,11 @@ fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Pat
         Some(origin) if known.is_empty() => list(origin),
         // Another node's: the log says whose.
         Some(origin) if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
-        Some(_) => Err(StoreError::Foreign(folder.to_owned())),
+        Some(_) => Err(StoreError::Foreign {
+            node: node.to_owned(),
+            folder: folder.to_owned(),
+            list: begun.path.clone(),
+        }),
         // In this order, or a crash between the two would make it foreign.
         None => {
             let origin = crate::transport::fresh_boot();
@@ -280,7 +292,11 @@ pub(crate) fn folder(
     }
     match fs::read_to_string(folder.join(SUPERSEDED)) {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
-        Ok(by) if !forgets => Err(StoreError::Superseded { node, by, folder }),
+        Ok(by) if !forgets => {
+            // A full disk takes the file, but not its text.
+            let by = if by.is_empty() { "another node".into() } else { by };
+            Err(StoreError::Superseded { node, by, folder })
+        }
         // Without anything to lose it only has to be later than before.
         Ok(_) => Ok((disk, fresh_incarnation())),
         Err(_) if begun_before && new => Ok((disk, fresh_incarnation())),
@@ -376,6 +392,7 @@ pub(crate) struct Store {
     names: Vec<String>,
     /// What the file [`MET`] said at the start.
     met: String,
+    lineage: Lineage,
 }
 
 impl Store {
@@ -395,6 +412,8 @@ impl Store {
         let met =
             read_note(&mut disk, MET)?.map_or(Some(String::new()), |file| unsummed(&file).map(str::to_owned));
         let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
+        let origin = read_note(&mut disk, ORIGIN)?.and_then(|origin| origin.parse().ok());
+        let origin = origin.filter(|_| !Catalog::of(protocol, seat.role).is_empty());
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
             log: match contested {
@@ -416,6 +435,7 @@ impl Store {
             wal,
             incarnation,
             replaced: recovered.replaced,
+            lineage: origin.map(|origin| Lineage::new(origin, &recovered.ends)).unwrap_or_default(),
             rounds,
             recovered: Some(recovered),
             folder,
@@ -428,12 +448,13 @@ impl Store {
     /// The lives of other nodes that earlier ones of this node have met.
     pub fn met(&self) -> BTreeMap<u32, Life> {
         let life = |line: &str| {
-            let [name, incarnation, boot, seat] = line.split(' ').collect::<Vec<_>>()[..] else {
-                return None;
-            };
+            let (name, numbers) = line.split_once(' ')?;
             let node = self.names.iter().position(|known| known == name)?;
-            let [incarnation, boot, seat] = [incarnation, boot, seat].map(|number| number.parse().ok());
-            Some((node as u32, Life { incarnation: incarnation?, boot: boot?, seat: seat? }))
+            // Earlier versions wrote fewer.
+            let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
+            let [incarnation, boot, seat, origin, stable] =
+                std::array::from_fn(|_| numbers.next().unwrap_or(0));
+            Some((node as u32, Life { incarnation, boot, seat, origin, stable }))
         };
         self.met.lines().filter_map(life).collect()
     }
@@ -441,11 +462,16 @@ impl Store {
     /// Keeps them for later ones. Folders in a log cannot be lost, and need not be told from empty ones.
     pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
         let line = |(node, life): (&u32, &Life)| {
-            format!("{} {} {} {}\n", self.names[*node as usize], life.incarnation, life.boot, life.seat)
+            let Life { incarnation, boot, seat, origin, stable } = life;
+            format!("{} {incarnation} {boot} {seat} {origin} {stable}\n", self.names[*node as usize])
         };
         if !self.contested {
             self.wal.note(MET, summed(&lives.iter().map(line).collect::<String>()));
         }
+    }
+
+    pub fn lineage(&self) -> Lineage {
+        self.lineage.clone()
     }
 
     pub fn incarnation(&self) -> u64 {

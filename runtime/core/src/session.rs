@@ -41,6 +41,7 @@ mod attach;
 pub mod directory;
 pub mod frame;
 pub mod hello;
+pub mod lineage;
 pub mod points;
 pub mod stream;
 pub mod version;

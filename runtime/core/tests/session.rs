@@ -313,7 +313,7 @@ fn live_incarnations_get_everything_once_and_in_order() {
 #[test]
 fn a_dependency_header_is_skipped() {
     let mut bytes = Vec::new();
-    let header = frame::Header { kind: Kind::Messages, pressed: false, more: false, seq: 1, ack: 0 };
+    let header = frame::Header { seq: 1, ..frame::Header::side(Kind::Messages) };
     frame::push(&mut bytes, header, b"depspayload");
     bytes[28] = 4;
     assert_eq!(frame::parse(&bytes, 100), Err(frame::FrameError::Checksum));
@@ -330,7 +330,7 @@ fn each_fault_of_a_frame_has_its_name() {
     let mut sound = Vec::new();
     frame::push(
         &mut sound,
-        frame::Header { kind: Kind::Replies, pressed: true, more: false, seq: 3, ack: 9 },
+        frame::Header { kind: Kind::Replies, pressed: true, more: false, seq: 3, ack: 9, stable: 0 },
         &[5; 20],
     );
     let (header, payload, used) = frame::parse(&sound, 20).expect("sound").expect("whole");

@@ -10,6 +10,7 @@ use anabranch_core::host::{Config, Exit, Host, Onlooker, Outside, Pace, Speculat
 use anabranch_core::id::Req;
 use anabranch_core::log::{Batch as Records, Log, LogError, LogOptions, claim};
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
+use anabranch_core::session::lineage::Lineage;
 use anabranch_core::wire::Reader;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -336,6 +337,10 @@ impl World<'_> {
         let (layout, names) = (&self.plan.layout, self.names.clone());
         let mut config = Config::new(self.protocol, layout, seat, names, incarnation, home.boot);
         config.endless = ENDLESS;
+        // A fault that is planted in the runtime is to show in what clients see.
+        if !self.plan.runtime.releases_early && self.plan.runtime.breach.is_none() {
+            config.lineage = Lineage::new(1, &recovered.ends);
+        }
         config.pace = if self.plan.vary.cuts_off { CLOSE_PACE } else { PACE };
         if let Some(past) = past {
             let mut ends = recovered.ends.clone();
@@ -482,7 +487,11 @@ impl World<'_> {
                 }
                 return self.crash(node, false, 1000);
             }
-            Err(exit @ (Exit::GivenUp { .. } | Exit::Superseded { .. })) => {
+            Err(exit @ Exit::Superseded { .. }) => {
+                return self
+                    .violation("log", format!("{} has its own folder, but: {exit}", self.place(node)));
+            }
+            Err(exit @ Exit::GivenUp { .. }) => {
                 self.tell_note(format!("{} ends: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }

@@ -319,6 +319,7 @@ impl<O: Outside> Host<O> {
                 if self.speculation.as_ref().is_some_and(|speculation| speculation.with(peer)) {
                     stream.rests_on(self.appended);
                 }
+                stream.stable = if self.speculation.is_some() { self.stable } else { self.appended };
                 stream.close(self.pressed);
                 self.counters.frames_out += 1;
             }

@@ -10,6 +10,8 @@ use std::time::Duration;
 const SILENT: Duration = Duration::from_secs(5);
 /// Answers for a client that does not come back are kept for so long.
 const CLIENT_GRACE: Duration = Duration::from_secs(60);
+/// So often it is written down how far the logs of others have come, and whenever one is met or lost.
+const MET_EVERY: Duration = Duration::from_secs(60);
 /// An orderly end waits for silence of this length, and for its outputs for no longer than that.
 const QUIET: Duration = Duration::from_millis(60);
 const LAST_WAIT: Duration = Duration::from_secs(3);
@@ -30,8 +32,8 @@ impl<O: Outside> Host<O> {
             self.beat(number, now);
         }
         self.forget_clients(now);
-        if std::mem::take(&mut self.met_anew) {
-            self.outside.met(&self.config.met);
+        if now >= self.met_at {
+            self.keep_met(now);
         }
         self.cut_off_silent(now);
         self.speculation.iter_mut().for_each(|speculation| speculation.assure());
@@ -41,6 +43,16 @@ impl<O: Outside> Host<O> {
         }
         self.snapshot_if_due();
         Ok(())
+    }
+
+    fn keep_met(&mut self, now: Duration) {
+        self.met_at = now + MET_EVERY;
+        let lives = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
+        let lives = lives.filter(|(_, life)| life.incarnation > 0).collect();
+        if lives != self.config.met {
+            self.config.met = lives;
+            self.outside.met(&self.config.met);
+        }
     }
 
     /// Clients that are gone, or do not read what they are told.
@@ -110,7 +122,8 @@ impl<O: Outside> Host<O> {
             _ => return,
         };
         if !link.conn.blocked && (idle || stream.untold() > 0) {
-            let beat = stream.beat(self.pressed);
+            // What only clients were told should be missed, too.
+            let beat = Header { stable: self.stable, ..stream.beat(self.pressed) };
             link.conn.push(beat, &[]);
             self.flush(number, now);
         }
@@ -181,11 +194,12 @@ impl<O: Outside> Host<O> {
             tracing::warn!(node = %self.name(), "ends before its last changes are certain, and others may wait for them: start it with the same `durability` and `cut_off`");
         }
         self.make_certain();
+        self.keep_met(now);
         for number in 0..self.links.len() {
             if let Some(mut link) = self.links[number].take() {
                 // Who rests on this log cannot ask any more.
                 self.introduce_log(&mut link);
-                link.conn.push(Header::side(Kind::Bye), &[]);
+                link.conn.push(Header { stable: self.stable, ..Header::side(Kind::Bye) }, &[]);
                 self.links[number] = Some(link);
                 self.flush(number, now);
             }

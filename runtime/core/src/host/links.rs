@@ -5,10 +5,11 @@
 //! been away, and know nobody else who is still there.
 
 use super::conn::{Conn, Sock as _};
-use super::{Client, Exit, Host, Life, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
+use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
 use crate::session::attach;
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::{Hello, Refusal, Welcome, Who, address_hash};
+use crate::session::lineage::{Life, Lineage};
 use crate::session::stream::Stream;
 use std::io;
 use std::time::Duration;
@@ -97,6 +98,7 @@ impl<O: Outside> Host<O> {
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
             seat: self.config.directory.change_of(self.config.me),
+            lineage: self.config.lineage.clone(),
             from: Who::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
@@ -137,7 +139,7 @@ impl<O: Outside> Host<O> {
         }
         let full = self.guests >= config.guests;
         let knows_us = hello.peer_boot == config.boot;
-        let mut received = 0;
+        let (mut received, mut lineage) = (0, Lineage::default());
         match hello.from {
             // Whoever looks for what is wrong gets in.
             Who::Tool => link.with = With::Tool,
@@ -164,11 +166,12 @@ impl<O: Outside> Host<O> {
                     link.conn.push(Header::side(Kind::Directory), seat.as_bytes());
                     return Err(Refusal::Moved);
                 }
-                self.known(from, hello.boot, hello.incarnation, now)?;
+                self.known(from, hello.boot, hello.incarnation, &hello.lineage, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {
                     self.close(old, now);
                 }
-                received = self.attach(from, hello.boot, hello.incarnation, knows_us, hello.received)?;
+                received = self.attach(from, hello.boot, knows_us, hello.received)?;
+                lineage = self.config.lineage.clone();
                 self.met(from, number, now);
                 self.strangers.remove(&(link.opened, number));
                 link.with = With::Node(from);
@@ -201,7 +204,7 @@ impl<O: Outside> Host<O> {
             }
         }
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
-        let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received };
+        let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, lineage };
         link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
         self.introduce_directory(link);
         self.introduce_log(link);
@@ -223,8 +226,8 @@ impl<O: Outside> Host<O> {
         if welcome.peer_boot != self.config.boot {
             return Err(Refusal::Malformed);
         }
-        self.known(peer, welcome.boot, welcome.incarnation, now)?;
-        self.attach(peer, welcome.boot, welcome.incarnation, true, welcome.received)?;
+        self.known(peer, welcome.boot, welcome.incarnation, &welcome.lineage, now)?;
+        self.attach(peer, welcome.boot, true, welcome.received)?;
         link.with = With::Node(peer);
         self.introduce_directory(link);
         self.introduce_log(link);
@@ -233,16 +236,30 @@ impl<O: Outside> Host<O> {
         Ok(())
     }
 
-    /// Whether it is the node that it says it is: not one that was started again since, nor a second one beside it, nor one
-    /// that was given up.
-    fn known(&mut self, peer: u32, boot: u64, incarnation: u64, now: Duration) -> Result<(), Refusal> {
+    /// The last life of a node that was met, unless that may have been a process at an address that the node had left already.
+    pub(super) fn last_met(&self, peer: u32) -> Option<Life> {
+        let (life, directory) = (self.peers[peer as usize].life, &self.config.directory);
+        let counts = life.seat >= directory.version(peer) || life.incarnation < directory.since(peer);
+        (life.incarnation > 0 && counts).then_some(life)
+    }
+
+    /// Takes a life for that of the node, unless the node was started again since, or runs twice, or was given up, or lacks what it had.
+    fn known(
+        &mut self,
+        peer: u32,
+        boot: u64,
+        incarnation: u64,
+        lineage: &Lineage,
+        now: Duration,
+    ) -> Result<(), Refusal> {
         if incarnation < self.config.directory.since(peer) {
             return Err(Refusal::Superseded);
         }
         if self.peers[peer as usize].absent {
             return Err(Refusal::Absent);
         }
-        if let Some(last) = self.config.last_met(peer).filter(|last| last.boot != boot) {
+        let last = self.last_met(peer);
+        if let Some(last) = last.filter(|last| last.boot != boot) {
             if incarnation < last.incarnation {
                 return Err(Refusal::Superseded);
             }
@@ -256,31 +273,28 @@ impl<O: Outside> Host<O> {
                 if !self.outside.forgets() {
                     return Err(Refusal::Superseded);
                 }
+            } else if lineage.lacks(&last) {
+                return Err(Refusal::Superseded);
             }
         }
-        self.peers[peer as usize].fate.admit(boot)
+        let state = &mut self.peers[peer as usize];
+        state.fate.admit(boot)?;
+        let life = lineage.after(&last.unwrap_or_default(), incarnation, boot);
+        state.life = Life { seat: self.config.directory.version(peer), ..life };
+        self.met_at = now;
+        Ok(())
     }
 
     /// Connects the stream with an incarnation; gives how much of the other's has arrived.
     ///
     /// If the two accounts of what was exchanged contradict each other, nobody can say what was lost: then the other node is
     /// given up, so that it starts anew, instead of being refused for ever.
-    fn attach(
-        &mut self,
-        peer: u32,
-        boot: u64,
-        incarnation: u64,
-        knows_us: bool,
-        received: u64,
-    ) -> Result<u64, Refusal> {
+    fn attach(&mut self, peer: u32, boot: u64, knows_us: bool, received: u64) -> Result<u64, Refusal> {
         let name = self.name().to_string();
         let state = &mut self.peers[peer as usize];
         if state.boot != Some(boot) {
             state.acked = 0;
         }
-        state.incarnation = incarnation;
-        let life = Life { incarnation, boot, seat: self.config.directory.version(peer) };
-        self.met_anew |= self.config.met.insert(peer, life) != Some(life);
         if attach(&mut state.boot, &mut state.stream, boot, knows_us, received) {
             return Ok(state.stream.received());
         }
@@ -360,6 +374,7 @@ impl<O: Outside> Host<O> {
             With::Dialled(peer) | With::Greeted(peer) => lost(peer, &mut self.peers[peer as usize]),
             With::Node(peer) => {
                 self.counters.broken_links += 1;
+                self.met_at = now;
                 self.peers[peer as usize].heard_at = link.conn.last_heard;
                 lost(peer, &mut self.peers[peer as usize]);
             }

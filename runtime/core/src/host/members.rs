@@ -35,7 +35,7 @@ impl<O: Outside> Host<O> {
         if address.is_none() && self.speculation.as_ref().is_some_and(|speculation| speculation.with(node)) {
             return self.retire(node);
         }
-        let met = self.config.last_met(node).map_or(0, |life| life.incarnation);
+        let met = self.last_met(node).map_or(0, |life| life.incarnation);
         let incarnation = if node == self.config.me { self.config.incarnation } else { met };
         let mut directory = self.next_directory();
         let now_at = directory.entry(node).map(|entry| entry.address);

@@ -47,6 +47,7 @@ use crate::session::Fate;
 use crate::session::directory::Directory;
 use crate::session::frame::Cause;
 use crate::session::hello::{self, Refusal, Who};
+use crate::session::lineage::{Life, Lineage};
 use crate::session::points::Points;
 use crate::session::stream::Stream;
 use crate::session::version::Version;
@@ -87,7 +88,7 @@ pub trait Outside {
         Ok(())
     }
 
-    /// It has met new lives of other nodes. After a restart these should be in [`Config::met`]; nothing waits until that is so.
+    /// It knows more of the lives of other nodes. After a restart these should be in [`Config::met`]; nothing waits until that is so.
     fn met(&mut self, _lives: &BTreeMap<u32, Life>) {}
 
     /// Whether nothing is logged: the node's durable state need not survive.
@@ -252,27 +253,13 @@ pub struct Config {
     pub speculates: Option<Speculates>,
     /// Which seats are empty, and where nodes are that have moved, as far as that is known.
     pub directory: Directory,
-    /// By node: the last life that this one has met, also before it was restarted ([`Outside::met`]).
+    /// What its folder has of earlier lives.
+    pub lineage: Lineage,
+    /// By node: the last life that earlier ones of this node have met ([`Outside::met`]).
     pub met: BTreeMap<u32, Life>,
 }
 
-/// One start of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Life {
-    /// Which one it is.
-    pub incarnation: u64,
-    /// What tells it from a start with the same number in another folder.
-    pub boot: u64,
-    /// The version of its seat in the directory when it was met.
-    pub seat: u64,
-}
-
 impl Config {
-    /// The last life of a node that was met, unless its seat was changed since: that may have been a process at the address that it had left.
-    fn last_met(&self, peer: u32) -> Option<Life> {
-        self.met.get(&peer).copied().filter(|life| life.seat >= self.directory.version(peer))
-    }
-
     /// Whether this node is elsewhere by the directory than by its own deployment file.
     fn is_misplaced(&self) -> bool {
         self.directory.address(self.me).zip(self.address).is_some_and(|(is, here)| is != here)
@@ -323,6 +310,7 @@ impl Config {
             pace: Pace::default(),
             speculates: None,
             directory: Directory::default(),
+            lineage: Lineage::default(),
             met: BTreeMap::new(),
         }
     }
@@ -368,7 +356,8 @@ struct Peer {
     link: Option<usize>,
     /// Its incarnation, once met.
     boot: Option<u64>,
-    incarnation: u64,
+    /// The last life that was met, also before this node was restarted.
+    life: Life,
     /// It asks for no more requests.
     pressed: bool,
     /// Whether it was given up.
@@ -529,8 +518,8 @@ pub struct Host<O: Outside> {
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
     ready: bool,
-    /// It has met a life of which the world has not been told.
-    met_anew: bool,
+    /// When the world is told next what it knows of other nodes' lives, if that is more than [`Config::met`].
+    met_at: Duration,
     /// What others have said of the directory and this round takes over.
     news: Directory,
     /// Since when it knows of the directory what others know: it has met one of them, or has nobody to meet.
@@ -557,7 +546,8 @@ impl<O: Outside> Host<O> {
         let (me, nodes) = (config.me, config.names.len() as u32);
         let peer = |peer: u32| {
             let absent = config.directory.is_absent(peer);
-            Peer { dial_at: config.dials(peer).then_some(now), absent, ..Peer::default() }
+            let life = config.met.get(&peer).copied().unwrap_or_default();
+            Peer { dial_at: config.dials(peer).then_some(now), absent, life, ..Peer::default() }
         };
         let peers: Vec<Peer> = (0..nodes).map(peer).collect();
         let alone = (0..nodes).all(|peer| peer == me || peers[peer as usize].absent);
@@ -618,7 +608,7 @@ impl<O: Outside> Host<O> {
             awake_at: now,
             // A single node has nobody to meet.
             ready: alone,
-            met_anew: false,
+            met_at: now,
             news: Directory::default(),
             informed_at: alone.then_some(now),
             counters: Counters::default(),

@@ -232,6 +232,7 @@ impl<O: Outside> Host<O> {
                 (With::Node(peer), kind) => {
                     let state = &mut self.peers[peer as usize];
                     state.pressed = header.pressed;
+                    state.life.stable = state.life.stable.max(header.stable);
                     if header.ack > state.acked {
                         (state.acked, state.moved_at) = (header.ack, now);
                     }
@@ -240,7 +241,7 @@ impl<O: Outside> Host<O> {
                             let mut on = Some(Points::default());
                             if let Some(speculation) = &self.speculation {
                                 let says = link.conn.rests().map_err(|e| End::Malformed(e.to_string()))?;
-                                on = speculation.rests(peer, state.incarnation, says);
+                                on = speculation.rests(peer, state.life.incarnation, says);
                                 // It comes again, when others have said what is stable.
                                 if on.as_ref().is_some_and(|on| speculation.is_full(on)) {
                                     return Err(End::Closed);

@@ -56,15 +56,15 @@ pub fn is_new<D: Disk>(disk: &mut D) -> Result<bool, DiskError> {
     Ok(!disk.list()?.iter().any(ours))
 }
 
-/// Makes an empty folder that of a node, whose next incarnation comes after `incarnation`. If it is `replaced`, it has lost
-/// its state with an earlier folder, and will be told ([`Recovered::replaced`]).
+/// Makes an empty folder that of a node, whose next incarnation comes after `incarnation`, and owes nothing to those up to there. If it is
+/// `replaced`, it has lost its state with an earlier folder, and will be told ([`Recovered::replaced`]).
 pub fn claim<D: Disk>(
     disk: &mut D,
     identity: &Identity,
     incarnation: u64,
     replaced: bool,
 ) -> Result<(), DiskError> {
-    let ends = if replaced { vec![(incarnation, WHOLE)] } else { Vec::new() };
+    let ends = if replaced || incarnation > 0 { vec![(incarnation, WHOLE)] } else { Vec::new() };
     write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 

@@ -16,7 +16,7 @@
 //! 24  checksum of all but itself          u32
 //! 28  length of the dependency header     u16    bytes right behind the header; skipped by who does not know them
 //! 30  partition                           u16    reserved: 0
-//! 32  incarnation                         u64    reserved: 0; the handshake settles it for a connection
+//! 32  a stable record of the sender's log u64    between nodes; see `lineage`
 //! ```
 //!
 //! The dependency header is empty, or says what the frame [came of](Cause): 1, trace (u128), span (u64); then, or only, on which
@@ -99,12 +99,14 @@ pub struct Header {
     pub seq: u64,
     /// All frames of the other direction up to this one have arrived.
     pub ack: u64,
+    /// The sender's log is stable up to this record, at least, when the frame leaves.
+    pub stable: u64,
 }
 
 impl Header {
     /// Of a frame that belongs to no stream.
     pub fn side(kind: Kind) -> Header {
-        Header { kind, pressed: false, more: false, seq: 0, ack: 0 }
+        Header { kind, pressed: false, more: false, seq: 0, ack: 0, stable: 0 }
     }
 }
 
@@ -201,6 +203,7 @@ pub fn finish(out: &mut [u8], start: usize, header: Header) {
     frame[6] = u8::from(header.pressed) | u8::from(header.more) << 1;
     frame[8..16].copy_from_slice(&header.seq.to_le_bytes());
     frame[16..24].copy_from_slice(&header.ack.to_le_bytes());
+    frame[32..40].copy_from_slice(&header.stable.to_le_bytes());
     seal(frame);
 }
 
@@ -251,7 +254,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
         return Err(FrameError::Oversized(len));
     }
     let (pressed, more) = (head[6] & 1 == 1, goes_on(head));
-    let header = Header { kind, pressed, more, seq: word(8), ack: word(16) };
+    let header = Header { kind, pressed, more, seq: word(8), ack: word(16), stable: word(32) };
     if kind.sequenced() != (header.seq != 0) {
         return Err(FrameError::Sequence);
     }

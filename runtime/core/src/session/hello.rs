@@ -4,6 +4,7 @@
 //! closes. Two different programs, two layouts, or a client of another deployment never get further.
 
 use super::directory::Directory;
+use super::lineage::Lineage;
 use super::version::{Version, is_name};
 use crate::wire::Reader;
 use std::fmt;
@@ -34,6 +35,8 @@ pub struct Hello {
     pub at: u64,
     /// Of a node that has joined or moved: its own entry in the directory. Who missed that would refuse it, or look for it elsewhere.
     pub seat: Directory,
+    /// Of a node: what its folder has of earlier lives.
+    pub lineage: Lineage,
     /// Who says so.
     pub from: Who,
     /// The node that it means to reach.
@@ -49,7 +52,7 @@ pub struct Hello {
 }
 
 /// The accepting side's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// Which start of the accepting node this is.
     pub incarnation: u64,
@@ -59,6 +62,8 @@ pub struct Welcome {
     pub peer_boot: u64,
     /// How many frames of that one's stream have arrived.
     pub received: u64,
+    /// For a node: what its folder has of earlier lives.
+    pub lineage: Lineage,
 }
 
 /// Why a connection is refused.
@@ -147,7 +152,7 @@ impl fmt::Display for Refusal {
             }
             Refusal::Superseded => f.write_str(
                 "this process is out of date: the node was started again since, perhaps elsewhere; it must not go on. If it runs once, its \
-                 folder is not its last one, or its clock was ahead at an earlier start",
+                 folder is not its last one or lacks writes, or its clock was ahead at an earlier start",
             ),
             Refusal::Double => f.write_str(
                 "another process serves as this node already: was it started twice? Stop one of them",
@@ -225,8 +230,10 @@ impl Hello {
         ]);
         self.version.encode(&mut bytes);
         // So greetings of clients are those of earlier versions.
-        if (self.durability, self.at) != (0, 0) || !self.seat.is_empty() {
+        if (self.durability, self.at) != (0, 0) || !self.seat.is_empty() || self.lineage != Lineage::default()
+        {
             bytes.extend(words(&[self.durability, self.at]));
+            self.lineage.encode(&mut bytes);
             bytes.extend(self.seat.to_string().bytes());
         }
         bytes
@@ -244,11 +251,11 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Who::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let ([durability, at], seat) = match rest.rest() {
-            [] => ([0, 0], Directory::default()),
-            rest => {
-                let (words, seat) = rest.split_at_checked(2 * 8)?;
-                (unwords(words)?, Directory::decode(seat, u32::MAX)?)
+        let ([durability, at], lineage, seat) = match rest.is_empty() {
+            true => Default::default(),
+            false => {
+                let (words, lineage) = (unwords(rest.take(2 * 8).ok()?)?, Lineage::decode(&mut rest).ok()?);
+                (words, lineage, Directory::decode(rest.rest(), u32::MAX)?)
             }
         };
         Some(Hello {
@@ -258,6 +265,7 @@ impl Hello {
             durability,
             at,
             seat,
+            lineage,
             from,
             to,
             incarnation,
@@ -271,13 +279,25 @@ impl Hello {
 impl Welcome {
     /// The wire form.
     pub fn encode(&self) -> Vec<u8> {
-        words(&[MAGIC, self.incarnation, self.boot, self.peer_boot, self.received])
+        let mut bytes = words(&[MAGIC, self.incarnation, self.boot, self.peer_boot, self.received]);
+        if self.lineage != Lineage::default() {
+            self.lineage.encode(&mut bytes);
+        }
+        bytes
     }
 
     /// Reads the wire form; `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Welcome> {
-        let [magic, incarnation, boot, peer_boot, received] = unwords(bytes)?;
-        (magic == MAGIC).then_some(Welcome { incarnation, boot, peer_boot, received })
+        let mut input = Reader::new(bytes);
+        let [magic, incarnation, boot, peer_boot, received] = unwords(input.take(5 * 8).ok()?)?;
+        let lineage = if input.is_empty() { Lineage::default() } else { Lineage::decode(&mut input).ok()? };
+        (magic == MAGIC && input.is_empty()).then_some(Welcome {
+            incarnation,
+            boot,
+            peer_boot,
+            received,
+            lineage,
+        })
     }
 }
 

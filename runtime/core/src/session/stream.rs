@@ -39,6 +39,8 @@ pub struct Stream {
     head: Vec<u8>,
     /// The last log record that what they hold rests on.
     record: u64,
+    /// The [`Header::stable`] of frames that are closed.
+    pub(crate) stable: u64,
 
     received: u64,
     /// What has arrived of a payload that takes several frames.
@@ -154,7 +156,8 @@ impl Stream {
     fn end_frame(&mut self, pressed: bool, more: bool) {
         let Some((start, kind)) = self.open.take() else { return };
         self.last_seq += 1;
-        let header = Header { kind, pressed, more, seq: self.last_seq, ack: self.received };
+        let header =
+            Header { kind, pressed, more, seq: self.last_seq, ack: self.received, stable: self.stable };
         let start = (start - self.base) as usize;
         points::set_record(&mut self.buf[start..], self.record);
         frame::finish(&mut self.buf, start, header);
@@ -332,7 +335,7 @@ impl Stream {
     /// The header of a frame without payload that says how far this side is.
     pub fn beat(&mut self, pressed: bool) -> Header {
         self.tell();
-        Header { kind: Kind::Beat, pressed, more: false, seq: 0, ack: self.received }
+        Header { kind: Kind::Beat, pressed, more: false, seq: 0, ack: self.received, stable: 0 }
     }
 
     /// Whether nothing has ever arrived, in either direction.

@@ -10,6 +10,7 @@ use anabranch_core::id::{Id, Req};
 use anabranch_core::log::{Identity, Log, LogOptions, OpenError};
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{Hello, Refusal, Welcome, Who};
+use anabranch_core::session::lineage::Lineage;
 use anabranch_core::session::stream::{Accept, Stream};
 use anabranch_core::session::version::{Exchanged, Version};
 use anabranch_core::session::{Fate, attach};
@@ -94,7 +95,7 @@ fn frames(dice: &mut Dice) -> Outcome {
             let kind = KINDS[dice.below(KINDS.len())];
             let seq = if matches!(kind, Kind::Messages | Kind::Requests) { dice.number().max(1) } else { 0 };
             let (pressed, more) = (dice.one_in(2), dice.one_in(4));
-            let header = Header { kind, pressed, more, seq, ack: dice.number() };
+            let header = Header { kind, pressed, more, seq, ack: dice.number(), stable: dice.number() };
             let payload = dice.bytes(limit);
             frame::push(&mut bytes, header, &payload);
         }
@@ -178,6 +179,8 @@ fn hellos(dice: &mut Dice) -> Outcome {
         1 => Who::Client(dice.number()),
         _ => Who::Tool,
     };
+    let ends: Vec<_> = (0..dice.below(3)).map(|_| (dice.number(), dice.number())).collect();
+    let lineage = Lineage::new(dice.number(), &ends);
     let hello = Hello {
         deployment: dice.number(),
         version: Version {
@@ -190,6 +193,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
         durability: dice.number(),
         at: dice.number(),
         seat: ["", "3 9 2 10.0.0.7:1\n"][dice.below(2)].parse().expect("an entry"),
+        lineage: lineage.clone(),
         from,
         to: dice.word() as u32,
         incarnation: dice.number(),
@@ -199,8 +203,8 @@ fn hellos(dice: &mut Dice) -> Outcome {
     };
     assert_eq!(Hello::decode(&hello.encode()), Some(hello.clone()));
     let (incarnation, boot) = (dice.number(), dice.number());
-    let welcome = Welcome { incarnation, boot, peer_boot: dice.number(), received: dice.number() };
-    assert_eq!(Welcome::decode(&welcome.encode()), Some(welcome));
+    let welcome = Welcome { incarnation, boot, peer_boot: dice.number(), received: dice.number(), lineage };
+    assert_eq!(Welcome::decode(&welcome.encode()), Some(welcome.clone()));
     let mut bytes = match dice.below(3) {
         0 => welcome.encode(),
         1 => dice.bytes(100),
