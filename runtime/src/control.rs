@@ -105,7 +105,7 @@ impl Control {
             durability: 0,
             at: 0,
             seat: Default::default(),
-            lineage: Default::default(),
+            extent: Default::default(),
             from: Who::Tool,
             to: node.0,
             incarnation: 0,

@@ -19,7 +19,7 @@ use anabranch_core::data::Schema;
 use anabranch_core::host::{self, Config, Host, Outside};
 use anabranch_core::node::{Batch, Broken, Node, NodeIndex, Protocol, Seat};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::lineage::Life;
+use anabranch_core::session::extent::Life;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::collections::BTreeMap;

@@ -16,6 +16,7 @@ use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered, claim};
 use anabranch_core::node::{Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, partition_of};
+use anabranch_core::session::extent::Extent;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use std::collections::BTreeMap;
@@ -158,6 +159,8 @@ pub fn rescale(
     let (mut mine, mut others) = (Vec::new(), Vec::new());
     for (seat, recovered, log) in old {
         if seat.role == number {
+            let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
+            judged.map_err(|error| RescaleError::Open(deployment.seat_name(seat), Box::new(error)))?;
             mine.push((seat, node(protocol, deployment, seat, Some(&recovered))?, log));
         } else {
             others.push((seat, log));

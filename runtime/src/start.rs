@@ -235,7 +235,7 @@ pub(crate) fn driver(
     config.guests = room_for_clients(addresses.len());
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
-        (config.replaced, config.met, config.lineage) = (store.replaced(), store.met(), store.lineage());
+        (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
     }
     config.directory = deployment.directory()?;
     directory::move_to(&config.directory, &mut addresses);

@@ -10,7 +10,7 @@
 //! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
 //!
 //! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
-//! it ([`Lineage`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
+//! it ([`Extent`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
 //! was restored from an old copy, or in part.
 
 use crate::deploy::{Deployment, RoleDeployment};
@@ -19,7 +19,7 @@ use crate::storage::{read_note, summed, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
-use anabranch_core::session::lineage::{Life, Lineage};
+use anabranch_core::session::extent::{Extent, Life};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -44,14 +44,7 @@ pub enum StoreError {
         folder: PathBuf,
     },
     /// The node has only ever run here with other folders than this one.
-    Foreign {
-        /// Its name.
-        node: String,
-        /// The folder.
-        folder: PathBuf,
-        /// Where the others are noted.
-        list: PathBuf,
-    },
+    Foreign(PathBuf),
     /// The file is damaged that says which lives of other nodes it has met.
     Met(PathBuf),
     /// The deployment keeps folders in logs, and this one holds state that is in none.
@@ -140,8 +133,8 @@ impl fmt::Display for StoreError {
             StoreError::Superseded { node, by, folder } => write!(
                 f,
                 "{} is not its last folder, or not all of it: {by} has seen the node with more than is in it, and what it promised then is missing. \
-                 Bring the whole folder; if that is lost, run `anabranch replace DEPLOYMENT {node}`; to have the others judge again, \
-                 remove the file `{SUPERSEDED}` in it",
+                 Bring the whole folder; if this is it, remove the file `{SUPERSEDED}` in it, and the others judge again; if it is lost, \
+                 run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
             ),
             StoreError::Met(file) => write!(
@@ -150,12 +143,11 @@ impl fmt::Display for StoreError {
                  folders, with volumes mounted, and delete the file",
                 file.display()
             ),
-            StoreError::Foreign { node, folder, list } => write!(
+            StoreError::Foreign(folder) => write!(
                 f,
                 "{} is not the folder with which the node has run here: it may be of another deployment with the same name. Bring the \
-                 right one; if it is this one, of a node that was replaced elsewhere, remove the lines `{node}.{ORIGIN}` from {}",
-                folder.display(),
-                list.display()
+                 right one; if it is this one, of a node that was replaced elsewhere, remove the file `{ORIGIN}` in it",
+                folder.display()
             ),
             StoreError::Data(folder, error) => {
                 write!(f, "the data folder {} cannot be used: {error}", folder.display())
@@ -196,6 +188,30 @@ const MET: &str = "met";
 /// In a node's folder: a number that no other folder has.
 const ORIGIN: &str = "origin";
 
+/// What a file [`MET`] says of nodes with these names; `None` if it is damaged.
+fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
+    let life = |line: &str| {
+        let (name, numbers) = line.split_once(' ')?;
+        let node = names.iter().position(|known| known == name)?;
+        // Earlier versions wrote fewer.
+        let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
+        let [incarnation, boot, seat, epoch, record] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        Some((node as u32, Life { incarnation, boot, seat, stable: Extent { epoch, record } }))
+    };
+    Some(unsummed(file)?.lines().filter_map(life).collect())
+}
+
+/// Judges a folder as the other nodes of its data folder would: for who passes its rows on without meeting them.
+pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Result<(), StoreError> {
+    let (names, me) = (deployment.node_names(), deployment.layout().index(seat).0);
+    let knows_more = |name: &&String| {
+        let met = fs::read_to_string(deployment.data_dir.join(name).join(MET)).unwrap_or_default();
+        lives(&met, &names).is_some_and(|lives| lives.get(&me).is_some_and(|life| extent.lacks(life.stable)))
+    };
+    let Some(by) = names.iter().find(knows_more).cloned() else { return Ok(()) };
+    Err(StoreError::Superseded { node: deployment.seat_name(seat), by, folder: deployment.node_dir(seat) })
+}
+
 /// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
 /// node leaves one only when there is nothing left to decide.
 fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
@@ -217,11 +233,7 @@ fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Pat
         Some(origin) if known.is_empty() => list(origin),
         // Another node's: the log says whose.
         Some(origin) if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
-        Some(_) => Err(StoreError::Foreign {
-            node: node.to_owned(),
-            folder: folder.to_owned(),
-            list: begun.path.clone(),
-        }),
+        Some(_) => Err(StoreError::Foreign(folder.to_owned())),
         // In this order, or a crash between the two would make it foreign.
         None => {
             let origin = crate::transport::fresh_boot();
@@ -391,8 +403,8 @@ pub(crate) struct Store {
     /// Of all nodes, by number. Numbers are others when the deployment has grown.
     names: Vec<String>,
     /// What the file [`MET`] said at the start.
-    met: String,
-    lineage: Lineage,
+    met: BTreeMap<u32, Life>,
+    extent: Extent,
 }
 
 impl Store {
@@ -409,11 +421,9 @@ impl Store {
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
         follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
-        let met =
-            read_note(&mut disk, MET)?.map_or(Some(String::new()), |file| unsummed(&file).map(str::to_owned));
+        let names = deployment.node_names();
+        let met = read_note(&mut disk, MET)?.map_or(Some(BTreeMap::new()), |file| lives(&file, &names));
         let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
-        let origin = read_note(&mut disk, ORIGIN)?.and_then(|origin| origin.parse().ok());
-        let origin = origin.filter(|_| !Catalog::of(protocol, seat.role).is_empty());
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
             log: match contested {
@@ -431,47 +441,39 @@ impl Store {
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
         let folder = deployment.node_dir(seat);
+        let may_lose = !contested && !Catalog::of(protocol, seat.role).is_empty();
         Ok(Store {
             wal,
             incarnation,
             replaced: recovered.replaced,
-            lineage: origin.map(|origin| Lineage::new(origin, &recovered.ends)).unwrap_or_default(),
+            extent: if may_lose { Extent::of(&recovered.ends) } else { Extent::default() },
             rounds,
             recovered: Some(recovered),
             folder,
             contested,
-            names: deployment.node_names(),
+            names,
             met,
         })
     }
 
     /// The lives of other nodes that earlier ones of this node have met.
     pub fn met(&self) -> BTreeMap<u32, Life> {
-        let life = |line: &str| {
-            let (name, numbers) = line.split_once(' ')?;
-            let node = self.names.iter().position(|known| known == name)?;
-            // Earlier versions wrote fewer.
-            let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
-            let [incarnation, boot, seat, origin, stable] =
-                std::array::from_fn(|_| numbers.next().unwrap_or(0));
-            Some((node as u32, Life { incarnation, boot, seat, origin, stable }))
-        };
-        self.met.lines().filter_map(life).collect()
+        self.met.clone()
     }
 
     /// Keeps them for later ones. Folders in a log cannot be lost, and need not be told from empty ones.
     pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
         let line = |(node, life): (&u32, &Life)| {
-            let Life { incarnation, boot, seat, origin, stable } = life;
-            format!("{} {incarnation} {boot} {seat} {origin} {stable}\n", self.names[*node as usize])
+            let Life { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
+            format!("{} {incarnation} {boot} {seat} {epoch} {record}\n", self.names[*node as usize])
         };
         if !self.contested {
             self.wal.note(MET, summed(&lives.iter().map(line).collect::<String>()));
         }
     }
 
-    pub fn lineage(&self) -> Lineage {
-        self.lineage.clone()
+    pub fn extent(&self) -> Extent {
+        self.extent
     }
 
     pub fn incarnation(&self) -> u64 {

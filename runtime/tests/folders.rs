@@ -289,10 +289,7 @@ fn a_folder_of_a_namesake_is_refused() {
     std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(foreign, &own)).expect("they have run");
     let error = start(1).expect_err("it does not start").to_string();
     assert!(error.contains("is not the folder with which the node has run here"), "{error}");
-    let list = folders[1].0.join("nodes");
-    let nodes = std::fs::read_to_string(&list).expect("it has run");
-    let others: String = nodes.split_inclusive('\n').filter(|line| !line.contains(".origin")).collect();
-    std::fs::write(list, others).expect("as the message says");
+    std::fs::remove_file(own.join("origin")).expect("as the message says");
     start(1).expect("somebody has decided so");
 }
 

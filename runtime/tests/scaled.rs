@@ -246,6 +246,12 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let _ = std::fs::remove_dir_all(&folder);
     let before = deployment(2, 2).durable_in(&folder);
     let cluster = LocalCluster::start(protocol(), before.clone()).expect("start");
+    let copy = folder.join("copy");
+    std::fs::create_dir(&copy).expect("made");
+    for file in std::fs::read_dir(folder.join("worker.1.0")).expect("it runs").flatten() {
+        // What is temporary may be gone by now.
+        let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
+    }
     let mut works_done = Vec::new();
     runtime().block_on(async {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");
@@ -280,7 +286,11 @@ fn rows_move_when_the_number_of_partitions_changes() {
     std::os::unix::fs::symlink(&volume, &own).expect("a link");
     let error = rescale(works::protocol(), &after, "worker", 3).expect_err("a link");
     assert!(error.to_string().contains("worker.1.0 is a link or a mount point"), "{error}");
-    std::fs::remove_file(&own).and_then(|()| std::fs::rename(&volume, &own)).expect("as before");
+    // Nor do rows come from a folder of which others know that it lacks some.
+    std::fs::remove_file(&own).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
+    let error = rescale(works::protocol(), &after, "worker", 3).expect_err("an old copy");
+    assert!(error.to_string().contains("worker.1.0 is not its last folder"), "{error}");
+    std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&volume, &own)).expect("as before");
     let done = rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
     assert_eq!(done.partitions, (2, 3));
     let rows = &done.rows["kept"];

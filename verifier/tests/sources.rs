@@ -86,3 +86,14 @@ fn planted_faults_are_found() {
     }
     assert!(found > missed.len(), "{found} found, but not {missed:?}");
 }
+
+/// The comparison goes on with some value, and says so.
+#[test]
+fn what_would_panic_is_named() {
+    let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
+        at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
+    let protocol = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let wanted = Wanted { budget: 5_000, ..Wanted::default() };
+    let checked = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs");
+    assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
+}

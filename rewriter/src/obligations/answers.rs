@@ -257,8 +257,9 @@ enum Tick {
     Forgotten(RelId),
 }
 
-/// The same, and whether a message lies between the tick and the answers, which then come in any order.
-type Stems = (Tick, bool);
+/// The same, and how many messages lie between the tick and the answers. Of two that are as far from it neither is the cause of the other, so
+/// they come in any order.
+type Stems = (Tick, usize);
 
 fn at_once(p: &Protocol, a: &Rule, b: &Rule) -> bool {
     let stems = |rule: &Rule| {
@@ -289,7 +290,7 @@ impl Search<'_> {
             now.flat_map(|a| (0..a.args.len()).filter(move |i| holds(a, i)).map(move |i| (a, i))).collect();
         let found = places.iter().find_map(|(a, i)| self.event(a.rel, *i)).or_else(|| {
             let row = places.iter().find(|(a, i)| forgotten(self.p, rule, a, *i, self.request))?;
-            Some((Tick::Forgotten(row.0.rel), false))
+            Some((Tick::Forgotten(row.0.rel), 0))
         });
         self.maps = before;
         found
@@ -299,7 +300,7 @@ impl Search<'_> {
     fn event(&mut self, rel: RelId, column: usize) -> Option<Stems> {
         let p = self.p;
         if rel == self.request {
-            return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, false));
+            return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, 0));
         }
         let sent = p.relation(rel).kind == RelationKind::Message;
         let event = sent && self.maps || p.relation(rel).kind == RelationKind::Event;
@@ -318,7 +319,7 @@ impl Search<'_> {
         }
         self.seen.remove(&(rel, column));
         let (tick, far) = all.first().copied().flatten()?;
-        all.iter().all(|t| *t == Some((tick, far))).then_some((tick, far || sent))
+        all.iter().all(|t| *t == Some((tick, far))).then_some((tick, far + usize::from(sent)))
     }
 }
 

@@ -257,6 +257,24 @@ fn me_is_not_the_same_at_two_nodes() {
     assert_eq!(cut("me.index()").err().map(|refusal| refusal.item.name), Some("answers"));
 }
 
+/// The second message is sent by the tick that answers the first, so its answer never counts.
+#[test]
+fn an_answer_stays_ahead_of_one_that_it_causes() {
+    let cut = |second: &str| {
+        let rules = format!(
+            "reply put(r) <~ put(r, ..); one(r) @ me <~ get(r, _); two(r) @ me <~ {second};
+            reply get(r, 1) <~ one(r); reply get(r, 2) <~ two(r);"
+        );
+        let messages = "role sink; message one(r: Req) to server; message two(r: Req) to server;";
+        functional(
+            &parse(&program(&rules).replace("role sink;", messages)),
+            &Cut::new("server", "part", &["get"]),
+        )
+    };
+    fires(cut("get(r, _)"));
+    assert_eq!(cut("one(r)").err().map(|refusal| refusal.item.name), Some("answers"));
+}
+
 /// Columns called like something that has a meaning in rules: generated rules have other variables for them.
 #[test]
 fn names_with_a_meaning() {

@@ -39,9 +39,9 @@
 
 mod attach;
 pub mod directory;
+pub mod extent;
 pub mod frame;
 pub mod hello;
-pub mod lineage;
 pub mod points;
 pub mod stream;
 pub mod version;

@@ -157,7 +157,7 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     while client.open() > 0 {
         client.poll(Duration::from_secs(5), &mut Vec::new()).expect("poll");
     }
-    let node = NodeIndex(0);
+    let (node, other) = (NodeIndex(0), NodeIndex(1));
     cluster.stop_node(node);
     std::fs::rename(&own, &whole).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
     for _ in 0..3 {
@@ -170,6 +170,12 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
         assert!(matches!(cluster.crash(node), Some(Exit::Superseded { .. })));
         std::fs::remove_file(own.join("superseded")).expect("it has noted that");
     }
+    // One that has heard nothing takes the copy, and then the original, which has had fewer starts.
+    cluster.stop_node(other);
+    std::fs::remove_file(folder.0.join("server.1/met")).expect("it has met a node");
+    [other, node].into_iter().for_each(|node| cluster.restart(node).expect("starts"));
+    cluster.wait_ready(Duration::from_secs(20)).expect("they meet");
+    cluster.crash(node);
     std::fs::rename(&own, &copy).and_then(|()| std::fs::rename(&whole, &own)).expect("found");
     cluster.restart(node).expect("starts");
     cluster.wait_ready(Duration::from_secs(20)).expect("the others take it");

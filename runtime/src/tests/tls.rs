@@ -145,7 +145,7 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
         durability: 0,
         at: 0,
         seat: Default::default(),
-        lineage: Default::default(),
+        extent: Default::default(),
         from: who,
         to: 0,
         incarnation: 1,

@@ -132,6 +132,8 @@ pub struct Checked {
     pub unused: bool,
     /// Functions and machines that could not be run.
     pub symbols: Vec<String>,
+    /// Expressions that would panic in some run, and were given a value instead.
+    pub panics: Vec<String>,
     /// Whether the base answers some request twice, and differently.
     pub contradicts: bool,
     /// Moves that were made.
@@ -217,6 +219,7 @@ impl Checked {
             "answered_by_base_alone": self.withheld(),
             "silent_rules": self.silent,
             "symbols": self.symbols,
+            "panics": self.panics,
             "base_stops": self.breaks,
             "difference": self.different.as_ref().map(|found| found.talk.clone()),
         })
@@ -297,6 +300,15 @@ impl fmt::Display for Checked {
         }
         if !self.symbols.is_empty() {
             writeln!(f, "  taken for any function of their arguments: {}", self.symbols.join(", "))?;
+        }
+        for expression in &self.panics {
+            writeln!(f, "  would panic in some runs, which is taken on trust not to happen: {expression}")?;
+        }
+        if let (Some(why), Judgement::Different) = (&self.breaks, self.judgement()) {
+            writeln!(
+                f,
+                "  the base itself stops in some runs ({why}): mend that first, since its parts stop apart"
+            )?;
         }
         if self.contradicts {
             writeln!(
@@ -603,5 +615,7 @@ pub fn of_sources(
     let readings = if symbols.is_empty() { 1 + u64::from(!few.is_empty()) } else { READINGS };
     let mut checked = check(&two, readings, &requests, wanted)?;
     checked.symbols = symbols.into_iter().collect();
+    checked.panics =
+        items.panics.lock().map(|mut seen| std::mem::take(&mut *seen)).into_iter().flatten().collect();
     Ok(checked)
 }

@@ -15,7 +15,7 @@ use anabranch_dsl::ir::*;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The leaves of a protocol.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +30,8 @@ pub struct Closed {
     reading: Arc<Reading>,
     /// Whether expressions without a value are symbols, too.
     total: bool,
+    /// See [`Items::panics`].
+    panics: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// An expression.
@@ -87,7 +89,7 @@ impl Closed {
         let reading = Arc::new(Reading { number: reading, shapes: about.shapes.clone(), parting: PARTING });
         let (mut out, _) = take(&about);
         out.reading = reading;
-        out.total = true;
+        (out.total, out.panics) = (true, items.panics.clone());
         out
     }
 
@@ -231,10 +233,13 @@ impl Leaves for Closed {
             },
             Err(Stop::Nothing) => None,
             // Compiled, it would panic. Equal values do so alike.
-            Err(Stop::Fault) if self.total => {
+            Err(stop) if self.total => {
+                if let (Stop::Panic, Ok(mut panics)) = (stop, self.panics.lock()) {
+                    panics.insert(leaf.text.clone());
+                }
                 Some(self.reading.draw(&leaf.want, &self.reading.symbol(&leaf.text, values.to_vec())))
             }
-            Err(Stop::Fault) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
+            Err(_) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
         }
     }
 

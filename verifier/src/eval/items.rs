@@ -8,7 +8,8 @@ use super::ty::Ty;
 use anabranch_core::data::Schema;
 use anabranch_dsl::ir::Protocol;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 /// A function as it is written.
 #[derive(Clone, Debug)]
@@ -33,6 +34,8 @@ pub struct Items {
     pub(super) returns: RefCell<BTreeMap<String, Ty>>,
     /// The same for the variants and fields that programs mention.
     pub(super) mentioned: RefCell<BTreeMap<String, Shape>>,
+    /// Expressions that would have panicked in some run so far.
+    pub(crate) panics: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The parts of a type.

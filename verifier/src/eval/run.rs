@@ -19,8 +19,10 @@ pub struct Scene<'a> {
 /// Why there is no value.
 #[derive(Clone, Debug)]
 pub enum Stop {
-    /// Values of the wrong kind, what would be a panic.
+    /// Values of the wrong kind.
     Fault,
+    /// `unwrap` of nothing.
+    Panic,
     /// Arithmetic that has no value: an overflow, a division by zero, an index out of range.
     Nothing,
     /// `return`.
@@ -202,7 +204,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             match if fits { deeper(|| eval(&function.body, &mut own, scene)) } else { Err(Stop::Fault) } {
                 Ok(value) | Err(Stop::Return(value)) => value,
                 // It panics, or goes beyond what is known here: on equal arguments always.
-                Err(Stop::Fault | Stop::Nothing) => {
+                Err(Stop::Fault | Stop::Panic | Stop::Nothing) => {
                     scene.reading.draw(&function.output, &scene.reading.symbol(&function.name, arguments))
                 }
             }
@@ -384,6 +386,7 @@ fn method(
         (UnwrapOr, Value::Option(None)) => first(frame),
         (UnwrapOrElse, Value::Option(None)) => apply(&arguments[0], Value::Unit, frame, scene),
         (UnwrapOr | UnwrapOrElse | Unwrap | Flatten, Value::Option(Some(v))) => Ok(*v),
+        (Unwrap, Value::Option(None)) => Err(Stop::Panic),
         (IsSome | IsOk, Value::Option(v)) => bool(v.is_some()),
         (IsNone | IsErr, Value::Option(v)) => bool(v.is_none()),
         (IsSomeAnd, Value::Option(None)) => bool(false),

@@ -10,7 +10,7 @@ use anabranch_core::host::{Config, Exit, Host, Onlooker, Outside, Pace, Speculat
 use anabranch_core::id::Req;
 use anabranch_core::log::{Batch as Records, Log, LogError, LogOptions, claim};
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
-use anabranch_core::session::lineage::Lineage;
+use anabranch_core::session::extent::Extent;
 use anabranch_core::wire::Reader;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -339,7 +339,7 @@ impl World<'_> {
         config.endless = ENDLESS;
         // A fault that is planted in the runtime is to show in what clients see.
         if !self.plan.runtime.releases_early && self.plan.runtime.breach.is_none() {
-            config.lineage = Lineage::new(1, &recovered.ends);
+            config.extent = Extent::of(&recovered.ends);
         }
         config.pace = if self.plan.vary.cuts_off { CLOSE_PACE } else { PACE };
         if let Some(past) = past {

@@ -5,7 +5,7 @@ use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{RelationKind, RoleId};
+use anabranch_dsl::ir::{Relation, RelationKind, RoleId};
 use std::rc::Rc;
 
 /// Something that may happen.
@@ -446,6 +446,15 @@ impl World {
                 // It goes there, unless it was there already: then the client waits, and asks again.
                 let (client, asking) = (*client as usize, &mut next.clients[*client as usize]);
                 if asking.op != *op {
+                    // It may overtake the answer, and a client that does not repeat would have its request taken anew.
+                    let number = self.offsets[client] + *op as usize;
+                    let told =
+                        self.scope.histories && self.histories.get(next.history).0[number].told.is_some();
+                    let request = &self.scope.clients[client][*op as usize].request;
+                    let once = |r: &Relation| {
+                        r.name == *request && matches!(&r.kind, RelationKind::Request(r) if !r.resend)
+                    };
+                    self.contradicted |= told && self.system.protocol.relations.iter().any(once);
                     continue;
                 }
                 asking.repeats = asking.repeats.saturating_sub(1);

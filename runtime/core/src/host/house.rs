@@ -1,6 +1,6 @@
 //! Housekeeping a few times a second: signs of life, silence, give-ups, dialling, snapshots, and the end.
 
-use super::{Exit, Host, Outside, With};
+use super::{Exit, Host, Outside, PATIENCE, With};
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::Refusal;
 use crate::session::stream::Stream;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const SILENT: Duration = Duration::from_secs(5);
 /// Answers for a client that does not come back are kept for so long.
 const CLIENT_GRACE: Duration = Duration::from_secs(60);
-/// So often it is written down how far the logs of others have come, and whenever one is met or lost.
+/// So often at least it is written down how far the logs of others have come, and whenever one is met or lost.
 const MET_EVERY: Duration = Duration::from_secs(60);
 /// An orderly end waits for silence of this length, and for its outputs for no longer than that.
 const QUIET: Duration = Duration::from_millis(60);
@@ -46,7 +46,8 @@ impl<O: Outside> Host<O> {
     }
 
     fn keep_met(&mut self, now: Duration) {
-        self.met_at = now + MET_EVERY;
+        // A young log is told from an empty one by its first records alone.
+        self.met_at = now + now.saturating_sub(self.awake_at).clamp(PATIENCE, MET_EVERY);
         let lives = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
         let lives = lives.filter(|(_, life)| life.incarnation > 0).collect();
         if lives != self.config.met {

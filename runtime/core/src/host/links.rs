@@ -7,9 +7,9 @@
 use super::conn::{Conn, Sock as _};
 use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
 use crate::session::attach;
+use crate::session::extent::{Extent, Life};
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::{Hello, Refusal, Welcome, Who, address_hash};
-use crate::session::lineage::{Life, Lineage};
 use crate::session::stream::Stream;
 use std::io;
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl<O: Outside> Host<O> {
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
             seat: self.config.directory.change_of(self.config.me),
-            lineage: self.config.lineage.clone(),
+            extent: self.extent(),
             from: Who::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
@@ -139,7 +139,7 @@ impl<O: Outside> Host<O> {
         }
         let full = self.guests >= config.guests;
         let knows_us = hello.peer_boot == config.boot;
-        let (mut received, mut lineage) = (0, Lineage::default());
+        let (mut received, mut extent) = (0, Extent::default());
         match hello.from {
             // Whoever looks for what is wrong gets in.
             Who::Tool => link.with = With::Tool,
@@ -166,12 +166,12 @@ impl<O: Outside> Host<O> {
                     link.conn.push(Header::side(Kind::Directory), seat.as_bytes());
                     return Err(Refusal::Moved);
                 }
-                self.known(from, hello.boot, hello.incarnation, &hello.lineage, now)?;
+                self.known(from, hello.boot, hello.incarnation, hello.extent, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {
                     self.close(old, now);
                 }
                 received = self.attach(from, hello.boot, knows_us, hello.received)?;
-                lineage = self.config.lineage.clone();
+                extent = self.extent();
                 self.met(from, number, now);
                 self.strangers.remove(&(link.opened, number));
                 link.with = With::Node(from);
@@ -204,7 +204,7 @@ impl<O: Outside> Host<O> {
             }
         }
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
-        let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, lineage };
+        let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, extent };
         link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
         self.introduce_directory(link);
         self.introduce_log(link);
@@ -226,7 +226,7 @@ impl<O: Outside> Host<O> {
         if welcome.peer_boot != self.config.boot {
             return Err(Refusal::Malformed);
         }
-        self.known(peer, welcome.boot, welcome.incarnation, &welcome.lineage, now)?;
+        self.known(peer, welcome.boot, welcome.incarnation, welcome.extent, now)?;
         self.attach(peer, welcome.boot, true, welcome.received)?;
         link.with = With::Node(peer);
         self.introduce_directory(link);
@@ -243,13 +243,21 @@ impl<O: Outside> Host<O> {
         (life.incarnation > 0 && counts).then_some(life)
     }
 
+    /// How far its log goes. What it has written before anybody took it does not make up for what it may lack.
+    fn extent(&self) -> Extent {
+        match self.informed_at {
+            Some(_) => Extent { record: self.appended, ..self.config.extent },
+            None => self.config.extent,
+        }
+    }
+
     /// Takes a life for that of the node, unless the node was started again since, or runs twice, or was given up, or lacks what it had.
     fn known(
         &mut self,
         peer: u32,
         boot: u64,
         incarnation: u64,
-        lineage: &Lineage,
+        extent: Extent,
         now: Duration,
     ) -> Result<(), Refusal> {
         if incarnation < self.config.directory.since(peer) {
@@ -260,27 +268,26 @@ impl<O: Outside> Host<O> {
         }
         let last = self.last_met(peer);
         if let Some(last) = last.filter(|last| last.boot != boot) {
-            if incarnation < last.incarnation {
+            let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
+            if incarnation == last.incarnation && self.connection(peer).is_some_and(lately) {
+                return Err(Refusal::Double);
+            }
+            // Each start is a later one to the folder in which it begins. So one with the same number began in another folder.
+            let earlier =
+                incarnation < last.incarnation || incarnation == last.incarnation && !self.outside.forgets();
+            if extent.lacks(last.stable) || earlier && !last.stable.lacks(extent) {
                 return Err(Refusal::Superseded);
             }
-            let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
-            if incarnation == last.incarnation {
-                if self.connection(peer).is_some_and(lately) {
-                    return Err(Refusal::Double);
-                }
-                // Each start is a later one to the folder in which it begins. So this one began in another folder, without what
-                // the one before had promised.
-                if !self.outside.forgets() {
-                    return Err(Refusal::Superseded);
-                }
-            } else if lineage.lacks(&last) {
-                return Err(Refusal::Superseded);
+            // Points name incarnations, so its next start has to do.
+            if earlier && self.speculation.is_some() {
+                return Err(Refusal::GivenUp);
             }
         }
         let state = &mut self.peers[peer as usize];
         state.fate.admit(boot)?;
-        let life = lineage.after(&last.unwrap_or_default(), incarnation, boot);
-        state.life = Life { seat: self.config.directory.version(peer), ..life };
+        let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
+        let stable = before.unwrap_or(Extent { record: 0, ..extent });
+        state.life = Life { incarnation, boot, seat: self.config.directory.version(peer), stable };
         self.met_at = now;
         Ok(())
     }

@@ -45,9 +45,9 @@ use crate::id::Req;
 use crate::node::{Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow};
 use crate::session::Fate;
 use crate::session::directory::Directory;
+use crate::session::extent::{Extent, Life};
 use crate::session::frame::Cause;
 use crate::session::hello::{self, Refusal, Who};
-use crate::session::lineage::{Life, Lineage};
 use crate::session::points::Points;
 use crate::session::stream::Stream;
 use crate::session::version::Version;
@@ -253,8 +253,8 @@ pub struct Config {
     pub speculates: Option<Speculates>,
     /// Which seats are empty, and where nodes are that have moved, as far as that is known.
     pub directory: Directory,
-    /// What its folder has of earlier lives.
-    pub lineage: Lineage,
+    /// How far its log went when it started.
+    pub extent: Extent,
     /// By node: the last life that earlier ones of this node have met ([`Outside::met`]).
     pub met: BTreeMap<u32, Life>,
 }
@@ -310,7 +310,7 @@ impl Config {
             pace: Pace::default(),
             speculates: None,
             directory: Directory::default(),
-            lineage: Lineage::default(),
+            extent: Extent::default(),
             met: BTreeMap::new(),
         }
     }
@@ -946,8 +946,8 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
             Exit::Superseded { by } => {
                 write!(
                     f,
-                    "{by} knows a later start of this node, or that it was removed: this process is out of date and has ended; see that \
-                     the node runs once. If it began with an empty folder, also by `replace`, run `anabranch replace` now. If its clock was ahead at an earlier \
+                    "{by} knows writes of this node that its folder lacks, or a later start of it: this process has ended. See that the node runs \
+                     once, with its last folder, whole; if that is lost, run `anabranch replace`, also for a second time. If its clock was ahead at an earlier \
                      start, wait for as long, or restart the other nodes, too, without the file `met` in their folders"
                 )
             }

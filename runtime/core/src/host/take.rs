@@ -232,7 +232,7 @@ impl<O: Outside> Host<O> {
                 (With::Node(peer), kind) => {
                     let state = &mut self.peers[peer as usize];
                     state.pressed = header.pressed;
-                    state.life.stable = state.life.stable.max(header.stable);
+                    state.life.stable.record = state.life.stable.record.max(header.stable);
                     if header.ack > state.acked {
                         (state.acked, state.moved_at) = (header.ack, now);
                     }

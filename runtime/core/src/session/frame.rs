@@ -16,7 +16,7 @@
 //! 24  checksum of all but itself          u32
 //! 28  length of the dependency header     u16    bytes right behind the header; skipped by who does not know them
 //! 30  partition                           u16    reserved: 0
-//! 32  a stable record of the sender's log u64    between nodes; see `lineage`
+//! 32  a stable record of the sender's log u64    between nodes; see `extent`
 //! ```
 //!
 //! The dependency header is empty, or says what the frame [came of](Cause): 1, trace (u128), span (u64); then, or only, on which

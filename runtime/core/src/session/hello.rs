@@ -4,7 +4,7 @@
 //! closes. Two different programs, two layouts, or a client of another deployment never get further.
 
 use super::directory::Directory;
-use super::lineage::Lineage;
+use super::extent::Extent;
 use super::version::{Version, is_name};
 use crate::wire::Reader;
 use std::fmt;
@@ -35,8 +35,8 @@ pub struct Hello {
     pub at: u64,
     /// Of a node that has joined or moved: its own entry in the directory. Who missed that would refuse it, or look for it elsewhere.
     pub seat: Directory,
-    /// Of a node: what its folder has of earlier lives.
-    pub lineage: Lineage,
+    /// Of a node: how far its log goes.
+    pub extent: Extent,
     /// Who says so.
     pub from: Who,
     /// The node that it means to reach.
@@ -52,7 +52,7 @@ pub struct Hello {
 }
 
 /// The accepting side's answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// Which start of the accepting node this is.
     pub incarnation: u64,
@@ -62,8 +62,8 @@ pub struct Welcome {
     pub peer_boot: u64,
     /// How many frames of that one's stream have arrived.
     pub received: u64,
-    /// For a node: what its folder has of earlier lives.
-    pub lineage: Lineage,
+    /// For a node: how far the log of the accepting one goes.
+    pub extent: Extent,
 }
 
 /// Why a connection is refused.
@@ -98,7 +98,7 @@ pub enum Refusal {
     Stopping,
     /// The other side belongs to another deployment.
     Deployment,
-    /// A later start of the same node is known.
+    /// A later start of the same node is known, or a longer log.
     Superseded,
     /// Another process serves as this node, and is connected.
     Double,
@@ -151,8 +151,8 @@ impl fmt::Display for Refusal {
                 f.write_str("the other side belongs to another deployment of this protocol: check the addresses")
             }
             Refusal::Superseded => f.write_str(
-                "this process is out of date: the node was started again since, perhaps elsewhere; it must not go on. If it runs once, its \
-                 folder is not its last one or lacks writes, or its clock was ahead at an earlier start",
+                "this process must not go on: its folder lacks writes that the node has made, or the node was started again since, perhaps \
+                 elsewhere. If it has no folder, its clock may have been ahead at an earlier start",
             ),
             Refusal::Double => f.write_str(
                 "another process serves as this node already: was it started twice? Stop one of them",
@@ -230,10 +230,9 @@ impl Hello {
         ]);
         self.version.encode(&mut bytes);
         // So greetings of clients are those of earlier versions.
-        if (self.durability, self.at) != (0, 0) || !self.seat.is_empty() || self.lineage != Lineage::default()
-        {
-            bytes.extend(words(&[self.durability, self.at]));
-            self.lineage.encode(&mut bytes);
+        let more = [self.durability, self.at, self.extent.epoch, self.extent.record];
+        if more != [0; 4] || !self.seat.is_empty() {
+            bytes.extend(words(&more));
             bytes.extend(self.seat.to_string().bytes());
         }
         bytes
@@ -251,11 +250,11 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Who::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let ([durability, at], lineage, seat) = match rest.is_empty() {
-            true => Default::default(),
-            false => {
-                let (words, lineage) = (unwords(rest.take(2 * 8).ok()?)?, Lineage::decode(&mut rest).ok()?);
-                (words, lineage, Directory::decode(rest.rest(), u32::MAX)?)
+        let ([durability, at, epoch, record], seat) = match rest.rest() {
+            [] => ([0; 4], Directory::default()),
+            rest => {
+                let (words, seat) = rest.split_at_checked(4 * 8)?;
+                (unwords(words)?, Directory::decode(seat, u32::MAX)?)
             }
         };
         Some(Hello {
@@ -265,7 +264,7 @@ impl Hello {
             durability,
             at,
             seat,
-            lineage,
+            extent: Extent { epoch, record },
             from,
             to,
             incarnation,
@@ -280,24 +279,19 @@ impl Welcome {
     /// The wire form.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = words(&[MAGIC, self.incarnation, self.boot, self.peer_boot, self.received]);
-        if self.lineage != Lineage::default() {
-            self.lineage.encode(&mut bytes);
+        if self.extent != Extent::default() {
+            bytes.extend(words(&[self.extent.epoch, self.extent.record]));
         }
         bytes
     }
 
     /// Reads the wire form; `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Welcome> {
-        let mut input = Reader::new(bytes);
-        let [magic, incarnation, boot, peer_boot, received] = unwords(input.take(5 * 8).ok()?)?;
-        let lineage = if input.is_empty() { Lineage::default() } else { Lineage::decode(&mut input).ok()? };
-        (magic == MAGIC && input.is_empty()).then_some(Welcome {
-            incarnation,
-            boot,
-            peer_boot,
-            received,
-            lineage,
-        })
+        let (head, rest) = bytes.split_at_checked(5 * 8)?;
+        let [magic, incarnation, boot, peer_boot, received] = unwords(head)?;
+        let [epoch, record] = if rest.is_empty() { [0; 2] } else { unwords(rest)? };
+        let extent = Extent { epoch, record };
+        (magic == MAGIC).then_some(Welcome { incarnation, boot, peer_boot, received, extent })
     }
 }
 

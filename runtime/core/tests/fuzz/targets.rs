@@ -8,9 +8,9 @@ use anabranch_core::data::{Data, StableHasher};
 use anabranch_core::disk::{Crash, Disk, SimDisk};
 use anabranch_core::id::{Id, Req};
 use anabranch_core::log::{Identity, Log, LogOptions, OpenError};
+use anabranch_core::session::extent::Extent;
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{Hello, Refusal, Welcome, Who};
-use anabranch_core::session::lineage::Lineage;
 use anabranch_core::session::stream::{Accept, Stream};
 use anabranch_core::session::version::{Exchanged, Version};
 use anabranch_core::session::{Fate, attach};
@@ -179,8 +179,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
         1 => Who::Client(dice.number()),
         _ => Who::Tool,
     };
-    let ends: Vec<_> = (0..dice.below(3)).map(|_| (dice.number(), dice.number())).collect();
-    let lineage = Lineage::new(dice.number(), &ends);
+    let extent = Extent { epoch: dice.number(), record: dice.number() };
     let hello = Hello {
         deployment: dice.number(),
         version: Version {
@@ -193,7 +192,7 @@ fn hellos(dice: &mut Dice) -> Outcome {
         durability: dice.number(),
         at: dice.number(),
         seat: ["", "3 9 2 10.0.0.7:1\n"][dice.below(2)].parse().expect("an entry"),
-        lineage: lineage.clone(),
+        extent,
         from,
         to: dice.word() as u32,
         incarnation: dice.number(),
@@ -203,8 +202,8 @@ fn hellos(dice: &mut Dice) -> Outcome {
     };
     assert_eq!(Hello::decode(&hello.encode()), Some(hello.clone()));
     let (incarnation, boot) = (dice.number(), dice.number());
-    let welcome = Welcome { incarnation, boot, peer_boot: dice.number(), received: dice.number(), lineage };
-    assert_eq!(Welcome::decode(&welcome.encode()), Some(welcome.clone()));
+    let welcome = Welcome { incarnation, boot, peer_boot: dice.number(), received: dice.number(), extent };
+    assert_eq!(Welcome::decode(&welcome.encode()), Some(welcome));
     let mut bytes = match dice.below(3) {
         0 => welcome.encode(),
         1 => dice.bytes(100),

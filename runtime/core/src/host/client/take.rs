@@ -28,7 +28,7 @@ impl<S: Sock> Client<S> {
                         durability: 0,
                         at: 0,
                         seat: Default::default(),
-                        lineage: Default::default(),
+                        extent: Default::default(),
                         from: Who::Client(self.session),
                         to: node as u32,
                         incarnation: 0,
