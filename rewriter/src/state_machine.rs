@@ -27,7 +27,6 @@ use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Side, Sides, Way, units, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
-use crate::obligations::prompt;
 use crate::verdict::Outcome;
 use anabranch_dsl::ir::{Head, Protocol, RuleId, Version};
 
@@ -50,7 +49,6 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
     }
     let why = sub_ticks(s, &moved)?;
     let mut shown = Shown { pure: moved.clone(), ..Shown::default() };
-    shown.assumptions.extend(prompt(s.p, &moved));
     shown.say("level", "no state crosses", &moved);
     shown.say("sub-ticks", why, &moved);
     shown.say("kept", "nothing durable lies in the part", &moved);

@@ -70,7 +70,7 @@ pub enum Assumption {
         /// What it is needed for.
         because: String,
     },
-    /// Nobody goes by how soon a timer fires: its time begins later than it did.
+    /// Nobody goes by how soon a timer fires: its time seems to begin later or earlier than it did.
     Timer {
         /// The timer.
         name: String,
@@ -92,7 +92,10 @@ impl fmt::Display for Assumption {
                 write!(f, "`{relation}` has one row for each ({}), ever: {because}", columns.join(", "))
             }
             Assumption::Timer { name } => {
-                write!(f, "nobody goes by how soon `{name}` fires: its time begins when the part hears of it")
+                write!(
+                    f,
+                    "nobody goes by how soon `{name}` fires: the parts hear at different times of what starts it"
+                )
             }
             Assumption::Answers { rule } => write!(f, "`{rule}` answers a request once, or always alike"),
             Assumption::Other(text) => f.write_str(text),

@@ -110,6 +110,7 @@ fn begin_anew(
         if !empty {
             moved(&folder, &aside).map_err(own)?;
         }
+        store::draw_origin(&mut disk, &begun, &node)?;
         Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)
     };
     if let Err(error) = begin() {

@@ -90,9 +90,10 @@ impl fmt::Display for RescaleError {
                  `before-rescaling` holds what was before, `rescaling` what was to come; move them away",
                 path.display()
             ),
-            RescaleError::Open(node, error) => {
+            RescaleError::Open(node, error) if matches!(**error, StoreError::Open(_)) => {
                 write!(f, "{node}: {error}\n  help: all nodes must be stopped")
             }
+            RescaleError::Open(node, error) => write!(f, "{node}: {error}"),
             RescaleError::Rebuild(node, error) => write!(f, "{node}: {error}"),
             RescaleError::Write(node, error) => write!(f, "{node}: {error}"),
         }

@@ -146,7 +146,7 @@ impl fmt::Display for StoreError {
             StoreError::Foreign(folder) => write!(
                 f,
                 "{} is not the folder with which the node has run here: it may be of another deployment with the same name. Bring the \
-                 right one; if it is this one, of a node that was replaced elsewhere, remove the file `{ORIGIN}` in it",
+                 right one; if it is this one (the node was replaced elsewhere, or began here with another), remove the file `{ORIGIN}` in it",
                 folder.display()
             ),
             StoreError::Data(folder, error) => {
@@ -188,6 +188,9 @@ const MET: &str = "met";
 /// In a node's folder: a number that no other folder has.
 const ORIGIN: &str = "origin";
 
+/// In the list of nodes: an origin with which a node was refused by others.
+const REFUSED: &str = "refused";
+
 /// What a file [`MET`] says of nodes with these names; `None` if it is damaged.
 fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
     let life = |line: &str| {
@@ -223,23 +226,30 @@ fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(
     }
 }
 
-/// Refuses a folder that is not among those with which the node has run here, if there are any.
+/// Gives a folder that begins its origin.
+pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str) -> Result<(), StoreError> {
+    let origin = crate::transport::fresh_boot();
+    // In this order, or a crash between the two would make it foreign.
+    begun.list(node, ORIGIN, origin)?;
+    Ok(write_note(disk, ORIGIN, &origin.to_string())?)
+}
+
+/// Refuses a folder that is not among those with which the node has served here, if there are any.
 fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Path) -> Result<(), StoreError> {
-    let name = format!("{node}.{ORIGIN}");
-    let list = |origin| begun.add(&name, origin).map_err(|error| StoreError::Data(begun.path.clone(), error));
-    let known: Vec<u64> = begun.lines(&name).filter_map(|origin| origin.parse().ok()).collect();
-    match read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()) {
-        Some(origin) if known.contains(&origin) => Ok(()),
-        Some(origin) if known.is_empty() => list(origin),
+    let Some(origin) = read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()) else {
+        return draw_origin(disk, begun, node);
+    };
+    let (known, refused) = (begun.listed(node, ORIGIN), begun.listed(node, REFUSED));
+    let unused = !disk.list()?.iter().any(|name| name.ends_with(".log"));
+    match known.contains(&origin) {
+        true if known.last() == Some(&origin) => Ok(()),
+        // `replace` made it, and then the node ran with another one: on a volume that was mounted over it, say.
+        true if unused => Err(StoreError::Gone { node: node.to_owned(), folder: folder.to_owned() }),
+        true => begun.list(node, ORIGIN, origin),
+        false if known.iter().all(|origin| refused.contains(origin)) => begun.list(node, ORIGIN, origin),
         // Another node's: the log says whose.
-        Some(origin) if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
-        Some(_) => Err(StoreError::Foreign(folder.to_owned())),
-        // In this order, or a crash between the two would make it foreign.
-        None => {
-            let origin = crate::transport::fresh_boot();
-            list(origin)?;
-            Ok(write_note(disk, ORIGIN, &origin.to_string())?)
-        }
+        false if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
+        false => Err(StoreError::Foreign(folder.to_owned())),
     }
 }
 
@@ -366,6 +376,16 @@ impl Nodes {
         self.names.lines().filter(named).map(|line| line.split_once(' ').map_or("", |(_, least)| least))
     }
 
+    /// The origins of some kind that are listed for a node, in order.
+    fn listed(&self, node: &str, kind: &str) -> Vec<u64> {
+        self.lines(&format!("{node}.{kind}")).filter_map(|origin| origin.parse().ok()).collect()
+    }
+
+    fn list(&self, node: &str, kind: &str, origin: u64) -> Result<(), StoreError> {
+        self.add(&format!("{node}.{kind}"), origin)
+            .map_err(|error| StoreError::Data(self.path.clone(), error))
+    }
+
     fn size(&self, role: &str) -> Option<&str> {
         self.names.lines().rev().find_map(|line| line.strip_prefix(role)?.strip_prefix(": "))
     }
@@ -398,6 +418,7 @@ pub(crate) struct Store {
     incarnation: u64,
     replaced: bool,
     rounds: u64,
+    node: String,
     folder: PathBuf,
     contested: bool,
     /// Of all nodes, by number. Numbers are others when the deployment has grown.
@@ -449,6 +470,7 @@ impl Store {
             extent: if may_lose { Extent::of(&recovered.ends) } else { Extent::default() },
             rounds,
             recovered: Some(recovered),
+            node: identity.node,
             folder,
             contested,
             names,
@@ -497,6 +519,11 @@ impl Store {
             .and_then(|()| File::open(&self.folder)?.sync_all());
         if let Err(error) = noted {
             tracing::error!("{} cannot be marked as out of date: {error}", self.folder.display());
+        }
+        // Or the right folder would be taken for another deployment's, and its message says what to do then.
+        let origin = fs::read_to_string(self.folder.join(ORIGIN)).ok().and_then(|origin| origin.parse().ok());
+        if let (Some(origin), Some(Ok(begun))) = (origin, self.folder.parent().map(Nodes::of)) {
+            let _ = begun.list(&self.node, REFUSED, origin);
         }
     }
 

@@ -229,7 +229,8 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
     cluster.crash(index);
     // A volume that is not mounted, with the list of nodes on it.
-    std::fs::remove_dir_all(folder.0.join("store.0")).expect("the disk is lost");
+    let (own, volume) = (folder.0.join("store.0"), folder.0.join("volume"));
+    std::fs::rename(&own, &volume).expect("the disk is lost");
     std::fs::remove_file(folder.0.join("nodes")).expect("the list too");
     cluster.restart(index).expect("it takes this for its first start");
     let until = Instant::now() + Duration::from_secs(20);
@@ -245,6 +246,12 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
         };
         assert!(error.to_string().contains("`anabranch replace DEPLOYMENT store.0`"), "{error}");
     }
+    let refused = folder.0.join("refused");
+    std::fs::rename(&own, &refused).and_then(|()| std::fs::rename(&volume, &own)).expect("it turns up");
+    cluster.restart(index).expect("it is not taken for another deployment's");
+    cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
+    cluster.crash(index);
+    std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&refused, &own)).expect("lost for good");
     replace(protocol.as_ref(), &deployment, store).expect("replaced");
     cluster.restart(index).expect("starts");
     cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
@@ -291,6 +298,27 @@ fn a_folder_of_a_namesake_is_refused() {
     assert!(error.contains("is not the folder with which the node has run here"), "{error}");
     std::fs::remove_file(own.join("origin")).expect("as the message says");
     start(1).expect("somebody has decided so");
+}
+
+/// The volume turns up after all, and is mounted over what `replace` has prepared. Much later it is missing once more.
+#[test]
+fn a_replacement_that_was_not_used_is_over() {
+    let folder = Folder::new("covered");
+    let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
+    let start = || LocalCluster::start(protocol.clone(), deployment.clone()).map(drop);
+    let moved =
+        |from: &str, to: &str| std::fs::rename(folder.0.join(from), folder.0.join(to)).expect("moved");
+    start().expect("starts");
+    moved("store.0", "volume");
+    replace(protocol.as_ref(), &deployment, deployment.find_seat("store.0").expect("a node"))
+        .expect("replaced");
+    moved("store.0", "beneath");
+    moved("volume", "store.0");
+    start().expect("it has all that it had");
+    moved("store.0", "volume");
+    moved("beneath", "store.0");
+    assert!(matches!(start(), Err(StartError::Store { error: StoreError::Gone { .. }, .. })));
 }
 
 /// To the protocol they are one node, which knows all that it knew or nothing.

@@ -23,7 +23,7 @@
 //! | `event-driven` | every rule that does something has an event: a node without events sleeps |
 //! | `ends` | no macro-step of the role is seen to run for ever: it would stop the other rules too |
 //! | `start` | no rule tells a node's first tick from others: each part has one of its own. That a lost disk is noted is no harm where nothing comes before it |
-//! | `clock` | `now_ms()` is read on one node, in its own ticks, and no timer acts in a part that hears of those later: or time would run backwards |
+//! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks that run at another time than they count: or time would run backwards |
 //! | `pure` | what runs late takes nothing from its tick: facts of two ticks may meet in one |
 //! | `draws` | what several rules draw together is drawn once: those of an `on` block stay together, and so do those that choose by one tick's seed |
 //! | `block` | an `on` block that does nothing where something in it has no value stays whole: each half would know of its own |
@@ -120,7 +120,7 @@ pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
 ) -> Result<(Evidence, Vec<Assumption>), Against> {
-    let assumed = answers::check(c)?;
+    let assumed = [answers::check(c)?, prompt(c.p, &c.shifted())].concat();
     // Most protocols call nobody, and need not be told about it.
     let said = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call.is_some()),
@@ -157,6 +157,12 @@ impl<'p> Cutting<'p> {
             taken: s.relations.iter().map(|(rel, side)| (*rel, node(*side))).collect(),
             unread: s.unread.clone(),
         }
+    }
+
+    /// The rules whose ticks stay whole, and run at another time than they count.
+    fn shifted(&self) -> Vec<RuleId> {
+        let shifted = |run: &Run| matches!(run.ticks, Ticks::Units | Ticks::Held | Ticks::Sealed);
+        self.runs.iter().filter(|(_, run)| shifted(run)).map(|(id, _)| *id).collect()
     }
 
     /// A role whose rules run as given.
@@ -417,13 +423,11 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };
-    let late = c
-        .rules()
-        .filter(|(_, _, run)| matches!(run.ticks, Ticks::Units | Ticks::Held | Ticks::Sealed))
-        .map(|(id, ..)| id);
-    if let Some((id, timer)) = acts(c.p, &late.collect::<Vec<_>>()) {
-        let message =
-            format!("`{}` may fire before the part hears of what came earlier by `now_ms()`", c.name(timer));
+    if let Some(&(id, timer)) = acts(c.p, &c.shifted()).first() {
+        let message = format!(
+            "`{}` may fire too soon by `now_ms()`, since a part hears late of what happened",
+            c.name(timer)
+        );
         return Err(Against::new("clock", c.place(id), message)
             .here("does something when it fires")
             .label(*place, "the time is told here")
@@ -440,39 +444,42 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-/// A rule by which a timer does something, and that timer. What a timer that repeats only sends is a retry, which could come at any time;
+/// The timers that some rules read, each with a rule by which it does something, there or where an event crosses to. What a timer that repeats only sends is a retry, which could come at any time;
 /// unless some rule tells the time, and so that it cannot have fired.
-pub(crate) fn acts(p: &Protocol, rules: &[RuleId]) -> Option<(RuleId, RelId)> {
+fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
     let timed = Deeds::of(p).iter().any(|deeds| deeds.clock.is_some());
-    (0..p.relations.len() as u32).map(RelId).find_map(|timer| {
+    let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
         let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
         let retries = !timed && !matches!(schedule, Schedule::After { .. });
         let mut led = BTreeSet::from([timer]);
         loop {
             let before = led.len();
-            for id in rules {
+            for id in walk::ids(p) {
                 let rule = &p.rules[id.index()];
+                let follows =
+                    |rel: RelId| if rel == timer { rules.contains(&id) } else { led.contains(&rel) };
                 match &rule.head {
-                    _ if !walk::mentions(rule).iter().any(|m| led.contains(&m.rel)) => {}
+                    _ if !walk::mentions(rule).iter().any(|m| follows(m.rel)) => {}
                     Head::Send { .. } if retries => {}
                     Head::Nothing => {}
                     Head::Now { rel, .. } | Head::Next { rel, .. } if p.relation(*rel).is_event() => {
                         _ = led.insert(*rel)
                     }
-                    _ => return Some((*id, timer)),
+                    _ => return Some((id, timer)),
                 }
             }
             if led.len() == before {
                 return None;
             }
         }
-    })
+    });
+    acting.collect()
 }
 
-/// What is taken on trust of a timer whose rows begin when the part hears of them: a lease, say, lasts longer then.
-pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Option<Assumption> {
-    let (_, timer) = acts(p, rules)?;
-    Some(Assumption::Timer { name: p.relation(timer).name.clone() })
+/// What is taken on trust of timers in ticks that count at another time than they run: a lease, say, seems longer or shorter then.
+pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
+    let name = |(_, timer): (RuleId, RelId)| Assumption::Timer { name: p.relation(timer).name.clone() };
+    acts(p, rules).into_iter().map(name).collect()
 }
 
 fn pure(c: &Cutting<'_>) -> Result<(), Against> {

@@ -126,6 +126,15 @@ fn clocks() {
     against(&RULES.replace("told(b) @", "told(b + now_ms()) @"), "clock", "b + now_ms()");
 }
 
+/// The other half may hear at once that a lease has begun and that it is over.
+#[test]
+fn a_timer_that_feeds_may_seem_short() {
+    let rules = format!("{RULES}timer over(b: u64) after 10s while top(b); ballot(b) <= over(b);");
+    let listed = assumed(&fires(split(&program(&rules), FEEDS, true)));
+    assert!(listed.iter().any(|text| text.contains("how soon `over` fires")), "{listed:?}");
+    against(&rules.replace("write(r, n) <~", "write(r, n + now_ms()) <~"), "clock", "lead(max(m))");
+}
+
 /// What the half that feeds says waits, and what the other says does not.
 #[test]
 fn first_answers() {
