@@ -258,6 +258,47 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     assert_eq!(rows(&cluster, protocol.as_ref(), "store.0", "lost").len(), 1);
 }
 
+/// The copy is of the node's last life, and it is tried until it has had more starts than the original.
+#[test]
+fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
+    let folder = Folder::new("copied");
+    let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
+    let [own, copy, whole] = ["store.0", "copy", "whole"].map(|name| folder.0.join(name));
+    std::fs::create_dir(&copy).expect("made");
+    for file in std::fs::read_dir(&own).expect("it runs").flatten() {
+        // What is temporary may be gone by now.
+        let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
+    }
+    runtime().block_on(async {
+        let client = first::shop::Client::connect(cluster.deployment()).await.expect("connect");
+        client.put(1, 10).await.expect("put");
+    });
+    let (front, store) = (NodeIndex(0), NodeIndex(1));
+    cluster.stop_node(store);
+    std::fs::rename(&own, &whole).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
+    for _ in 0..3 {
+        cluster.restart(store).expect("nothing in its folder tells");
+        let until = Instant::now() + Duration::from_secs(20);
+        while !cluster.ended(store) {
+            assert!(Instant::now() < until, "it serves");
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        std::fs::remove_file(own.join("superseded")).expect("it has noted why it ended");
+    }
+    // One that has heard nothing takes the copy, and then the original, which has had fewer starts.
+    cluster.stop_node(front);
+    std::fs::remove_file(folder.0.join("front.0/met")).expect("it has met a node");
+    [front, store].into_iter().for_each(|node| cluster.restart(node).expect("starts"));
+    cluster.wait_ready(Duration::from_secs(20)).expect("they meet");
+    cluster.crash(store);
+    std::fs::rename(&own, &copy).and_then(|()| std::fs::rename(&whole, &own)).expect("found");
+    cluster.restart(store).expect("starts");
+    cluster.wait_ready(Duration::from_secs(20)).expect("the other takes it");
+    assert_eq!(rows(&cluster, protocol.as_ref(), "store.0", "seen"), [number(1)]);
+}
+
 /// The folder is a link to another disk, and the list of nodes is damaged.
 #[test]
 fn a_replaced_node_stays_on_its_disk() {

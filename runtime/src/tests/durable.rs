@@ -138,49 +138,6 @@ fn an_empty_folder_is_noticed_though_all_were_restarted() {
     assert!(error.to_string().contains("met is damaged"), "{error}");
 }
 
-/// The copy is of the node's last life, and it is tried until it has had more starts than the original.
-#[test]
-fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
-    let folder = Folder::new("copied");
-    let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(&folder.0);
-    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
-    let [own, copy, whole] = ["server.0", "copy", "whole"].map(|name| folder.0.join(name));
-    std::fs::create_dir(&copy).expect("made");
-    for file in std::fs::read_dir(&own).expect("it runs").flatten() {
-        // What is temporary may be gone by now.
-        let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
-    }
-    let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())
-        .expect("connect");
-    client.submit(ASK, &7u64.to_le_bytes(), Some(0), 0);
-    while client.open() > 0 {
-        client.poll(Duration::from_secs(5), &mut Vec::new()).expect("poll");
-    }
-    let (node, other) = (NodeIndex(0), NodeIndex(1));
-    cluster.stop_node(node);
-    std::fs::rename(&own, &whole).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
-    for _ in 0..3 {
-        cluster.restart(node).expect("nothing in its folder tells");
-        let began = std::time::Instant::now();
-        while !cluster.ended(node) {
-            assert!(began.elapsed() < Duration::from_secs(20), "it serves");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        assert!(matches!(cluster.crash(node), Some(Exit::Superseded { .. })));
-        std::fs::remove_file(own.join("superseded")).expect("it has noted that");
-    }
-    // One that has heard nothing takes the copy, and then the original, which has had fewer starts.
-    cluster.stop_node(other);
-    std::fs::remove_file(folder.0.join("server.1/met")).expect("it has met a node");
-    [other, node].into_iter().for_each(|node| cluster.restart(node).expect("starts"));
-    cluster.wait_ready(Duration::from_secs(20)).expect("they meet");
-    cluster.crash(node);
-    std::fs::rename(&own, &copy).and_then(|()| std::fs::rename(&whole, &own)).expect("found");
-    cluster.restart(node).expect("starts");
-    cluster.wait_ready(Duration::from_secs(20)).expect("the others take it");
-}
-
 #[test]
 fn another_deployments_folder_is_refused() {
     let folder = Folder::new("foreign");
