@@ -28,15 +28,16 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// On a busy machine a vote may take longer than half a second, and the transaction would be aborted.
+const PATIENT: &str = "[params]\npatience = \"5s\"\n";
+
 /// A folder with a deployment file, which begins with a line.
 fn deployment(name: &str, line: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).unwrap();
     let rest = "protocol = \"two_pc\"\ndurability = \"group-commit\"\n\n[roles.coordinator]\ninstances = 1\n\n[roles.participant]\ninstances = 3\n";
-    // On a busy machine a vote may take longer than half a second, and the transaction would be aborted.
-    let patient = "[params]\npatience = \"5s\"\n";
-    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}\n{patient}")).unwrap();
+    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}\n{PATIENT}")).unwrap();
     dir
 }
 
@@ -265,7 +266,7 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
         );
         std::fs::create_dir_all(dir.join(folder)).unwrap();
         let file = dir.join(folder).join("two_pc.toml");
-        std::fs::write(&file, format!("insecure = true\n{text}")).unwrap();
+        std::fs::write(&file, format!("insecure = true\n{text}{PATIENT}")).unwrap();
         file.display().to_string()
     };
     let (first, second) = (write("first", "127.84.0.3:7000"), write("second", "127.84.0.3:7000"));

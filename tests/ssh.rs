@@ -111,8 +111,9 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("a folder");
     let [one, other] = HOSTS;
+    // Votes wait for a disk that is still writing the copies of the program, and no transaction is to be aborted for that.
     let text = format!(
-        "protocol = \"two_pc\"\ntls = \"tls\"\n\n[roles.coordinator]\ninstances = 1\naddresses = [\"{one}:7000\"]\n\n\
+        "protocol = \"two_pc\"\ntls = \"tls\"\n\n[params]\npatience = \"1min\"\n\n[roles.coordinator]\ninstances = 1\naddresses = [\"{one}:7000\"]\n\n\
          [roles.participant]\ninstances = 2\naddresses = [\"{one}:7001\", \"{other}:7000\"]\n"
     );
     std::fs::write(dir.join("two_pc.toml"), text).expect("a deployment file");
@@ -122,7 +123,8 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
 
     let ready = format!("{one}: coordinator.0, participant.0 ready\n{other}: participant.1 ready\n");
     assert_eq!(said(&hosts.deploy(&[])), ready);
-    assert_eq!(said(&run(&["call", &file, "commit", "pay"])), "committed = true\n");
+    let commit = |payload| said(&run(&["call", &file, "commit", payload, "--timeout", "1min"]));
+    assert_eq!(commit("pay"), "committed = true\n");
     assert!(
         !dir.join(other).join("anabranch/two_pc/tls/participant.0.pem").exists(),
         "it is of another host"
@@ -137,7 +139,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     // Once more, while they serve: another life of each, with what it had.
     assert_eq!(said(&hosts.deploy(&[])), ready);
     assert_eq!(lives(), [2, 2, 2]);
-    assert_eq!(said(&run(&["call", &file, "commit", "pay again"])), "committed = true\n");
+    assert_eq!(commit("pay again"), "committed = true\n");
 
     let stopped = said(&hosts.deploy(&["--stop"]));
     assert_eq!(stopped, ready.replace("ready", "stopped"));

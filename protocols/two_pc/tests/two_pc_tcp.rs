@@ -3,6 +3,7 @@
 use anabranch::Bytes;
 use anabranch::Exit;
 use anabranch::client::CallError;
+use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
@@ -24,10 +25,15 @@ fn payload(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+/// Nothing is aborted there because the machine is busy.
+fn patient(protocol: &dyn Protocol, participants: u32) -> Deployment {
+    Deployment::local(protocol, &[1, participants]).with_param("patience", Value::Int(60_000))
+}
+
 #[test]
 fn commits_and_aborts() {
     let protocol = protocol();
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
+    let deployment = patient(protocol.as_ref(), 3);
     let cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
@@ -47,7 +53,7 @@ fn commits_and_aborts() {
 }
 
 #[test]
-fn a_dead_participant_aborts_and_a_dead_coordinator_leaves_it_unknown() {
+fn a_dead_participant_aborts() {
     let protocol = protocol();
     let deployment = Deployment::local(protocol.as_ref(), &[1, 2]).with_param("patience", Value::Int(100));
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -59,11 +65,22 @@ fn a_dead_participant_aborts_and_a_dead_coordinator_leaves_it_unknown() {
             Ok(false),
             "aborted after the coordinator's patience"
         );
-        let open = tokio::spawn({
-            let client = client.clone();
-            async move { client.commit(payload("yes")).await }
-        });
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    });
+}
+
+#[test]
+fn a_dead_coordinator_leaves_it_unknown() {
+    let protocol = protocol();
+    let mut cluster = LocalCluster::start(protocol.clone(), patient(protocol.as_ref(), 2)).expect("start");
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        cluster.crash(NodeIndex(2));
+        let open = tokio::spawn(async move { client.commit(payload("yes")).await });
+        let mut coordinator =
+            Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0)).expect("connect");
+        while coordinator.stats().expect("stats").counters.requests_in == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         cluster.crash(NodeIndex(0));
         let outcome = open.await.expect("task");
         assert!(matches!(outcome, Err(CallError::Unknown(_))), "{outcome:?}");
@@ -75,7 +92,7 @@ fn what_was_applied_is_told_again_after_a_restart() {
     let folder = std::env::temp_dir().join(format!("anabranch-two-pc-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let protocol = protocol();
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 2]).durable_in(&folder);
+    let deployment = patient(protocol.as_ref(), 2).durable_in(&folder);
     let told: Arc<Mutex<Vec<(u32, Value)>>> = Arc::default();
     let hearer = told.clone();
     let observer = move |_| {
