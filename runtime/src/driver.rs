@@ -33,6 +33,8 @@ const LISTENER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
 /// After a connection could not be accepted, the next is tried so much later.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// The same if the host had no room for it.
+const ROOM_AGAIN: Duration = Duration::from_millis(4);
 
 /// Why a node ended.
 #[derive(Debug)]
@@ -250,7 +252,7 @@ pub(crate) struct Driver {
     poll: Poll,
     listener: TcpListener,
     /// When to accept again, after that failed.
-    accept_at: Option<Instant>,
+    accept_at: Option<Duration>,
     shared: Arc<Shared>,
     board: Option<Arc<Board>>,
     publish_at: Duration,
@@ -373,6 +375,7 @@ impl Driver {
     fn round(&mut self, events: &mut Events) -> Result<bool, Exit> {
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
+        let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
         match self.poll.poll(events, Some(wait)) {
             // As after SIGCONT: much may have arrived.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
@@ -392,7 +395,7 @@ impl Driver {
                 Token(link) => self.host.ready(link, event.is_writable(), now),
             }
         }
-        if self.accept_at.is_some_and(|at| at <= Instant::now()) {
+        if self.accept_at.is_some_and(|at| at <= now) {
             self.accept(now);
         }
         for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
@@ -416,7 +419,8 @@ impl Driver {
 
     #[cold]
     fn accept(&mut self, now: Duration) {
-        self.accept_at = None;
+        // The poller does not tell again of who waits.
+        self.accept_at = Some(now + ROOM_AGAIN);
         while self.host.make_room(now) {
             let accepted = match self.listener.accept() {
                 Ok((mut socket, _)) => self.host.accept(now, |world, link| {
@@ -426,17 +430,19 @@ impl Driver {
                     world.registry.register(&mut socket, Token(link), interest)?;
                     world.security.accepted(Tcp(socket))
                 }),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.accept_at = None;
+                    return;
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => Err(error),
             };
             if let Err(error) = accepted {
                 // Out of descriptors, say. Those that are open go on.
                 tracing::warn!(node = %self.name, %error, "a connection could not be accepted: is the limit of open files too low?");
-                break;
+                self.accept_at = Some(now + ACCEPT_AGAIN);
+                return;
             }
         }
-        // The poller does not tell again of who waits.
-        self.accept_at = Some(Instant::now() + ACCEPT_AGAIN);
     }
 }

@@ -7,7 +7,7 @@ use crate::observe::{EventFile, Observer, Telling};
 use crate::store::{Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
-use anabranch_core::host::{Config, Speculates};
+use anabranch_core::host::{Config, STRANGERS, Speculates};
 use anabranch_core::log::RebuildError;
 use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
 use anabranch_core::session::hello::Who;
@@ -280,5 +280,5 @@ fn room_for_clients(nodes: usize) -> usize {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(2 * nodes + 64).max(16)
+    usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(2 * nodes + STRANGERS + 56).max(16)
 }

@@ -226,11 +226,11 @@ fn there_is_room_for_nodes_beside_clients() {
 
 /// Whoever waits to be accepted gets the place of the oldest, and nobody loses his who has said who he is.
 #[test]
-fn silent_strangers_give_way_after_half_a_second() {
+fn silent_strangers_give_way_before_the_last_in_the_queue_gives_up() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
     town.guests = 2;
     (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
-    let client = town.client(7);
+    let (client, status) = (town.client(7), tool(&mut town));
     town.pass(50);
     let mut silent = Vec::new();
     let mut flood = |town: &mut Town| {
@@ -243,10 +243,15 @@ fn silent_strangers_give_way_after_half_a_second() {
         silent.len() - before
     };
     let room = flood(&mut town);
-    town.pass(400);
-    assert_eq!(flood(&mut town), 0, "they may be slow nodes");
-    town.pass(100);
-    assert!(room > 0 && flood(&mut town) == room);
+    town.pass(15);
+    assert_eq!(flood(&mut town), 0, "they may be nodes that are about to greet");
+    let mut accepted = 0;
+    for _ in 0..1500 {
+        town.pass(1);
+        accepted += flood(&mut town);
+    }
+    assert!(room > 0 && accepted > 4096, "{accepted} of a full queue in a second and a half");
+    assert!(!status.halves.borrow()[0].closed);
     assert!(town.ask(client, b"still there?", 100).is_some());
 }
 

@@ -16,18 +16,26 @@ use std::time::Duration;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_secs(1);
+/// Connections that there is room for beside one for each node and those of clients: nodes and tools come as strangers, too.
+pub const STRANGERS: usize = 64;
+/// While room lacks, the system's queue moves on by about one connection in this time. Linux keeps 4096 in it, so the last
+/// is accepted long before it gives up, however little room there is.
+const TURN: Duration = Duration::from_micros(250);
 
 impl<O: Outside> Host<O> {
     /// Whether another connection may be accepted. If there are as many as there may be, the oldest that is neither a node's nor a client's has
     /// to go, once it has had its time. Until then whoever comes waits in the system's queue: if he were refused, strangers that come again and
     /// again would take every place that gets free.
     pub fn make_room(&mut self, now: Duration) -> bool {
-        // Nodes and tools come as strangers, too: there is room for them beside the clients.
-        if self.strangers.len() + self.guests < self.config.guests.saturating_add(self.peers.len() + 8) {
+        let others = self.strangers.len() + self.tools.len();
+        if others + self.guests < self.config.guests.saturating_add(self.peers.len() + STRANGERS) {
             return true;
         }
-        let had_time = |(opened, _): &&(Duration, usize)| now >= self.awake_at.max(*opened) + PATIENCE;
-        let Some(&(_, number)) = self.strangers.first().filter(had_time) else { return false };
+        // Of the kind that there are more of: whoever looks into a flood is not swept away by it.
+        let crowd = if self.tools.len() > self.strangers.len() { &self.tools } else { &self.strangers };
+        let time = PATIENCE.min(TURN * others as u32);
+        let had_time = |(opened, _): &&(Duration, usize)| now >= self.awake_at.max(*opened) + time;
+        let Some(&(_, number)) = crowd.first().filter(had_time) else { return false };
         if now >= self.crowded_at {
             self.crowded_at = now + WARN_EVERY;
             tracing::warn!(
@@ -142,7 +150,10 @@ impl<O: Outside> Host<O> {
         let (mut received, mut extent) = (0, Extent::default());
         match hello.from {
             // Whoever looks for what is wrong gets in.
-            Who::Tool => link.with = With::Tool,
+            Who::Tool => {
+                self.tools.extend(self.strangers.take(&(link.opened, number)));
+                link.with = With::Tool;
+            }
             Who::Node(from) => {
                 let seat = hello.seat.change_of(from);
                 if from == config.me
@@ -377,7 +388,8 @@ impl<O: Outside> Host<O> {
             }
         };
         match link.with {
-            With::Stranger | With::Tool => _ = self.strangers.remove(&(link.opened, number)),
+            With::Stranger => _ = self.strangers.remove(&(link.opened, number)),
+            With::Tool => _ = self.tools.remove(&(link.opened, number)),
             With::Dialled(peer) | With::Greeted(peer) => lost(peer, &mut self.peers[peer as usize]),
             With::Node(peer) => {
                 self.counters.broken_links += 1;

@@ -37,6 +37,7 @@ mod trace;
 pub use arbiter::Breach;
 pub use conn::Sock;
 pub use counters::Counters;
+pub use links::STRANGERS;
 pub use members::DEPLOYMENT;
 pub use speculate::Speculates;
 pub use trace::{Input, Span};
@@ -458,8 +459,10 @@ pub struct Host<O: Outside> {
 
     links: Vec<Option<Box<Link<O::Sock>>>>,
     free: Vec<usize>,
-    /// Connections of tools, and those that have not said whose they are: when they came, and their numbers.
+    /// Connections that have not said whose they are: when they came, and their numbers.
     strangers: BTreeSet<(Duration, usize)>,
+    /// The same for those of tools.
+    tools: BTreeSet<(Duration, usize)>,
     /// When the log may say again that they are too many.
     crowded_at: Duration,
     /// Connections of clients.
@@ -569,6 +572,7 @@ impl<O: Outside> Host<O> {
             links: Vec::new(),
             free: Vec::new(),
             strangers: BTreeSet::new(),
+            tools: BTreeSet::new(),
             crowded_at: now,
             guests: 0,
             readable: Vec::new(),

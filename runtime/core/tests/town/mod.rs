@@ -328,7 +328,7 @@ impl Town {
                 i += 1;
                 continue;
             }
-            (0..20).for_each(|link| host.ready(link, true, now));
+            (0..100).for_each(|link| host.ready(link, true, now));
             let clock = now + self.clocks.get(node).copied().unwrap_or_default();
             let ended = host.round(now, clock.as_millis() as u64, &mut ()).err();
             let reached = |(to, _): &(u32, Pipe)| !self.apart.contains(&(*node, *to));
