@@ -276,7 +276,7 @@ anabranch::protocol! {
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises, or proposers that do not hear each other outbid each other")) <=
             doubts(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, _, _);
@@ -328,10 +328,18 @@ anabranch::protocol! {
         paced(_) <- audit(_);
         paced(_) <- campaign(_);
         table gave_way(=> ballot: Ballot);
-        event yields(b) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        event stalls(b, low) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        event yields(b) <= stalls(b, _);
         yields(b) <= audit(b), !paced(_);
         gave_way(b) <+ yields(b);
         timer retry(b: Ballot) after 500ms while gave_way(b);
+        // It may be that no leader does better. One whose ballot outlasts two audits does.
+        table stalled(=> settled: u64);
+        stalled(low) <+ stalls(_, low);
+        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        stalled(_) <- lasts(_);
+        alarm(String::from("commands wait, and no majority of replicas executes them: too few acceptors or replicas are within reach, or the replicas have older folders than the acceptors")) <=
+            stalled(low), settled(low);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
         // he is heard, since he may be dead: then they are here when they are needed.

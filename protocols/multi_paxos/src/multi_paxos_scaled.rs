@@ -181,7 +181,7 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises, or proposers that do not hear each other outbid each other")) <=
             doubts(b), !leading(b);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
@@ -212,9 +212,18 @@ anabranch::protocol! {
         paced(r) <= pace(r, ..);
         paced(_) <- audit(_);
         paced(_) <- campaign(_);
-        event yields(b) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        event stalls(b, low) <= audit(b), settled(low), stood(b, low, n), if n > low;
+        event yields(b) <= stalls(b, _);
         yields(b) <= audit(b), !paced(_);
         gave_way(b) <+ yields(b);
+
+        table stalled(=> settled: u64);
+        stalled(low) <+ stalls(_, low);
+
+        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        stalled(_) <- lasts(_);
+        alarm(String::from("commands wait, and no majority of replicas executes them: too few acceptors or replicas are within reach, or the replicas have older folders than the acceptors")) <=
+            stalled(low), settled(low);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);

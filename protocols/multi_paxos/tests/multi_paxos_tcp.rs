@@ -26,15 +26,23 @@ fn protocol() -> Arc<dyn Protocol> {
     Arc::new(multi_paxos::protocol())
 }
 
+/// Waits until what the proposers have in a view, as text, is as wanted.
+fn until(cluster: &LocalCluster, view: &str, wanted: impl Fn(&str) -> bool) {
+    let rows = |node| {
+        let control = Control::connect(multi_paxos::protocol(), cluster.deployment(), NodeIndex(node));
+        format!("{:?}", control.and_then(|mut control| control.rows(view)))
+    };
+    let all = || (0..PROPOSERS).map(rows).collect::<String>();
+    let came = (0..3000).any(|_| {
+        std::thread::sleep(Duration::from_millis(20));
+        wanted(&all())
+    });
+    assert!(came, "{view} stays: {}", all());
+}
+
 /// Waits until some proposer has these words in a view.
 fn says(cluster: &LocalCluster, view: &str, words: &str) {
-    let said = (0..3000).any(|turn| {
-        std::thread::sleep(Duration::from_millis(20));
-        let control =
-            Control::connect(multi_paxos::protocol(), cluster.deployment(), NodeIndex(turn % PROPOSERS));
-        format!("{:?}", control.and_then(|mut control| control.rows(view))).contains(words)
-    });
-    assert!(said, "no {view} says: {words}");
+    until(cluster, view, |text| text.contains(words));
 }
 
 #[test]
@@ -95,6 +103,26 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
     says(&cluster, "alarm", "began with different");
     drop(cluster);
+    std::fs::remove_dir_all(data).expect("removed");
+}
+
+/// Somebody leads, and commands are chosen.
+#[test]
+fn replicas_that_stand_still_raise_an_alarm_until_they_go_on() {
+    let (protocol, data) = (protocol(), folder("stalled"));
+    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    let away = [REPLICA_0 + 1, REPLICA_0 + 2].map(NodeIndex);
+    runtime().block_on(async {
+        let client = Client::connect(cluster.deployment()).await.expect("connect");
+        client.submit(Command::Put("k".into(), number(1))).await.expect("written");
+        away.into_iter().for_each(|node| cluster.crash(node));
+        client.submit(Command::Put("k".into(), number(2))).await.expect("the last replica answers");
+    });
+    says(&cluster, "alarm", "commands wait");
+    away.into_iter().for_each(|node| cluster.restart(node).expect("starts"));
+    until(&cluster, "alarm", |text| !text.contains("commands wait"));
+    stop(cluster);
     std::fs::remove_dir_all(data).expect("removed");
 }
 
