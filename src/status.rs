@@ -287,7 +287,9 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             }
             // It may be somebody else who has its port.
             (State::Silent(_), Some(how)) => {
-                say(format!("no answer, and it has not been ready since it last ended: {how}"));
+                say(format!(
+                    "no answer, perhaps since a disk hangs, and it has not been ready since it last ended: {how}"
+                ));
             }
             (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);

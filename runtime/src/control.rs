@@ -34,7 +34,9 @@ impl fmt::Display for AskError {
         match self {
             AskError::Connect(error) => write!(f, "{error}"),
             AskError::Declined(why) => f.write_str(why),
-            AskError::Malformed(why) => write!(f, "malformed answer: {why}"),
+            AskError::Malformed(why) => {
+                write!(f, "malformed answer ({why}): see whether another program has its port")
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::deploy::{Deployment, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
 use crate::storage::{read_note, summed, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
-use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, claim, is_new, is_settled};
+use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, check_owner, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
 use anabranch_core::session::extent::{Extent, Life};
 use std::collections::BTreeMap;
@@ -247,8 +247,6 @@ fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Pat
         true if unused => Err(StoreError::Gone { node: node.to_owned(), folder: folder.to_owned() }),
         true => begun.list(node, ORIGIN, origin),
         false if known.iter().all(|origin| refused.contains(origin)) => begun.list(node, ORIGIN, origin),
-        // Another node's: the log says whose.
-        false if begun.names.contains(&format!(".{ORIGIN} {origin}\n")) => Ok(()),
         false => Err(StoreError::Foreign(folder.to_owned())),
     }
 }
@@ -301,11 +299,13 @@ pub(crate) fn folder(
             storage::open_in_log(logs, &format!("disks/{}/{node}", deployment.name), &folder)?
         }
     };
+    let identity = identity(protocol, deployment, seat);
+    check_owner(&mut disk, &identity)?;
     let (begun_before, new) = (begun.has(&node), is_new(&mut disk)?);
     if !begun_before {
         // In this order: who stands among the nodes has a folder.
         if new {
-            claim(&mut disk, &identity(protocol, deployment, seat), 0, false)?;
+            claim(&mut disk, &identity, 0, false)?;
         }
         begun.add(&node, 0).map_err(data)?;
     }

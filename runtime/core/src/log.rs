@@ -58,7 +58,7 @@ mod write;
 pub use catalog::Catalog;
 pub use error::{LogError, OpenError};
 pub use format::{Batch, Identity};
-pub use open::{Cut, Recovered, claim, incarnation, is_new, is_settled};
+pub use open::{Cut, Recovered, check_owner, claim, incarnation, is_new, is_settled};
 pub use rebuild::{Note, Past, RebuildError, push_note, push_tick};
 pub use snapshot::Snapshot;
 pub use write::{Log, LogOptions};

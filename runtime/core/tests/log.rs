@@ -242,7 +242,6 @@ fn a_flipped_bit_is_reported_or_harmless() {
                 assert_eq!(&file, name, "seed {seed}: the damaged file is named");
                 refused += 1;
             }
-            Err(OpenError::OtherFormat { .. }) => refused += 1,
             Err(error) => panic!("seed {seed}: {error}"),
             Ok((recovered, _)) => {
                 let found = state(&recovered);
@@ -386,6 +385,9 @@ fn another_folder_is_refused() {
     Log::open(disk.clone(), &Identity { catalog: vec![1, 2, 3], ..identity() }, SMALL).expect("opens");
     let mut file = disk.clone().read("node").expect("node");
     file[8] = 2;
+    disk.put("node", &file);
+    assert!(refused(identity()).starts_with("`node` is corrupt"), "it has the checksum of this version");
+    *file.last_mut().expect("a checksum") ^= 1;
     disk.put("node", &file);
     let error = refused(identity());
     assert_eq!(

@@ -281,15 +281,17 @@ pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
 /// Whose folder it is, and its last life.
 pub(super) fn read_node_file(bytes: &[u8]) -> Result<(Identity, Life), OpenError> {
     let corrupt = |what| OpenError::Corrupt { file: "node".into(), offset: 0, what };
-    // The version is looked at first: others may have other checksums.
     let (rest, sum) = bytes.split_last_chunk::<4>().ok_or_else(|| corrupt("it is too short"))?;
     let fields = rest.strip_prefix(b"anabnode").ok_or_else(|| corrupt("it is not a node's file"))?;
     let (version, fields) = fields.split_first_chunk().ok_or_else(|| corrupt("it is too short"))?;
     let version = u32::from_le_bytes(*version);
-    if version != VERSION {
+    // Other versions may have other checksums. If it fits with ours in the place of the version, that is what is damaged.
+    let fits =
+        crc(0, &[b"anabnode", &VERSION.to_le_bytes()[..], fields].concat()) == u32::from_le_bytes(*sum);
+    if version != VERSION && !fits {
         return Err(OpenError::OtherFormat { file: "node".into(), found: version });
     }
-    if crc(0, rest) != u32::from_le_bytes(*sum) {
+    if version != VERSION || !fits {
         return Err(corrupt("wrong checksum"));
     }
     node_fields(&mut Reader::new(fields)).map_err(|_| corrupt("it is too short"))

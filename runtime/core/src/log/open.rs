@@ -68,6 +68,22 @@ pub fn claim<D: Disk>(
     write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 
+/// Refuses a folder that says that it is somebody else's.
+pub fn check_owner<D: Disk>(disk: &mut D, identity: &Identity) -> Result<(), OpenError> {
+    match life_of(disk, identity) {
+        Err(foreign @ OpenError::Foreign { .. }) => Err(foreign),
+        _ => Ok(()),
+    }
+}
+
+fn life_of<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Life, OpenError> {
+    let (found, life) = format::read_node_file(&disk.read("node")?)?;
+    if !found.is(identity) {
+        return Err(OpenError::Foreign { found: found.into(), expected: identity.clone().into() });
+    }
+    Ok(life)
+}
+
 /// Whether the last life in a folder has said itself where it ended ([`Log::settle`]).
 pub fn is_settled<D: Disk>(disk: &mut D) -> bool {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
@@ -133,11 +149,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
     let mut segments: Vec<u64> = names.iter().filter_map(|name| number(name, ".log")).collect();
     let mut snapshots: Vec<u64> = names.iter().filter_map(|name| number(name, ".snap")).collect();
     let life = if names.iter().any(|name| name == "node") {
-        let (found, life) = format::read_node_file(&disk.read("node")?)?;
-        if !found.is(identity) {
-            return Err(OpenError::Foreign { found: found.into(), expected: identity.clone().into() });
-        }
-        life
+        life_of(disk, identity)?
     } else if segments.is_empty() && snapshots.is_empty() {
         Life::default()
     } else {

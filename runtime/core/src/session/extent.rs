@@ -7,7 +7,7 @@
 //! A node that has heard too little may take a wrong folder all the same. It must not refuse the right one afterwards: so who comes with more
 //! is taken, whatever the number of its start.
 
-use super::points::WHOLE;
+use super::points::{WHOLE, last_lost};
 
 /// How far a node's log goes: records are numbered through all lives of a folder. The default is that of a node with nothing to lose.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -21,9 +21,8 @@ pub struct Extent {
 impl Extent {
     /// Of a log with these [ends](super::points::Known::ends) of earlier lives, before the next one writes.
     pub fn of(ends: &[(u64, u64)]) -> Extent {
-        let gone = ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto);
         let record = ends.last().map(|(_, record)| *record).filter(|record| *record != WHOLE);
-        Extent { epoch: gone + 1, record: record.unwrap_or(0) }
+        Extent { epoch: last_lost(ends) + 1, record: record.unwrap_or(0) }
     }
 
     /// Whether something is missing that the other has, if both are of a folder.

@@ -140,6 +140,11 @@ pub struct Known {
 /// another part to have been stable. Under group commit others keep what they took from such a node, too.
 pub const WHOLE: u64 = u64::MAX;
 
+/// The last incarnation among these [ends](Known::ends) whose folder is lost; 0 if none is.
+pub(super) fn last_lost(ends: &[(u64, u64)]) -> u64 {
+    ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto)
+}
+
 /// What is known of a point; of several, the greatest counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verdict {
@@ -185,7 +190,7 @@ impl Known {
         if !said.ends.is_empty() {
             let mut heard = std::mem::replace(&mut self.ends, said.ends);
             // What the node has forgotten with its folder stays as it was heard.
-            let gone = self.ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto);
+            let gone = last_lost(&self.ends);
             heard.retain(|(upto, _)| *upto <= gone);
             self.follow(&heard);
         }
