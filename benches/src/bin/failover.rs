@@ -1,8 +1,10 @@
 //! How long clients of MultiPaxos wait when one of its nodes dies or hangs: processes on this machine, clients that ask for one thing
-//! after the other, a node that is killed (or stopped) and comes back, again and again.
+//! after the other, a node that is killed or stopped, or whose disk hangs, and that comes back, again and again.
 //!
-//! For each round: how long nobody had an answer, when throughput was back at four fifths of what it was, and how many
-//! elections there were. `--node none` disturbs nobody and counts elections.
+//! For each round: how long nobody had an answer, when throughput was back at four fifths of what it was, what it was from one second after
+//! the fault on, and how many elections there were. `--node none` disturbs nobody and counts elections.
+//!
+//! `--fault hang` gives each node a file system of its own and freezes that, which takes root.
 
 use anabranch::client::{CallError, LoadClient, LoadOptions};
 use anabranch::control::Control;
@@ -17,18 +19,54 @@ use nix::{
     unistd::Pid,
 };
 use std::io::{Error, Result};
+use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const USAGE: &str =
-    "usage: failover [--node leader|none|NAME] [--stop yes] [--rounds N] [--clients N] [--seconds S]";
+const USAGE: &str = "usage: failover [--node leader|none|NAME] [--fault kill|stop|hang] [--rounds N] [--clients N] [--seconds S]";
 const PROPOSERS: u32 = 2;
 
 fn protocol() -> Arc<dyn Protocol> {
     Arc::new(multi_paxos::protocol())
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    Kill,
+    Stop,
+    Hang,
+}
+
+/// A file system at a node's folder, as long as this lives.
+struct Disk(PathBuf);
+
+impl Disk {
+    fn mount(folder: PathBuf) -> Result<Disk> {
+        let disk = Disk(folder);
+        disk.sh(
+            r#"mkdir -p "$0"; truncate -s 2G "$0.img"; mkfs.ext4 -q "$0.img"; mount -o loop "$0.img" "$0""#,
+        )?;
+        Ok(disk)
+    }
+
+    /// Runs a script in which `$0` is the folder.
+    fn sh(&self, script: &str) -> Result<()> {
+        let output = Command::new("sh").args(["-ec", script]).arg(&self.0).output()?;
+        let failed = || format!("`{script}` failed: {}", String::from_utf8_lossy(&output.stderr));
+        output.status.success().then_some(()).ok_or_else(|| Error::other(failed()))
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = self.sh(r#"fsfreeze -u "$0" || true; umount -l "$0""#);
+    }
+}
+
 struct Run {
+    /// Before the nodes: a process that waits for a frozen disk cannot be ended.
+    disks: Vec<Disk>,
     cluster: Cluster,
     client: LoadClient,
     workload: Workload,
@@ -42,56 +80,65 @@ fn main() -> Result<()> {
     if std::env::args().nth(1).is_some_and(|arg| arg == "node") {
         std::process::exit(child(|name| (name == "multi_paxos").then(protocol)));
     }
-    let (mut node, mut rounds, mut clients, mut seconds, mut stop) =
-        ("leader".to_owned(), 20, 32, 2.0, false);
+    let (mut node, mut rounds, mut clients, mut seconds, mut fault) =
+        ("leader".to_owned(), 20, 32, 2.0, Fault::Kill);
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let value = args.next().ok_or_else(|| Error::other(USAGE))?;
         let wrong = |_| Error::other(format!("{arg} wants a number; {USAGE}"));
         match arg.as_str() {
             "--node" => node = value,
-            "--stop" => stop = value == "yes",
+            "--fault" if value == "kill" => fault = Fault::Kill,
+            "--fault" if value == "stop" => fault = Fault::Stop,
+            "--fault" if value == "hang" => fault = Fault::Hang,
             "--rounds" => rounds = value.parse().map_err(wrong)?,
             "--clients" => clients = value.parse().map_err(wrong)?,
             "--seconds" => seconds = value.parse().map_err(|_| Error::other(USAGE))?,
             _ => return Err(Error::other(USAGE)),
         }
     }
+    if rounds == 0 || seconds <= 1.0 {
+        return Err(Error::other(format!("it takes a round of more than a second; {USAGE}")));
+    }
     let folder = std::env::temp_dir().join(format!("failover-{}", std::process::id()));
     let protocol = protocol();
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&folder);
+    let mount = |node| Disk::mount(folder.join(deployment.node_name(NodeIndex(node))));
+    let nodes = (0..deployment.layout().nodes()).filter(|_| fault == Fault::Hang);
+    let disks = nodes.map(mount).collect::<Result<_>>()?;
     let options = LaunchOptions::this_program(&["node"])?;
     let cluster =
         Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
     let client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default());
     let workload = Workload::new(protocol.as_ref(), &cluster.deployment().layout(), &[], &Shape::default());
     let (client, workload) = (client.map_err(Error::other)?, workload.map_err(Error::other)?);
-    let mut run = Run { cluster, client, workload, clients, next: 0, failed: 0 };
+    let mut run = Run { disks, cluster, client, workload, clients, next: 0, failed: 0 };
     let length = Duration::from_secs_f64(seconds);
     run.load(Duration::from_secs(1))?;
     println!("round  node          before/s  after/s  silent ms  at 80% after ms  elections");
-    let (mut silent, mut back, mut ballot) = (Vec::new(), Vec::new(), run.ballot()?);
+    let (mut silent, mut back, mut kept, mut ballot) = (Vec::new(), Vec::new(), Vec::new(), run.ballot()?);
     for round in 1..=rounds {
         let victim = run.find(&node)?;
         let before = run.load(Duration::from_secs(1))?.len();
         let start = Instant::now();
         if let Some(victim) = victim {
-            run.disturb(victim, stop)?;
+            run.disturb(victim, fault)?;
         }
         let answers = run.load(length)?;
         let name = victim.map_or("none".into(), |victim| run.cluster.deployment().node_name(victim));
         if let Some(victim) = victim {
-            run.restore(victim, stop)?;
+            run.restore(victim, fault)?;
         }
         let at = |t: &Instant| t.saturating_duration_since(start).as_millis() as u64;
         let times: Vec<u64> = answers.iter().map(at).collect();
         let marks = [&[0], &times[..], &[length.as_millis() as u64]].concat();
         silent.push(marks.windows(2).map(|two| two[1].saturating_sub(two[0])).max().expect("two marks"));
         back.push(recovered(&times, before as f64 * 0.8, length));
-        let after = 2 * times.iter().filter(|t| **t + 500 >= length.as_millis() as u64).count();
+        let after = (times.iter().filter(|t| **t >= 1000).count() as f64 / (seconds - 1.0)) as usize;
+        kept.push(100 * after / before.max(1));
         let last = std::mem::replace(&mut ballot, run.ballot()?);
         let (silent, back, elections) = (silent[round - 1], back[round - 1], ballot - last);
-        if node == "leader" && elections == 0 && after > 0 {
+        if node == "leader" && fault != Fault::Hang && elections == 0 && after > 0 {
             return Err(Error::other("clients are answered, and no election was seen: the count is wrong"));
         }
         println!("{round:>5}  {name:<12} {before:>9} {after:>8} {silent:>10} {back:>16} {elections:>10}");
@@ -100,6 +147,12 @@ fn main() -> Result<()> {
         all.sort_unstable();
         println!("{what}: median {} ms, worst {} ms", all[all.len() / 2], all[all.len() - 1]);
     }
+    kept.sort_unstable();
+    println!(
+        "throughput from a second after the fault on: median {}%, worst {}%",
+        kept[kept.len() / 2],
+        kept[0]
+    );
     println!("{} requests of {} had no answer", run.failed, run.next);
     drop(run);
     std::fs::remove_dir_all(&folder)
@@ -175,20 +228,23 @@ impl Run {
             .ok_or_else(|| Error::other("no proposer tells its ballot"))
     }
 
-    fn disturb(&mut self, victim: NodeIndex, stop: bool) -> Result<()> {
-        if stop {
-            return self.signal(victim, Signal::SIGSTOP);
+    fn disturb(&mut self, victim: NodeIndex, fault: Fault) -> Result<()> {
+        match fault {
+            Fault::Kill => self.cluster.kill(victim),
+            Fault::Stop => self.signal(victim, Signal::SIGSTOP)?,
+            Fault::Hang => self.disks[victim.0 as usize].sh(r#"fsfreeze -f "$0""#)?,
         }
-        self.cluster.kill(victim);
         Ok(())
     }
 
-    fn restore(&mut self, victim: NodeIndex, stopped: bool) -> Result<()> {
-        if stopped {
-            self.signal(victim, Signal::SIGCONT)?;
-        } else {
-            self.cluster.restart(victim).map_err(Error::other)?;
-            self.cluster.wait_ready(victim).map_err(Error::other)?;
+    fn restore(&mut self, victim: NodeIndex, fault: Fault) -> Result<()> {
+        match fault {
+            Fault::Kill => {
+                self.cluster.restart(victim).map_err(Error::other)?;
+                self.cluster.wait_ready(victim).map_err(Error::other)?;
+            }
+            Fault::Stop => self.signal(victim, Signal::SIGCONT)?,
+            Fault::Hang => self.disks[victim.0 as usize].sh(r#"fsfreeze -u "$0""#)?,
         }
         self.load(Duration::from_secs(1)).map(drop)
     }
