@@ -115,6 +115,25 @@ fn the_same_encrypted() {
     life(&dir);
 }
 
+#[test]
+fn a_missing_certificate_keeps_its_own_node_down_and_no_other() {
+    let dir = deployment("uncertified", "tls = \"tls\"");
+    let file = dir.join("two_pc.toml");
+    let path = file.to_str().unwrap();
+    assert!(run(&["certify", path]).status.success());
+    std::fs::rename(dir.join("tls/participant.1.pem"), dir.join("away")).unwrap();
+    let mut child =
+        Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let _running = Running(child);
+    let ended = lines.find(|line| line.contains("\"ended\"")).expect("the launcher goes on");
+    assert!(ended.contains("participant.1.pem") && ended.contains("anabranch certify"), "{ended}");
+    std::fs::rename(dir.join("away"), dir.join("tls/participant.1.pem")).unwrap();
+    let mut rest = lines
+        .inspect(|line| assert!(!line.contains("\"ended\"") || line.contains("participant.1"), "{line}"));
+    assert!(rest.any(|line| line.contains("\"running\"")));
+}
+
 fn life(dir: &Path) {
     let file = dir.join("two_pc.toml");
     let path = file.to_str().unwrap();

@@ -135,7 +135,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A cluster of which nothing runs yet. What the nodes need that it starts is checked.
+    /// A cluster of which nothing runs yet. Fails if none of the nodes could start.
     fn new(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -143,8 +143,11 @@ impl Cluster {
         nodes: &[NodeIndex],
     ) -> Result<Cluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
-        for &node in nodes {
-            start::security(&deployment, node)?;
+        // A certificate that cannot be used keeps its own node down. Only if all are such is there nothing to start.
+        let unusable: Option<Vec<_>> =
+            nodes.iter().map(|&node| start::security(&deployment, node).err()).collect();
+        if let Some(error) = unusable.into_iter().flatten().next() {
+            return Err(error);
         }
         let layout = deployment.layout();
         let seats = (0..layout.nodes()).map(|i| layout.seat(NodeIndex(i)).expect("a node of the layout"));

@@ -24,6 +24,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Named here, since another library in the same program may have rustls built with older ones.
+const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 /// Read from the socket at once, at first and when it is busy.
 const FIRST_BUFFER: usize = 16 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
@@ -101,14 +103,14 @@ impl Credentials {
         }
 
         let mut accepts = ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(VERSIONS)
             .map_err(failed)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(own.clone(), key.clone_key())
             .map_err(failed)?;
         accepts.send_tls13_tickets = 0;
         let mut dials = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(VERSIONS)
             .map_err(failed)?
             .with_root_certificates(authority)
             .with_client_auth_cert(own, key)
