@@ -68,6 +68,28 @@ fn a_stopped_node_holds_nobody_up() {
     drop(stopped);
 }
 
+/// Late answers make a client patient, but not with a node that is heard no more.
+#[test]
+fn a_request_to_a_silent_node_is_repeated_soon() {
+    let protocol = Mock { resend: true, ..Mock::new(Echo, &["front"]) };
+    let mut town = Town::new(protocol.shared(), &[2]);
+    (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    let client = town.client(7);
+    town.pass(50);
+    let now = town.now;
+    (0..32).for_each(|token| {
+        town.clients[client].submit(ASK, b"late", None, token, Duration::from_secs(60), now)
+    });
+    town.still.push(0);
+    town.pass(280);
+    town.still.clear();
+    town.pass(5);
+    assert_eq!(std::mem::take(&mut town.clients[client].done).len(), 32);
+    town.still.push(0);
+    let (done, ms) = town.ask(client, b"anybody?", 3000).expect("an answer");
+    assert!(done.outcome.is_ok() && (500..750).contains(&ms), "{done:?} after {ms} ms");
+}
+
 /// A node that may have been replaced unnoticed says nothing, though it has nothing to store, until its log has taken a record.
 #[test]
 fn a_contested_node_waits_for_its_log() {

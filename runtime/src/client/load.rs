@@ -66,6 +66,12 @@ impl LoadClient {
         self.core.client.open()
     }
 
+    /// Whether no more should be submitted until some have ended: too much waits to be written, or the repeat of an old request would not be
+    /// recognised any more.
+    pub fn clogged(&self) -> bool {
+        self.core.client.clogged()
+    }
+
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named
     /// by `by`, for requests that have one.
     ///

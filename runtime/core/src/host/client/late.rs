@@ -73,11 +73,26 @@ impl<S: Sock> Client<S> {
                 self.broken(node, now);
                 continue;
             }
+            let overdue = now.saturating_sub(conn.last_heard) > self.pace.beat + 2 * self.pace.look;
             let idle = now.saturating_sub(conn.last_wrote) > self.pace.beat;
             if remote.phase == Phase::Up && !conn.blocked && (idle || remote.stream.untold() > 0) {
                 let beat = remote.stream.beat(false);
                 conn.push(beat, &[]);
                 remote.dirty = true;
+            }
+            if overdue {
+                self.hasten(node as u32, now);
+            }
+        }
+    }
+
+    /// A node has missed a sign of life: what was sent there for the first time is repeated now. Its patience went by what answers took, and
+    /// those were late for the same reason, perhaps.
+    fn hasten(&mut self, node: u32, now: Duration) {
+        for number in self.first..self.next_number() {
+            if self.pending_mut(number).is_some_and(|p| p.node == node && p.resend && p.sent && p.tries == 0)
+            {
+                self.retry_at(number, now);
             }
         }
     }
