@@ -600,8 +600,8 @@ impl KvStore {
         while let Some(option) = rest.next() {
             let free = matches!(when, When::Always);
             match option.to_ascii_uppercase().as_slice() {
-                b"NX" if free => when = When::Absent,
-                b"XX" if free => when = When::Present,
+                b"NX" if free || matches!(when, When::Absent) => when = When::Absent,
+                b"XX" if free || matches!(when, When::Present) => when = When::Present,
                 b"IFEQ" if free => when = When::Equal(rest.next().ok_or(SYNTAX)?),
                 b"GET" => get = true,
                 b"KEEPTTL" if due.is_none() => keep = true,
