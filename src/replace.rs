@@ -4,6 +4,7 @@ use crate::Protocols;
 use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes};
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
 use anabranch::replace::{ReplaceError, replace};
@@ -13,6 +14,13 @@ use serde_json::json;
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
+    // The lock of its folder tells only of this machine.
+    if Control::connect(protocol, &deployment, index).is_ok() {
+        return Err(CommandError::failure(format!(
+            "{} runs\n  help: if its state is to be given up, stop it, and run this on its machine",
+            deployment.node_name(index)
+        )));
+    }
     begin_anew(protocol, &deployment, index, args.format)
 }
 

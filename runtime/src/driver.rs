@@ -352,7 +352,7 @@ impl Driver {
                     return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
                 }
                 Err(exit) => {
-                    if let (Exit::Superseded { by }, Some(store)) = (&exit, &self.host.outside.store) {
+                    if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
                         store.supersede(by);
                     }
                     let Exit::CutOff { record } = exit else { return exit };

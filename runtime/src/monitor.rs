@@ -6,7 +6,7 @@
 //! `/metrics` is for Prometheus; `/live` fails if the loop does not turn, when only a restart helps; `/ready` fails until the
 //! node has recovered and met all others, and while its disk hangs.
 
-mod http;
+pub(crate) mod http;
 
 use crate::metrics::{NodeStats, Trouble, time};
 use std::collections::BTreeMap;

@@ -163,6 +163,8 @@ pub(crate) fn driver(
     let layout = deployment.layout();
     let name = deployment.seat_name(seat);
     let security = security(deployment, layout.index(seat))?;
+    let guests = room_for_clients(addresses.len())
+        .map_err(|reason| StartError::Process { node: name.clone(), reason })?;
     let failed = |error| StartError::Store { node: name.clone(), error };
     // The log's thread is there before the loop that it wakes.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
@@ -232,7 +234,7 @@ pub(crate) fn driver(
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
     config.deployment = deployment.id();
-    config.guests = room_for_clients(addresses.len());
+    config.guests = guests;
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
@@ -271,14 +273,25 @@ pub(crate) fn driver(
     Ok(driver)
 }
 
-/// How many clients may connect, by the limit of open files, which is raised as far as it may be. Nodes, the log and the
-/// program's own files have room beside them.
-fn room_for_clients(nodes: usize) -> usize {
+/// How many clients may connect, by the limit of open files, which is raised as far as it may be. All else that others can make a node
+/// open has its share, so that its log always finds room.
+fn room_for_clients(nodes: usize) -> Result<usize, String> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return usize::MAX };
+    /// For the log, the event loops and the program's own files.
+    const OWN: usize = 56;
+    const FEWEST_CLIENTS: usize = 16;
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return Ok(usize::MAX) };
     let most = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(2 * nodes + STRANGERS + 56).max(16)
+    let reserved = OWN + 2 * nodes + STRANGERS + crate::monitor::http::CONNECTIONS;
+    let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved);
+    if room < FEWEST_CLIENTS {
+        let least = reserved + FEWEST_CLIENTS;
+        return Err(format!(
+            "it may open {most} files, and needs {least} at least: raise the limit (`ulimit -n`, `LimitNOFILE`)"
+        ));
+    }
+    Ok(room)
 }

@@ -77,6 +77,7 @@ pub struct Wal {
     since_snapshot: u64,
     snapshot_bytes: u64,
     last_image: u64,
+    no_snapshot: Option<DiskError>,
     stats: WalStats,
 }
 
@@ -114,7 +115,7 @@ type Image = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 enum News {
     Group { batch: Batch, stable: Result<u64, LogError>, took: Duration },
-    Snapshot(Option<u64>),
+    Snapshot(Result<u64, DiskError>),
     Failed(LogError),
     Closed(Result<(), LogError>),
 }
@@ -150,6 +151,7 @@ impl Wal {
             since_snapshot: restored as u64,
             snapshot_bytes: if options.snapshot_bytes == 0 { SNAPSHOT_BYTES } else { options.snapshot_bytes },
             last_image: recovered.snapshot.as_ref().map_or(0, |image| image.len() as u64),
+            no_snapshot: None,
             stats: WalStats::default(),
         };
         Ok((recovered, wal))
@@ -224,7 +226,8 @@ impl Wal {
             }
             News::Snapshot(image) => {
                 self.snapshotting = false;
-                self.last_image = image.unwrap_or(self.last_image);
+                self.last_image = *image.as_ref().unwrap_or(&self.last_image);
+                self.no_snapshot = image.err();
             }
             News::Failed(error) => self.failed = Some(error),
             News::Closed(_) => {}
@@ -263,6 +266,11 @@ impl Wal {
     /// what a snapshot costs.
     pub fn wants_snapshot(&self) -> bool {
         !self.snapshotting && self.since_snapshot > self.snapshot_bytes.max(2 * self.last_image)
+    }
+
+    /// Why the last snapshot was not written, if it was not.
+    pub fn no_snapshot(&self) -> Option<&DiskError> {
+        self.no_snapshot.as_ref()
     }
 
     /// Makes a snapshot due.
@@ -405,7 +413,7 @@ impl Server {
         if let Err(error) = &written {
             tracing::warn!("no snapshot, the log grows on: {error}");
         }
-        self.tell(News::Snapshot(written.ok()));
+        self.tell(News::Snapshot(written));
     }
 
     fn tell(&self, news: News) {

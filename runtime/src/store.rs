@@ -312,17 +312,17 @@ pub(crate) fn folder(
     if !forgets && deployment.storage.is_none() && !(begun_before && new) {
         know_origin(&mut disk, &begun, &node, &folder)?;
     }
-    match fs::read_to_string(folder.join(SUPERSEDED)) {
+    match read_note(&mut disk, SUPERSEDED)? {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
-        Ok(by) if !forgets => {
+        Some(by) if !forgets => {
             // A full disk takes the file, but not its text.
             let by = if by.is_empty() { "another node".into() } else { by };
             Err(StoreError::Superseded { node, by, folder })
         }
         // Without anything to lose it only has to be later than before.
-        Ok(_) => Ok((disk, fresh_incarnation())),
-        Err(_) if begun_before && new => Ok((disk, fresh_incarnation())),
-        Err(_) => Ok((disk, 0)),
+        Some(_) => Ok((disk, fresh_incarnation())),
+        None if begun_before && new => Ok((disk, fresh_incarnation())),
+        None => Ok((disk, 0)),
     }
 }
 
@@ -419,7 +419,9 @@ pub(crate) struct Store {
     replaced: bool,
     rounds: u64,
     node: String,
-    folder: PathBuf,
+    /// The folder that it has opened, for a last note: another one may be in its place by then.
+    folder: Box<dyn Disk>,
+    data_dir: PathBuf,
     contested: bool,
     /// Of all nodes, by number. Numbers are others when the deployment has grown.
     names: Vec<String>,
@@ -456,12 +458,12 @@ impl Store {
             delay: deployment.syncs.delay,
         };
         let identity = identity(protocol, deployment, seat);
+        let folder = disk.beside()?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
         if let Some(cut) = &recovered.cut {
             tracing::warn!(node = %identity.node, ?cut, "the log's torn end was cut off");
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
-        let folder = deployment.node_dir(seat);
         let may_lose = !contested && !Catalog::of(protocol, seat.role).is_empty();
         Ok(Store {
             wal,
@@ -472,6 +474,7 @@ impl Store {
             recovered: Some(recovered),
             node: identity.node,
             folder,
+            data_dir: deployment.data_dir.clone(),
             contested,
             names,
             met,
@@ -512,17 +515,21 @@ impl Store {
         self.replaced
     }
 
-    /// Another node knows a life of this one that is not in this folder.
-    pub fn supersede(&self, by: &str) {
-        let noted = fs::write(self.folder.join(SUPERSEDED), by)
-            .and_then(|()| File::open(self.folder.join(SUPERSEDED))?.sync_all())
-            .and_then(|()| File::open(&self.folder)?.sync_all());
-        if let Err(error) = noted {
-            tracing::error!("{} cannot be marked as out of date: {error}", self.folder.display());
+    /// Another node knows a life of this one that is not in this folder. One in a log is always the last.
+    pub fn supersede(&mut self, by: &str) {
+        if self.contested {
+            return;
+        }
+        // Under its name at once: a full disk may take no more than that.
+        let folder = &mut self.folder;
+        let marked = folder.create(SUPERSEDED).and_then(|()| folder.sync_dir());
+        let noted = marked.and_then(|()| folder.write(SUPERSEDED, 0, by.as_bytes()));
+        if let Err(error) = noted.and_then(|()| folder.sync(SUPERSEDED)) {
+            tracing::error!(node = %self.node, "its folder may not be marked as out of date: {error}");
         }
         // Or the right folder would be taken for another deployment's, and its message says what to do then.
-        let origin = fs::read_to_string(self.folder.join(ORIGIN)).ok().and_then(|origin| origin.parse().ok());
-        if let (Some(origin), Some(Ok(begun))) = (origin, self.folder.parent().map(Nodes::of)) {
+        let origin = read_note(folder, ORIGIN).ok().flatten().and_then(|origin| origin.parse().ok());
+        if let (Some(origin), Ok(begun)) = (origin, Nodes::of(&self.data_dir)) {
             let _ = begun.list(&self.node, REFUSED, origin);
         }
     }
@@ -575,6 +582,11 @@ impl Store {
     /// How long the write that is under way has taken.
     pub fn busy_for(&self) -> Duration {
         self.wal.busy_for()
+    }
+
+    /// What there is to say if the last snapshot failed.
+    pub fn warning(&self) -> Option<String> {
+        self.wal.no_snapshot().map(|error| format!("no snapshot, so its log grows on: {error}"))
     }
 
     /// Whether the log has grown enough for a snapshot, and none is under way.

@@ -7,6 +7,7 @@
 use super::Driver;
 use crate::calls::Calling;
 use crate::metrics::{DiskStats, NodeStats, PeerStats, cpu_us, rss_bytes};
+use crate::store::Store;
 use anabranch_core::data::Schema;
 use anabranch_core::host::Seen;
 use anabranch_core::value::Value;
@@ -94,7 +95,10 @@ impl Driver {
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
             alarms: self.said("alarm"),
-            warnings: self.said("warning").into_iter().chain(self.host.outside.security.warning()).collect(),
+            warnings: (self.said("warning").into_iter())
+                .chain(self.host.outside.security.warning())
+                .chain(self.host.outside.store.as_ref().and_then(Store::warning))
+                .collect(),
             counters,
         }
     }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 
 /// The longest head of a request.
 const HEAD: usize = 8 << 10;
 /// How long a request and its answer may take.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Connections at a time. The next one ends the oldest, so that no crowd of slow ones keeps a probe out.
-const CONNECTIONS: usize = 32;
+pub(crate) const CONNECTIONS: usize = 32;
 
 pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
     let listener = listen(address).await;
-    let mut under_way: VecDeque<AbortHandle> = VecDeque::new();
+    let mut under_way: VecDeque<JoinHandle<_>> = VecDeque::new();
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             // Out of descriptors, say.
@@ -27,13 +27,16 @@ pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
             continue;
         };
         under_way.retain(|task| !task.is_finished());
-        if under_way.len() == CONNECTIONS {
-            under_way.pop_front().iter().for_each(AbortHandle::abort);
+        let full = under_way.len() + 1 == CONNECTIONS;
+        if let Some(oldest) = under_way.pop_front_if(|_| full) {
+            oldest.abort();
+            // Only then is its socket closed.
+            let _ = oldest.await;
         }
         let board = board.clone();
         let task =
             tokio::spawn(async move { tokio::time::timeout(PATIENCE, converse(socket, &board)).await });
-        under_way.push_back(task.abort_handle());
+        under_way.push_back(task);
     }
 }
 

@@ -1,9 +1,13 @@
 //! A folder of the file system as a disk.
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use std::fs::{self, File, OpenOptions};
+use nix::dir::{Dir, Type};
+use nix::fcntl::{OFlag, openat, renameat};
+use nix::sys::stat::Mode;
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use std::fs::{self, File};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +18,51 @@ pub(crate) const LOCK: &str = "lock";
 /// A folder. Locked, so that two nodes never share one.
 #[derive(Debug)]
 pub struct FsDisk {
-    folder: PathBuf,
+    path: PathBuf,
+    folder: Arc<Folder>,
     current: Option<Current>,
     /// Held as long as any handle is.
     lock: Arc<File>,
     /// Its device and number.
     lock_id: (u64, u64),
+}
+
+/// An open folder. Files are found through it, not by their paths: if another folder is mounted or renamed into its place, that
+/// one stays untouched.
+#[derive(Debug)]
+struct Folder(File);
+
+impl Folder {
+    fn open(&self, name: &str, flags: OFlag) -> io::Result<File> {
+        Ok(openat(&self.0, name, flags | OFlag::O_CLOEXEC, Mode::from_bits_truncate(0o666))?.into())
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.open(name, OFlag::O_RDONLY)?.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        Ok(unlinkat(&self.0, name, UnlinkatFlags::NoRemoveDir)?)
+    }
+
+    fn files(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in Dir::from_fd(self.open(".", OFlag::O_RDONLY)?.into())? {
+            let entry = entry?;
+            // Names that are not text are not ours.
+            let Ok(name) = entry.file_name().to_str() else { continue };
+            // Not every file system tells the type.
+            let no_folder =
+                || self.open(name, OFlag::O_DIRECTORY).is_err_and(|e| e.kind() == ErrorKind::NotADirectory);
+            if entry.file_type().map_or_else(no_folder, |kind| kind == Type::File) {
+                names.push(name.to_owned());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
 }
 
 /// The file that was used last, open for writing.
@@ -33,29 +76,30 @@ struct Current {
 
 impl FsDisk {
     /// Opens a folder, making it if it is not there.
-    pub fn open(folder: &Path) -> Result<FsDisk, DiskError> {
-        let shown = folder.display().to_string();
+    pub fn open(path: &Path) -> Result<FsDisk, DiskError> {
+        let shown = path.display().to_string();
         let dangles =
             io::Error::other("it is a link to something that is not there: mount that, or remove the link");
-        let made =
-            if folder.is_symlink() && !folder.exists() { Err(dangles) } else { fs::create_dir_all(folder) };
+        let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { fs::create_dir_all(path) };
         made.map_err(|error| fault("make the folder", &shown, &error))?;
         // Else a power failure could take the folder with the first commits in it.
-        if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = File::open(parent).and_then(|parent| parent.sync_all());
             synced.map_err(|error| fault("sync the parent of", &shown, &error))?;
         }
-        let path = folder.join(LOCK);
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+        let folder = Arc::new(Folder(File::open(path).map_err(|error| fault("open", &shown, &error))?));
+        let lock = folder.open(LOCK, OFlag::O_CREAT | OFlag::O_WRONLY);
         let lock = lock.map_err(|error| fault("open the lock of", &shown, &error))?;
         lock.try_lock().map_err(|error| match error {
             fs::TryLockError::WouldBlock => DiskError {
                 op: "lock",
                 name: shown.clone(),
-                kind: DiskErrorKind::Other(match fs::read_to_string(&path).unwrap_or_default().trim() {
-                    "" => "another process uses this folder".into(),
-                    process => format!("process {process} uses this folder"),
-                }),
+                kind: DiskErrorKind::Other(
+                    match String::from_utf8_lossy(&folder.read(LOCK).unwrap_or_default()).trim() {
+                        "" => "another process uses this folder".into(),
+                        process => format!("process {process} uses this folder"),
+                    },
+                ),
             },
             fs::TryLockError::Error(error) => fault("lock", &shown, &error),
         })?;
@@ -64,13 +108,12 @@ impl FsDisk {
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
         let lock_id = (file.dev(), file.ino());
-        Ok(FsDisk { folder: folder.to_owned(), current: None, lock: Arc::new(lock), lock_id })
+        Ok(FsDisk { path: path.to_owned(), folder, current: None, lock: Arc::new(lock), lock_id })
     }
 
     fn file(&mut self, op: &'static str, name: &str) -> Result<&mut File, DiskError> {
         if self.current.as_ref().is_none_or(|current| current.name != name) {
-            let opened = OpenOptions::new().write(true).open(self.folder.join(name));
-            let file = opened.map_err(|error| fault(op, name, &error))?;
+            let file = self.folder.open(name, OFlag::O_WRONLY).map_err(|error| fault(op, name, &error))?;
             self.current = Some(Current { name: name.to_owned(), file, length: 0 });
         }
         Ok(&mut self.current.as_mut().expect("opened above").file)
@@ -89,32 +132,19 @@ pub(super) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskErro
 
 impl Disk for FsDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        let entries = || -> io::Result<Vec<String>> {
-            let mut names = Vec::new();
-            for entry in fs::read_dir(&self.folder)? {
-                let entry = entry?;
-                // Names that are not text are not ours.
-                if let (true, Ok(name)) = (entry.file_type()?.is_file(), entry.file_name().into_string()) {
-                    names.push(name);
-                }
-            }
-            names.sort();
-            Ok(names)
-        };
-        entries().map_err(|error| fault("list", "the folder", &error))
+        self.folder.files().map_err(|error| fault("list", "the folder", &error))
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
-        fs::read(self.folder.join(name)).map_err(|error| fault("read", name, &error))
+        self.folder.read(name).map_err(|error| fault("read", name, &error))
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.
-        let path = self.folder.join(name);
         self.current = None;
-        match fs::remove_file(&path) {
+        match self.folder.remove(name) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(fault("replace", name, &error)),
             _ => {}
         }
-        let file = OpenOptions::new().create_new(true).write(true).open(&path);
+        let file = self.folder.open(name, OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY);
         let file = file.map_err(|error| fault("create", name, &error))?;
         self.current = Some(Current { name: name.to_owned(), file, length: 0 });
         Ok(())
@@ -130,14 +160,13 @@ impl Disk for FsDisk {
     fn check(&mut self) -> Result<(), DiskError> {
         let there = self.current.as_mut().is_none_or(|current| {
             // Not by its metadata: once somebody has read a file's times, Linux notes the next write's exactly, and the sync may write the inode, too.
-            match File::open(self.folder.join(&current.name)).and_then(|mut file| file.seek(SeekFrom::End(0)))
-            {
+            match File::open(self.path.join(&current.name)).and_then(|mut file| file.seek(SeekFrom::End(0))) {
                 // Nothing here makes a file shorter; `logrotate` does.
                 Ok(length) => length >= std::mem::replace(&mut current.length, length),
                 Err(error) => error.kind() != ErrorKind::NotFound,
             }
         });
-        let lock = fs::metadata(self.folder.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
+        let lock = fs::metadata(self.path.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
         let same = match lock {
             Ok(lock) => lock == self.lock_id,
             Err(error) => error.kind() != ErrorKind::NotFound,
@@ -147,25 +176,25 @@ impl Disk for FsDisk {
         }
         let why =
             "it was removed or replaced while the node ran, or a file in it was, or was cut short".into();
-        Err(DiskError { op: "use", name: self.folder.display().to_string(), kind: DiskErrorKind::Other(why) })
+        Err(DiskError { op: "use", name: self.path.display().to_string(), kind: DiskErrorKind::Other(why) })
     }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.current = None;
-        fs::rename(self.folder.join(from), self.folder.join(to))
-            .map_err(|error| fault("rename", from, &error))
+        renameat(&self.folder.0, from, &self.folder.0, to)
+            .map_err(|error| fault("rename", from, &error.into()))
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         if self.current.as_ref().is_some_and(|current| current.name == name) {
             self.current = None;
         }
-        fs::remove_file(self.folder.join(name)).map_err(|error| fault("remove", name, &error))
+        self.folder.remove(name).map_err(|error| fault("remove", name, &error))
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        let synced = File::open(&self.folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|error| fault("sync", "the folder", &error))
+        self.folder.0.sync_all().map_err(|error| fault("sync", "the folder", &error))
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
-        Ok(Box::new(FsDisk { folder: self.folder.clone(), current: None, lock: self.lock.clone(), ..*self }))
+        let (path, folder, lock) = (self.path.clone(), self.folder.clone(), self.lock.clone());
+        Ok(Box::new(FsDisk { path, folder, current: None, lock, ..*self }))
     }
     fn nonce(&mut self) -> u64 {
         // Each of these hashers has keys from the system's source of random numbers.

@@ -145,3 +145,23 @@ fn a_file_that_is_cut_short_takes_no_more_syncs() {
     assert!(error.to_string().contains("cut short"), "{error}");
     std::fs::remove_dir_all(&folder).expect("removed");
 }
+
+/// A volume is mounted late, or a copy is renamed into place.
+#[test]
+fn a_folder_that_takes_the_place_of_an_open_one_stays_untouched() {
+    let path = std::env::temp_dir().join(format!("anabranch-swapped-{}", std::process::id()));
+    let aside = path.with_extension("aside");
+    let mut disk = FsDisk::open(&path).expect("a folder");
+    disk.create("log").and_then(|()| disk.create("old")).expect("room");
+    std::fs::rename(&path, &aside).and_then(|()| std::fs::create_dir(&path)).expect("swapped");
+    ["log", "old"].iter().for_each(|name| std::fs::write(path.join(name), "right").expect("room"));
+    let mut beside = disk.beside().expect("a handle");
+    beside.remove("old").and_then(|()| beside.create("note")).expect("in its own folder");
+    beside.rename("note", "log").and_then(|()| beside.write("log", 0, b"wrong")).expect("in its own folder");
+    assert_eq!(disk.list().expect("listed"), ["lock", "log"]);
+    assert!(disk.check().is_err());
+    let files = std::fs::read_dir(&path).expect("it is there").flatten();
+    let texts: Vec<_> = files.map(|file| std::fs::read_to_string(file.path()).expect("text")).collect();
+    assert_eq!(texts, ["right", "right"]);
+    [path, aside].iter().for_each(|folder| std::fs::remove_dir_all(folder).expect("removed"));
+}
