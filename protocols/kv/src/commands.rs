@@ -87,9 +87,9 @@ impl Op {
                 | SInterCard
         )
     }
-    /// Whether it can say the same at length as often as it is asked.
+    /// Whether it can say the same at length as often as it is asked; `SPOP` can, of a set that is copied each time.
     pub fn repeats(self) -> bool {
-        self.reads() || matches!(self, Op::GetEx | Op::SRandMember | Op::RandomKey)
+        self.reads() || matches!(self, Op::GetEx | Op::SPop | Op::SRandMember | Op::RandomKey)
     }
     /// Those of its arguments that are keys. Commands without any are about all keys that there are.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {

@@ -10,13 +10,14 @@
 use crate::commands::{self, Op};
 use crate::decimal;
 use crate::glob::fits;
-use crate::resp::{Replies, integer};
+use crate::resp::{REPLIES_BYTES, Replies, integer};
 use crate::sorted::Sorted;
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::{Reader, WireError, put_varint};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 /// A batch.
@@ -346,6 +347,17 @@ fn checked(pattern: &Bytes) -> Done<&Bytes> {
     if pattern.len() <= 1024 { Ok(pattern) } else { Err(LONG_PATTERN.into()) }
 }
 
+/// The reply to a command that names what it wants. It may name a long value many times, so the data are no bound.
+fn named<'a>(out: &mut Replies, values: impl Iterator<Item = Option<&'a Bytes>>) -> Done {
+    let values: Vec<Option<&Bytes>> = values.collect();
+    if values.iter().flatten().map(|value| value.len()).sum::<usize>() > REPLIES_BYTES {
+        return Err("ERR the reply would be longer than 64 MiB: ask for fewer at a time".into());
+    }
+    out.array(values.len());
+    values.into_iter().for_each(|value| out.maybe(value));
+    Ok(())
+}
+
 /// The reply to a scan, up to its items.
 fn scanned(out: &mut Replies, next: u32, items: usize) {
     out.array(2);
@@ -535,7 +547,10 @@ impl KvStore {
     }
     /// The union, intersection or difference of sets.
     fn combine(&self, op: Op, keys: &[Bytes]) -> Done<Dict<()>> {
-        let sets = keys.iter().map(|key| self.members(key)).collect::<Done<Vec<&Dict<()>>>>()?;
+        // Each once, however often it is named; but the first may be taken from itself.
+        let others: BTreeSet<&Bytes> = keys.iter().skip(1).collect();
+        let keys = keys.first().into_iter().chain(others);
+        let sets = keys.map(|key| self.members(key)).collect::<Done<Vec<&Dict<()>>>>()?;
         let mut found = Dict::new();
         let union = matches!(op, Op::SUnion | Op::SUnionStore);
         let sources = if union { sets.len() } else { 1 };
@@ -944,10 +959,7 @@ impl KvStore {
             // What the edge has answered itself, at its place within a transaction.
             (Op::Say, [reply]) => out.bytes.extend_from_slice(reply),
             (Op::Get, [key]) => out.maybe(self.text(key)?),
-            (Op::MGet, keys) => {
-                out.array(keys.len());
-                keys.iter().for_each(|key| out.maybe(self.text(key).unwrap_or(None)));
-            }
+            (Op::MGet, keys) => named(out, keys.iter().map(|key| self.text(key).unwrap_or(None)))?,
             (Op::StrLen, [key]) => out.count(self.text(key)?.map_or(0, |text| text.len())),
             (Op::GetRange | Op::SubStr, [key, start, end]) => {
                 let (start, end) = integer(start).zip(integer(end)).ok_or(NOT_AN_INTEGER)?;
@@ -984,8 +996,7 @@ impl KvStore {
             (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(&place(field))),
             (Op::HMGet, [key, names @ ..]) => {
                 let fields = self.fields(key)?;
-                out.array(names.len());
-                names.iter().for_each(|name| out.maybe(fields.get(&place(name))));
+                named(out, names.iter().map(|name| fields.get(&place(name))))?;
             }
             (Op::HGetAll, [key]) => {
                 let fields = self.fields(key)?;

@@ -11,7 +11,7 @@ use std::ops::Range;
 /// The most that one request may take: with what is around it, it must fit into a frame.
 pub const REQUEST_BYTES: usize = 8 << 20;
 /// Replies to one batch that are longer get no others that only repeat what is stored.
-const REPLIES_BYTES: usize = 64 << 20;
+pub(crate) const REPLIES_BYTES: usize = 64 << 20;
 /// The longest line.
 const LINE_BYTES: usize = 64 << 10;
 

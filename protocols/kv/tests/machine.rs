@@ -270,3 +270,15 @@ fn replies_have_an_end() {
     assert!(outcome.replies.ends_with(b"at a time\r\n+OK\r\n"));
     assert_eq!(ask(&mut store, 0, Op::Get, &["b"]), "$1\r\n1\r\n");
 }
+
+#[test]
+fn a_value_that_is_named_many_times_makes_no_endless_reply() {
+    let mut store = KvStore::default();
+    let long = "x".repeat(1 << 20);
+    store.apply(0, &batch(0, &[(Op::Set, &["a", long.as_str()]), (Op::HSet, &["h", "h", long.as_str()])]));
+    assert!(ask(&mut store, 0, Op::MGet, &["a"; 100]).starts_with("-ERR the reply would be longer"));
+    assert!(ask(&mut store, 0, Op::HMGet, &["h"; 100]).starts_with("-ERR the reply would be longer"));
+    assert!(ask(&mut store, 0, Op::MGet, &["a"; 3]).starts_with("*3\r\n$1048576"));
+    ask(&mut store, 0, Op::SAdd, &["s", "1"]);
+    assert_eq!(ask(&mut store, 0, Op::SDiff, &["s", "s", "s"]), "*0\r\n");
+}
