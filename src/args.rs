@@ -443,6 +443,9 @@ pub struct Replace {
     /// Which node, such as `acceptor.1`; it must not run
     #[arg(value_name = "NODE")]
     pub node: String,
+    /// Also while another node of its role raises an alarm
+    #[arg(long)]
+    pub force: bool,
     /// How to report
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,

@@ -2,11 +2,11 @@
 
 use crate::Protocols;
 use crate::args::{Format, Replace};
-use crate::deployment::{load, nodes};
+use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
+use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, replace};
 use serde_json::json;
 
@@ -14,11 +14,19 @@ use serde_json::json;
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
+    let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
+    let survey = Survey::take(protocol, &reached);
+    let name = deployment.node_name(index);
     // The lock of its folder tells only of this machine.
-    if Control::connect(protocol, &deployment, index).is_ok() {
+    if survey.runs(index) {
+        let help = "if its state is to be given up, stop it, and run this on its machine";
+        return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
+    }
+    if let Some((other, alarm)) = survey.alarmed_fellow(index).filter(|_| !args.force) {
         return Err(CommandError::failure(format!(
-            "{} runs\n  help: if its state is to be given up, stop it, and run this on its machine",
-            deployment.node_name(index)
+            "{name} stays as it is, since {} raises an alarm: {alarm}\n  help: too many nodes without their state may stop the protocol \
+             for good. Wait, or start {name} with its folder; if that is lost for certain, say `--force`",
+            deployment.node_name(other)
         )));
     }
     begin_anew(protocol, &deployment, index, args.format)

@@ -272,6 +272,32 @@ fn a_new_program_is_asked_whether_runs_can_go_on() {
     });
 }
 
+#[test]
+fn nodes_are_replaced_one_after_the_other() {
+    let dir = deployment("replaced", "");
+    let file = dir.join("multi_paxos.toml");
+    let path = file.to_str().unwrap();
+    let role = |(name, host)| {
+        let addresses = [0, 1, 2].map(|i| format!("127.84.1.{host}:700{i}"));
+        format!("[roles.{name}]\ninstances = 3\naddresses = {addresses:?}\n")
+    };
+    let roles = [("proposer", 1), ("acceptor", 2), ("replica", 3)].map(role).concat();
+    std::fs::write(&file, format!("protocol = \"multi_paxos\"\ninsecure = true\n{roles}")).unwrap();
+    assert!(run(&["replace", path, "acceptor.0"]).status.success());
+    // Alone, it never recovers.
+    let _node = Running(Command::new(BIN).args(["node", path, "acceptor.0"]).spawn().unwrap());
+    while !text(&run(&["status", path]).stdout).contains("it was replaced") {}
+    let refused = |node| {
+        let out = run(&["replace", path, node]);
+        assert_eq!(out.status.code(), Some(3), "{node}");
+        text(&out.stderr)
+    };
+    assert!(refused("acceptor.0").contains("acceptor.0 runs"));
+    assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
+    assert!(run(&["replace", path, "replica.1"]).status.success());
+    assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
+}
+
 /// On a second machine, which here is another folder.
 #[test]
 fn a_node_joins_moves_with_its_disk_and_leaves() {

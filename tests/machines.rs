@@ -397,7 +397,7 @@ impl World {
                     self.launch(i);
                     sleep(Duration::from_millis(dice.below(3000) as u64));
                     if let Err(error) =
-                        sh(&format!("{} replace {dir}/kv.toml {role}.{i}", self.program.display()))
+                        sh(&format!("{} replace --force {dir}/kv.toml {role}.{i}", self.program.display()))
                     {
                         shared.wrong(format!("a lost folder cannot be replaced: {error}"));
                     }

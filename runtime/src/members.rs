@@ -111,6 +111,13 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
+    /// Another node that does what this one does and raises an alarm, with its words.
+    pub fn alarmed_fellow(&self, node: NodeIndex) -> Option<(NodeIndex, &str)> {
+        self.fellows(node)
+            .into_iter()
+            .find_map(|other| Some((other, &self.stats(other)?.alarms.first()?[..])))
+    }
+
     fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {
         Some(&self.answers.get(&node)?.as_ref().ok()?.1)
     }

@@ -517,7 +517,7 @@ anabranch::protocol! {
         forgot(life) @ p <~ recall(life), proposer(p);
         lost(life) <- resume(life, high), kv.next(n), if n >= high;
         view alarm(why: String);
-        alarm(String::from("it was replaced, and waits for its state from another replica: if none has it, restore a folder")) <=
+        alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
 
         // Replicas answer in turn. One that has not reached where this one was three gossips ago may be dead: others answer

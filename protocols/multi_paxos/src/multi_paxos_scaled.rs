@@ -462,7 +462,7 @@ anabranch::protocol! {
         lost(life) <- resume(life, high), kv.next(n), if n >= high;
 
         view alarm(why: String);
-        alarm(String::from("it was replaced, and waits for its state from another replica: if none has it, restore a folder")) <=
+        alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
 
         table others(by: replica, upto: Max<u64>);

@@ -380,6 +380,8 @@ fn another_folder_is_refused() {
          (protocol `two_pc`): if it is the same deployment, say `name = \"shop\"` in its file"
     );
     let error = refused(Identity { node: "participant.3".into(), ..identity() });
+    assert!(error.ends_with("give each node its own folder back"), "{error}");
+    let error = refused(Identity { protocol: "voting".into(), ..identity() });
     assert!(error.ends_with("give each deployment a `data_dir` of its own"), "{error}");
     // What records are about may change.
     Log::open(disk.clone(), &Identity { catalog: vec![1, 2, 3], ..identity() }, SMALL).expect("opens");

@@ -67,6 +67,9 @@ impl fmt::Display for OpenError {
                     true => {
                         write!(f, "if it is the same deployment, say `name = \"{deployment}\"` in its file")
                     }
+                    false if (deployment, &found.protocol) == (&expected.deployment, protocol) => {
+                        f.write_str("give each node its own folder back")
+                    }
                     false => f.write_str("give each deployment a `data_dir` of its own"),
                 }
             }
