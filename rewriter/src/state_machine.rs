@@ -22,13 +22,14 @@
 //! unit, where the original takes them *together with* what crosses in the next sub-tick. That cannot be told if
 //! nothing crosses in later sub-ticks, or if such a tick without a unit does nothing but change tables: the part
 //! defers no event, reads neither `new` nor `old`, and has no rule for a table without an event. Or it defers nothing at all.
+//! In both cases it has no timer, which could fire between the units of one macro-step.
 
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Side, Sides, Way, units, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
-use anabranch_dsl::ir::{Head, Protocol, RuleId, Version};
+use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "state_machine";
@@ -69,13 +70,24 @@ fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
 
 /// Which of the three ways makes a unit of one tick enough.
 fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
+    let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
+    let late =
+        s.crossings.iter().find(|c| c.to == Side::Moves && !(c.way == Way::Event && first.contains(&c.rel)));
+    let later = |rel| format!("`{}` may cross in a later tick of a macro-step", s.name(rel));
+    let own_timer = |m: &walk::Mention<'_>| {
+        matches!(s.relation(m.rel).kind, RelationKind::Timer(_)) && s.crossings.iter().all(|c| c.rel != m.rel)
+    };
+    if let Some((late, timer)) = late.zip(moved.iter().flat_map(|id| s.reads(*id)).find(own_timer)) {
+        let message = format!("`{}` might fire between two ticks of one macro-step", s.name(timer.rel));
+        return Err(Against::new("sub-ticks", timer.place, message)
+            .here("a timer of the part")
+            .label(late.place, later(late.rel))
+            .help("move the rules that derive it too, so that all crosses in the first tick"));
+    }
     let defers = |id: &&RuleId| matches!(s.rule(**id).head, Head::Next { .. } | Head::Delete { .. });
     let Some(deferring) = moved.iter().find(defers) else {
         return Ok("the part defers nothing");
     };
-    let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
-    let late =
-        s.crossings.iter().find(|c| c.to == Side::Moves && !(c.way == Way::Event && first.contains(&c.rel)));
     let Some(late) = late else {
         return Ok("what crosses does so in the first tick of a macro-step");
     };
@@ -83,7 +95,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
         Err(Against::new("sub-ticks", place, "the part would tell apart what it defers and what crosses in the next tick of the same macro-step")
             .here(what)
             .label(s.rule(*deferring).place, "the part defers here")
-            .label(late.place, format!("`{}` may cross in a later tick of a macro-step", s.name(late.rel)))
+            .label(late.place, later(late.rel))
             .help(help))
     };
     for id in moved {

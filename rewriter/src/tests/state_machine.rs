@@ -130,6 +130,9 @@ got(r) <= next(r), !got(r); told(1) @ sink.at(0) <~ next(_), again(_, _); reply 
     against(&late, &["step", "next", "got", "told"], "sub-ticks", "next(r) <+ step(r)");
     let new = "event again(r: Req, v: u64); again(r, v) <+ taken(r, v); table got(r: Req); got(r) <+ again(r, _); told(1) @ sink.at(0) <~ new got(_); reply look(r, 1) <~ look(r, _);";
     against(new, &["got", "told"], "sub-ticks", "new got");
+    let timed = "event again(r: Req); again(r) <+ taken(r, _); table got(r: Req); got(r) <= taken(r, _); table shut(r: Req); shut(r) <= again(r);
+timer nag(r: Req) every 1s while got(r), !shut(r); told(1) @ sink.at(0) <~ nag(_); reply look(r, 1) <~ look(r, _);";
+    against(timed, &["got", "shut", "told"], "sub-ticks", "nag(_)");
     // From the first tick alone, nothing can be told.
     let text = program(&new.replace("got(r) <+ again(r, _)", "got(r) <+ taken(r, _)"));
     fires(state_machine(&parse(&text), &Cut::new("server", "part", &["got", "told"])));
