@@ -10,7 +10,7 @@
 
 use crate::kv::{Command, Outcome, Unit};
 use crate::resp::REQUEST_BYTES;
-use crate::session::{Next, Session};
+use crate::session::{Next, REPLY_BYTES, Session};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::client::{CallError, Client, ConnectError};
@@ -33,8 +33,6 @@ const LANES: usize = 4;
 const BATCH_BYTES: usize = 128 << 10;
 /// Room for what a socket has, at least.
 const READ_BYTES: usize = 64 << 10;
-/// Replies that are longer are sent before more is done.
-const REPLY_BYTES: usize = 1 << 20;
 /// What a client may send ahead while it takes no replies.
 const AHEAD_BYTES: usize = 8 * REQUEST_BYTES;
 /// Room for the first bytes of a client that was silent: most requests are short, and most clients silent.
@@ -316,10 +314,14 @@ async fn converse(
     loop {
         let (used, next) = session.take(&input);
         input.advance(used);
+        // One long request is no reason to keep room for others.
+        if used > REPLY_BYTES && input.is_empty() {
+            input = BytesMut::new();
+        }
         match next {
             Next::Read => {
                 let known = input.len();
-                send(&mut socket, &mut session.out.bytes, &mut input, &mut share).await?;
+                send(&mut socket, &mut session, &mut input, &mut share).await?;
                 if input.len() == known {
                     if input.is_empty() && room == FIRST_BYTES {
                         input = BytesMut::new();
@@ -343,14 +345,12 @@ async fn converse(
                     Err(CallError::Unknown(why)) => {
                         // An error would say that it was not done. What came before has its replies.
                         tracing::warn!("a client's connection is closed, since an outcome is unknown: {why}");
-                        return send(&mut socket, &mut session.out.bytes, &mut input, &mut share).await;
+                        return send(&mut socket, &mut session, &mut input, &mut share).await;
                     }
                 }
-                if session.out.bytes.len() > REPLY_BYTES {
-                    send(&mut socket, &mut session.out.bytes, &mut input, &mut share).await?;
-                }
             }
-            Next::Close => return send(&mut socket, &mut session.out.bytes, &mut input, &mut share).await,
+            Next::Send => send(&mut socket, &mut session, &mut input, &mut share).await?,
+            Next::Close => return send(&mut socket, &mut session, &mut input, &mut share).await,
         }
     }
 }
@@ -358,14 +358,15 @@ async fn converse(
 /// Sends replies, and receives meanwhile: a client may take none before it has sent all that it has to say.
 async fn send(
     socket: &mut TcpStream,
-    replies: &mut Vec<u8>,
+    session: &mut Session,
     input: &mut BytesMut,
     share: &mut Share,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = socket.split();
+    let (kept, replies) = (session.bytes(), &mut session.out.bytes);
     let (mut sent, mut more) = (0, true);
     while sent < replies.len() {
-        share.hold(replies.len() + input.len())?;
+        share.hold(kept + replies.len() + input.len())?;
         input.reserve(FIRST_BYTES);
         tokio::select! {
             biased;

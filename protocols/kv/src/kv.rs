@@ -704,6 +704,11 @@ impl KvStore {
         let mut args = Vec::new();
         for command in commands {
             match commands::read(&mut Reader::shared(command), &mut args) {
+                // All of a transaction is done, also if not all can be told.
+                Ok(op @ (Op::GetEx | Op::SPop)) if out.is_long() => {
+                    self.run(op, &args, &mut Replies::default());
+                    out.error("ERR carried out, but the replies before it are too long for its own");
+                }
                 Ok(op) if !matches!(op, Op::Exec | Op::Versions) => self.run(op, &args, out),
                 _ => out.error(MALFORMED),
             }

@@ -16,6 +16,8 @@ use std::sync::Arc;
 const VERSION: &str = "7.0.15";
 /// A unit that is longer goes before more is taken.
 const UNIT_BYTES: usize = 64 << 10;
+/// Replies that are longer are sent before more is done.
+pub(crate) const REPLY_BYTES: usize = 1 << 20;
 /// What a request may take of somebody who has not said the password yet.
 const STRANGER_BYTES: usize = 16 << 10;
 /// What a key or command that is kept takes beside its own bytes.
@@ -31,6 +33,8 @@ const OWN: [&str; 17] = [
 pub enum Next {
     /// Send the replies, and receive more.
     Read,
+    /// Send the replies, which are long, and go on with what was received.
+    Send,
     /// Have the unit carried out, and say how that ended.
     Submit,
     /// Send the replies, and close the connection.
@@ -135,6 +139,9 @@ impl Session {
     pub fn take(&mut self, input: &[u8]) -> (usize, Next) {
         let (mut words, mut at) = (Vec::new(), 0);
         loop {
+            if self.out.bytes.len() > REPLY_BYTES {
+                return (at, Next::Send);
+            }
             let most = if self.is_stranger() { STRANGER_BYTES } else { REQUEST_BYTES };
             let length = match self.parser.request(&input[at..], most, &mut words) {
                 Ok(Some(length)) => length,

@@ -171,3 +171,19 @@ fn what_changes_nothing_there_changes_nothing_here() {
     // A browser was made to send this.
     assert_eq!(talk.say(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n"), (Vec::new(), Next::Close));
 }
+
+#[test]
+fn long_replies_of_the_edge_leave_before_more_are_made() {
+    let mut talk = Talk::new();
+    talk.say(&request(&[b"CLIENT", b"SETNAME", &[b'n'; 1 << 20]]));
+    let (replies, next) = talk.say(&request(&[b"CLIENT", b"GETNAME"]).repeat(100));
+    assert!(next == Next::Send && replies.len() < 3 << 20, "{next:?} after {} bytes", replies.len());
+}
+
+#[test]
+fn a_transaction_is_done_whole_though_its_replies_are_too_long() {
+    let mut talk = Talk::new();
+    talk.say(&[request(&[b"SET", b"long", &vec![b'x'; 7 << 20]]), request(&[b"SADD", b"s", b"1"])].concat());
+    talk.say(format!("MULTI\r\n{}SPOP s\r\nEXEC\r\n", "GET long\r\n".repeat(10)).as_bytes());
+    assert_eq!(talk.say(b"SCARD s\r\n").0, b":0\r\n");
+}
