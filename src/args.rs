@@ -443,7 +443,7 @@ pub struct Replace {
     /// Which node, such as `acceptor.1`; it must not run
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// Also while another node of its role raises an alarm
+    /// Also while another node of its role is down or raises an alarm
     #[arg(long)]
     pub force: bool,
     /// How to report

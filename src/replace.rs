@@ -22,11 +22,10 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let help = "if its state is to be given up, stop it, and run this on its machine";
         return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
     }
-    if let Some((other, alarm)) = survey.alarmed_fellow(index).filter(|_| !args.force) {
+    if let Some(why) = survey.sick_fellow(index).filter(|_| !args.force) {
         return Err(CommandError::failure(format!(
-            "{name} stays as it is, since {} raises an alarm: {alarm}\n  help: too many nodes without their state may stop the protocol \
-             for good. Wait, or start {name} with its folder; if that is lost for certain, say `--force`",
-            deployment.node_name(other)
+            "{name} stays as it is, since {why}\n  help: too many nodes without their state may stop the protocol for good. Mend that \
+             first, or start {name} with its folder; if that is lost for certain, say `--force`"
         )));
     }
     begin_anew(protocol, &deployment, index, args.format)

@@ -294,7 +294,7 @@ fn nodes_are_replaced_one_after_the_other() {
     };
     assert!(refused("acceptor.0").contains("acceptor.0 runs"));
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
-    assert!(run(&["replace", path, "replica.1"]).status.success());
+    assert!(refused("replica.1").contains("replica.0 does not answer"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
 }
 

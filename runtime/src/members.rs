@@ -111,11 +111,19 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
-    /// Another node that does what this one does and raises an alarm, with its words.
-    pub fn alarmed_fellow(&self, node: NodeIndex) -> Option<(NodeIndex, &str)> {
-        self.fellows(node)
-            .into_iter()
-            .find_map(|other| Some((other, &self.stats(other)?.alarms.first()?[..])))
+    /// What is the matter with another node that does what this one does, if one raises an alarm or does not answer. Of a deployment
+    /// that is stopped nothing is known.
+    pub fn sick_fellow(&self, node: NodeIndex) -> Option<String> {
+        if self.answers.values().all(Result::is_err) {
+            return None;
+        }
+        self.fellows(node).into_iter().find_map(|other| {
+            let name = self.deployment.node_name(other);
+            match self.stats(other) {
+                None => Some(format!("{name} does not answer")),
+                Some(stats) => stats.alarms.first().map(|alarm| format!("{name} raises an alarm: {alarm}")),
+            }
+        })
     }
 
     fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {

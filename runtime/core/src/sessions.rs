@@ -178,9 +178,8 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn save(&self) -> Bytes {
-        let mut image = Vec::new();
-        self.machine.save().encode(&mut image);
-        self.latest.encode(&mut image);
+        let mut rest = Vec::new();
+        self.latest.encode(&mut rest);
         let horizon = self.horizon();
         let known = self.sessions.iter().filter(|(_, session)| session.used >= horizon);
         let (mut record, mut dropped) = (Vec::<Record<M::Output>>::new(), Vec::new());
@@ -190,11 +189,16 @@ impl<M: Machine> Machine for Sessions<M> {
             let gone = outcomes.iter().filter(|(_, outcome)| outcome.is_none());
             dropped.extend(gone.map(|&(number, _)| Req { session, number }));
         }
-        record.encode(&mut image);
+        record.encode(&mut rest);
         // Images of earlier versions end here.
         if !self.long.is_empty() {
-            (Vec::from(self.long.clone()), dropped).encode(&mut image);
+            (Vec::from(self.long.clone()), dropped).encode(&mut rest);
         }
+        // It may be most of the node's memory: growing would take twice as much once more.
+        let state = self.machine.save();
+        let mut image = Vec::with_capacity(state.len() + rest.len() + 16);
+        state.encode(&mut image);
+        image.extend(rest);
         image.into()
     }
 
