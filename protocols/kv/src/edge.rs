@@ -10,7 +10,7 @@
 
 use crate::kv::{Command, Outcome, Unit};
 use crate::resp::REQUEST_BYTES;
-use crate::session::{Next, REPLY_BYTES, Session};
+use crate::session::{Next, Session};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::client::{CallError, Client, ConnectError};
@@ -178,9 +178,9 @@ impl Share {
         let all = self.room.bytes.fetch_sub(self.bytes, Relaxed) - self.bytes;
         self.bytes = bytes;
         if all > ALL_BYTES && bytes >= ALL_BYTES / self.room.clients.load(Relaxed).max(1) {
-            return Err(io::Error::other(
-                "clients have too much under way here, and this one more than its share",
-            ));
+            let why = "clients have too much under way here, and this one more than its share";
+            tracing::warn!("a client's connection is closed: {why}");
+            return Err(io::Error::other(why));
         }
         Ok(())
     }
@@ -315,7 +315,7 @@ async fn converse(
         let (used, next) = session.take(&input);
         input.advance(used);
         // One long request is no reason to keep room for others.
-        if used > REPLY_BYTES && input.is_empty() {
+        if used > 4 * READ_BYTES && input.is_empty() {
             input = BytesMut::new();
         }
         match next {
@@ -376,6 +376,6 @@ async fn send(
     }
     replies.clear();
     // One long reply is no reason to keep room for others.
-    replies.shrink_to(REPLY_BYTES);
-    Ok(())
+    replies.shrink_to(READ_BYTES);
+    share.hold(kept + input.len())
 }

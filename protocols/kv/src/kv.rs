@@ -153,6 +153,7 @@ const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 const OVERFLOW: &str = "ERR increment or decrement would overflow";
 const TOO_LONG: &str = "TRYAGAIN not done: the replies before it are too long; send fewer requests at a time";
+const UNTOLD: &str = "ERR carried out, but the replies before it are too long for its own";
 const LONG_PATTERN: &str = "ERR a pattern takes at most 1024 bytes here";
 const MALFORMED: &str = "ERR malformed command";
 
@@ -169,7 +170,7 @@ impl Machine for KvStore {
         self.now = self.now.max(command.now);
         self.dice = slot;
         self.expire();
-        each(&command.batch, |op, args, out| self.run(op, args, out))
+        each(&command.batch, |op, args, out| self.run(op, args, out, false))
     }
 
     /// Whether a key has expired is decided in the order of commands. So if one is due by now, this takes a place there.
@@ -405,11 +406,17 @@ impl KvStore {
         self.keys.is_empty()
     }
 
-    fn run(&mut self, op: Op, args: &[Bytes], out: &mut Replies) {
-        let done =
-            if op.repeats() && out.is_long() { Err(TOO_LONG.into()) } else { self.execute(op, args, out) };
+    /// All that is `within` a transaction is done, also if not all can be told: nobody is to try that again.
+    fn run(&mut self, op: Op, args: &[Bytes], out: &mut Replies, within: bool) {
+        let done = match op {
+            Op::GetEx | Op::SPop if within && out.is_long() => {
+                self.execute(op, args, &mut Replies::default()).and(Err(TOO_LONG.into()))
+            }
+            _ if op.repeats() && out.is_long() => Err(TOO_LONG.into()),
+            _ => self.execute(op, args, out),
+        };
         if let Err(why) = done {
-            out.error(&why);
+            out.error(if within && why == TOO_LONG { UNTOLD } else { &why });
         }
         self.expire();
     }
@@ -704,12 +711,7 @@ impl KvStore {
         let mut args = Vec::new();
         for command in commands {
             match commands::read(&mut Reader::shared(command), &mut args) {
-                // All of a transaction is done, also if not all can be told.
-                Ok(op @ (Op::GetEx | Op::SPop)) if out.is_long() => {
-                    self.run(op, &args, &mut Replies::default());
-                    out.error("ERR carried out, but the replies before it are too long for its own");
-                }
-                Ok(op) if !matches!(op, Op::Exec | Op::Versions) => self.run(op, &args, out),
+                Ok(op) if !matches!(op, Op::Exec | Op::Versions) => self.run(op, &args, out, true),
                 _ => out.error(MALFORMED),
             }
         }

@@ -17,7 +17,7 @@ const VERSION: &str = "7.0.15";
 /// A unit that is longer goes before more is taken.
 const UNIT_BYTES: usize = 64 << 10;
 /// Replies that are longer are sent before more is done.
-pub(crate) const REPLY_BYTES: usize = 1 << 20;
+const REPLY_BYTES: usize = 1 << 20;
 /// What a request may take of somebody who has not said the password yet.
 const STRANGER_BYTES: usize = 16 << 10;
 /// What a key or command that is kept takes beside its own bytes.

@@ -132,6 +132,19 @@ fn an_unknown_outcome_closes_the_connection_without_a_word() {
     Client::new(address).ask("GET b\r\n", "$-1\r\n");
 }
 
+/// Together their replies are more than the edge may have under way.
+#[test]
+fn replies_that_were_taken_do_not_count_any_more() {
+    let address = lossy();
+    let text = "x".repeat(7 << 20);
+    let (request, reply) = (
+        format!("*2\r\n$4\r\nECHO\r\n${}\r\n{text}\r\n", text.len()),
+        format!("${}\r\n{text}\r\n", text.len()),
+    );
+    let mut idle: Vec<Client> = (0..150).map(|_| Client::new(address)).collect();
+    idle.iter_mut().for_each(|client| client.ask(&request, &reply));
+}
+
 #[test]
 fn a_client_may_send_all_before_it_reads_anything() {
     let mut client = Client::new(lossy());
