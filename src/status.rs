@@ -53,7 +53,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(Directory::default())));
+    let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
     // A thread for each node and address, so that none that hangs keeps the others from the screen.
     let begin = |node: NodeIndex, at: Option<SocketAddr>| {
         let (path, tell, moved) = (file_of(&args.deployment), tell.clone(), moved.clone());
@@ -135,7 +135,8 @@ fn ask(
         };
         let answer = connected.and_then(|mut connected| {
             let heard = connected.directory().map_err(words)?;
-            moved().merge(&heard);
+            // Not what its file says: a wrong `spare` there would hide nodes that run.
+            moved().merge(&heard.changes());
             let stats = connected.stats().map_err(words)?;
             control = Some(connected);
             Ok(stats)

@@ -498,6 +498,18 @@ impl Parser<'_> {
                 _ => {}
             }
         }
+        // Or a few requests would have this node give up all that it sends to, however quick they are.
+        let least = limits.frame_bytes.max(limits.pressure_bytes).max(limits.batch_bytes).saturating_mul(4);
+        if let Some(found) = top.get("limits").filter(|_| limits.queue_bytes < least) {
+            let help = format!(
+                "make it {least} at least, four times the greatest of `frame_bytes`, `pressure_bytes` and `batch_bytes`"
+            );
+            self.error(
+                found.span(),
+                "`queue_bytes` is so small that healthy nodes would be given up",
+                Some(help),
+            );
+        }
         limits
     }
 

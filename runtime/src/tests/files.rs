@@ -191,6 +191,14 @@ fn independent_mistakes_are_reported_together() {
 }
 
 #[test]
+fn a_queue_holds_several_requests() {
+    let with = |limits: &str| parse(&GOOD.replace("faults = 3", &format!("faults = 3\n[limits]\n{limits}")));
+    let error = with("queue_bytes = 262144").map(drop).expect_err("one request is more");
+    assert!(error.contains("make it 67108864 at least"), "{error}");
+    with("queue_bytes = 67108864").expect("four of them");
+}
+
+#[test]
 fn a_missing_file() {
     let error = Deployment::load(Path::new("no/such.toml"), &protocol()).expect_err("missing");
     assert!(error.to_string().starts_with("no/such.toml: cannot be read: "), "{error}");

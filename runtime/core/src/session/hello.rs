@@ -161,11 +161,11 @@ impl fmt::Display for Refusal {
                 "the node has as many connections as its limit of open files allows: close some, or raise the limit",
             ),
             Refusal::Durability => f.write_str(
-                "the deployment files of the two nodes differ in a `durability`, or one has a `cut_off` and the other has not: stop all, and \
-                 start them with one file",
+                "the deployment files of the two nodes differ in a `durability`, or one has a `cut_off` and the other has not: give all \
+                 the same file; to change it, stop all",
             ),
             Refusal::Absent => f.write_str(
-                "the deployment has no such node now: `anabranch member add` lets it in; if it was removed, stop it",
+                "the deployment has no such node now: `anabranch member add` lets it in; if it was removed, stop it; else compare `spare` in the deployment files",
             ),
             Refusal::Moved => f.write_str(
                 "`anabranch member` has given the node another address: stop this process, or, if it is the one at the new place, write that \
