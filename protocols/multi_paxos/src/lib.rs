@@ -343,7 +343,7 @@ anabranch::protocol! {
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
         // he is heard, since he may be dead: then they are here when they are needed.
-        view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
+        view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
         event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);

@@ -224,7 +224,7 @@ anabranch::protocol! {
         stalled(_) <- lasts(_);
         alarm(String::from("commands wait, and no majority of replicas executes them: too few acceptors or replicas are within reach, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
-        view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window);
+        view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
         event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);

@@ -116,7 +116,7 @@ fn replicas_that_stand_still_raise_an_alarm_until_they_go_on() {
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         client.submit(Command::Put("k".into(), number(1))).await.expect("written");
-        away.into_iter().for_each(|node| cluster.crash(node));
+        away.into_iter().for_each(|node| _ = cluster.crash(node));
         client.submit(Command::Put("k".into(), number(2))).await.expect("the last replica answers");
     });
     says(&cluster, "alarm", "commands wait");
