@@ -24,6 +24,14 @@ fn run(args: &[&str]) -> Output {
     Command::new(BIN).args(args).output().expect("the command starts")
 }
 
+/// Starts a deployment, and gives the lines that its launcher says.
+fn deploy(path: &str) -> (Running, impl Iterator<Item = String> + use<>) {
+    let mut child =
+        Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    (Running(child), lines)
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -122,10 +130,7 @@ fn a_missing_certificate_keeps_its_own_node_down_and_no_other() {
     let path = file.to_str().unwrap();
     assert!(run(&["certify", path]).status.success());
     std::fs::rename(dir.join("tls/participant.1.pem"), dir.join("away")).unwrap();
-    let mut child =
-        Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let _running = Running(child);
+    let (_running, mut lines) = deploy(path);
     let ended = lines.find(|line| line.contains("\"ended\"")).expect("the launcher goes on");
     assert!(ended.contains("participant.1.pem") && ended.contains("anabranch certify"), "{ended}");
     std::fs::rename(dir.join("away"), dir.join("tls/participant.1.pem")).unwrap();
@@ -137,10 +142,7 @@ fn a_missing_certificate_keeps_its_own_node_down_and_no_other() {
 fn life(dir: &Path) {
     let file = dir.join("two_pc.toml");
     let path = file.to_str().unwrap();
-    let mut child =
-        Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let mut running = Running(child);
+    let (mut running, mut lines) = deploy(path);
     let said: Vec<String> = lines.by_ref().take_while(|l| !l.contains("\"running\"")).collect();
     assert_eq!(said.iter().filter(|l| l.contains("\"ready\"")).count(), 4, "{said:?}");
 
@@ -199,10 +201,7 @@ fn runs_of_workflows() {
         "protocol = \"workflows\"\ndurability = \"group-commit\"\n\n[roles.shard]\ninstances = 2\n";
     std::fs::write(&file, text_of_file).unwrap();
     let path = file.to_str().unwrap();
-    let mut child =
-        Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let mut running = Running(child);
+    let (mut running, mut lines) = deploy(path);
     assert!(lines.any(|line| line.contains("\"running\"")));
 
     let runs = |args: &[&str], code: i32, says: &str| {
