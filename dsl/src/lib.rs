@@ -18,4 +18,5 @@ pub mod syntax;
 
 pub use syntax::{
     Files, Outcome, parse_file, parse_file_with, parse_protocol, parse_protocol_with, parse_str, reparse,
+    with_modules,
 };

@@ -180,3 +180,35 @@ mod shared {
 fn a_module_in_a_file() {
     passes(shared::shared::protocol(), &[1], 30, Faults::all());
 }
+
+mod tickets {
+    anabranch::protocol! {
+        /// Each request draws one number of its queue, however often it is repeated.
+        protocol tickets;
+        role desk;
+        request draw(queue: bool) -> (number: u64) at desk by queue, resend;
+        at desk {
+            use module sessions(draw, (queue: bool), (), first, (number: u64), done);
+            use module turns((queue: bool), Req, jobs, turn);
+            durable table next(queue: bool => number: u64);
+            durable ghost table drawn(req: Req, queue: bool, number: u64);
+            ghost table repeated(req: Req);
+            jobs(q, req) <= first(req, q);
+            on turn(q, req), let n = next[q].unwrap_or(0) {
+                next(q, n + 1) <+;
+                done(req, q, n) <=;
+                drawn(req, q, n) <=;
+            }
+            repeated(req) <= draw(req, _), old drawn(req, ..);
+        }
+        never twice(req) <= drawn(req, _, a) at _, drawn(req, _, b) at _, if a != b;
+        never shared(n) <= drawn(a, q, n) at _, drawn(b, q, n) at _, if a != b;
+        sometimes again(req) <= repeated(req) at _;
+    }
+}
+
+/// The examples `membership` and `ledger` try `pick`, `gossip` and `transactions`.
+#[test]
+fn sessions_and_turns() {
+    passes(tickets::tickets::protocol(), &[2], 100, Faults::all());
+}

@@ -20,12 +20,10 @@
 // A diagnostic is large and made once per mistake.
 #![allow(clippy::result_large_err)]
 
-use super::{Facts, collected, to_partition};
+use super::{Carried, divert};
 use crate::diag::Diagnostic;
 use crate::fresh::Names;
-use crate::ir::{Delivery, Head, Protocol, RelId, Relation, RelationKind, RoleId};
-use std::collections::BTreeMap;
-use std::fmt::Write;
+use crate::ir::Protocol;
 
 /// Puts all logged messages into plain rules.
 ///
@@ -45,96 +43,23 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     }
     let mut out = p.clone();
     let mut names = Names::of(p);
-    let mut outboxes: BTreeMap<(RelId, RoleId), RelId> = BTreeMap::new();
-    for i in 0..p.rules.len() {
-        let Head::Send { rel, args, to } = &p.rules[i].head else { continue };
-        let message = p.relation(*rel);
-        let (true, Some(receiver)) = (message.delivery.logged, message.role) else { continue };
-        let sender = p.rules[i].role;
-        let sent = *outboxes.entry((*rel, sender)).or_insert_with(|| {
-            out.relations.push(collected(p, message, sender, receiver, &mut names));
-            RelId(out.relations.len() as u32 - 1)
-        });
-        let args = [to].into_iter().chain(args).cloned().collect();
-        out.rules[i].head = Head::Now { rel: sent, args };
+    let mut uses = Vec::new();
+    for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
+        let m = p.relation(message);
+        let receiver = m.role.expect("a message is sent to a role");
+        let [source, target, from, to] =
+            [sender, receiver, p.family(sender), p.family(receiver)].map(|role| &p.role(role).name);
+        let (sent, arrived, carried) =
+            (&out.relation(sent).name, &m.name, Carried::of(p, m, &names).arguments);
+        let lane = names.clone().variable("p");
+        let lane =
+            if p.role(receiver).partitioned { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
+        let called = names.stem(&format!("{arrived}_log"));
+        uses.push(format!(
+            "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
+        ));
     }
-    for relation in out.relations.iter_mut().filter(|r| r.delivery.logged) {
-        relation.kind = RelationKind::Event;
-        relation.delivery = Delivery::default();
-        relation.routing = None;
-        // See `ordered`.
-        relation.key = None;
-    }
-    let mut text = String::new();
-    for ((message, sender), sent) in &outboxes {
-        outbox(p, p.relation(*message), *sender, out.relation(*sent), &mut names, &mut text);
-    }
-    let settled = crate::print::normalize(&out);
-    crate::reparse(&(crate::print::print(&settled) + &text))
-}
-
-/// The declarations and rules of one message from one role, as text.
-fn outbox(p: &Protocol, m: &Relation, sender: RoleId, sent: &Relation, names: &mut Names, text: &mut String) {
-    let receiver = m.role.expect("a message is sent to a role");
-    let (from, to) = (p.role(sender), p.role(receiver));
-    let (a, b) = (&p.role(p.family(sender)).name, &p.role(p.family(receiver)).name);
-    let st = names.stem(&format!("{}_log", m.name));
-    let sent = &sent.name;
-    let (from_name, to_name) = (&from.name, &to.name);
-
-    let mut variables = names.clone();
-    let mut var = |wanted: &str| variables.variable(wanted);
-    let [e, u, f, s, r, to_var, q] = ["era", "unit", "facts", "sender", "part", "to", "p"].map(&mut var);
-    let facts = &Facts::of(m, &mut var);
-    let Facts { vars, listed, fact, pattern, ty } = facts;
-
-    // Where the receiver is partitioned, units are of one partition.
-    let parted = to.partitioned;
-    let (p_col, p_any) = if parted { (", p: u64", ", _") } else { ("", "") };
-    let p_var = if parted { format!(", {q}") } else { String::new() };
-    let p_let = to_partition(p, m, facts, &q);
-    let route_unit = if parted { " routed to p" } else { "" };
-    let (route_taken, route_back, part) = match from.partitioned {
-        true => (" routed to part", " routed to all", "partition"),
-        false => ("", "", "0"),
-    };
-    let by_part = if parted { ", partition" } else { "" };
-    let have_routed = if parted { " routed by sender" } else { "" };
-
-    let _ = write!(
-        text,
-        "
-message {st}_unit(era: u64, sender: {a}, part: u64{p_col}, unit: u64, facts: {ty}) to {to_name}{route_unit};
-message {st}_taken(by: {b}{p_col}, era: u64, part: u64, unit: u64) to {from_name}{route_taken};
-message {st}_back(by: {b}{p_col}) to {from_name}{route_back};
-at {from_name} {{
-    var {st}_era(n: Max<u64>);
-    {st}_era({u}) <= start({u});
-    event {st}_all(to: {b}{p_col} => facts: {ty});
-    {st}_all({to_var}{p_var}, collect({fact})) <= {sent}({to_var}{listed}){p_let};
-    table {st}_next(to: {b}{p_col}, unit: Max<u64>);
-    durable table {st}_kept(to: {b}{p_col}, era: u64, unit: u64 => facts: {ty});
-    event {st}_fresh(to: {b}{p_col}, era: u64, unit: u64, facts: {ty});
-    {st}_fresh({to_var}{p_var}, {e}, {u}, {f}) <= {st}_all({to_var}{p_var}, {f}), old {st}_next({to_var}{p_var}, {u}), {st}_era({e});
-    {st}_fresh({to_var}{p_var}, {e}, 0, {f}) <= {st}_all({to_var}{p_var}, {f}), !old {st}_next({to_var}{p_var}, _), {st}_era({e});
-    {st}_next({to_var}{p_var}, {u} + 1) <= {st}_fresh({to_var}{p_var}, _, {u}, _);
-    {st}_kept({to_var}{p_var}, {e}, {u}, {f}) <= {st}_fresh({to_var}{p_var}, {e}, {u}, {f});
-    {st}_unit({e}, me, {part}{p_var}, {u}, {f}) @ {to_var} <~ {st}_fresh({to_var}{p_var}, {e}, {u}, {f});
-    {st}_unit({e}, me, {part}{p_var}, {u}, {f}) @ {to_var} <~ start(_), {st}_kept({to_var}{p_var}, {e}, {u}, {f});
-    {st}_unit({e}, me, {part}{p_var}, {u}, {f}) @ {to_var} <~ {st}_back({to_var}{p_var}), {st}_kept({to_var}{p_var}, {e}, {u}, {f});
-    {st}_kept({to_var}{p_var}, {e}, {u}, _) <- {st}_taken({to_var}{p_var}, {e}, _, {u});
-}}
-at {to_name} {{
-    durable table {st}_have(sender: {a}, part: u64, era: u64, unit: u64){have_routed};
-    {st}_have({s}, {r}, {e}, {u}) <= {st}_unit({e}, {s}, {r}{p_any}, {u}, _);
-    {name}({head}) <= {st}_unit({e}, {s}, {r}{p_any}, {u}, {f}), !old {st}_have({s}, {r}, {e}, {u}), for {pattern} in {f};
-    {st}_taken(me{by_part}, {e}, {r}, {u}) @ {s} <~ {st}_unit({e}, {s}, {r}{p_any}, {u}, _);
-    {st}_back(me{by_part}) @ {s} <~ start(_), {from_name}({s});
-}}
-",
-        name = m.name,
-        head = vars.join(", "),
-    );
+    crate::with_modules(&out, include_str!("logged.anabranch"), &uses)
 }
 
 #[cfg(test)]
@@ -156,9 +81,11 @@ mod tests {
         assert!(p.relations.iter().all(|r| !r.delivery.logged));
         let text = crate::print::print(&p).split_whitespace().collect::<Vec<_>>().join(" ");
         for rule in [
-            "tell_log_all(to, collect((c0, c1))) <= tell_out(to, c0, c1);",
-            "tell(c0, c1) <= tell_log_unit(era, sender, part, unit, facts), !old tell_log_have(sender, part, era, unit), for (c0, c1) in facts;",
-            "tell_log_kept(to, era, unit, _) <- tell_log_taken(to, era, _, unit);",
+            "tell_log_bundle(to, collect((c0, c1))) <= tell_out(to, c0, c1)",
+            "tell(c0, c1) <= tell_log_carry(e, s, r, u, f), !old tell_log_have(s, r, e, u), for (c0, c1) in f;",
+            // Folders know them by these names.
+            "durable table tell_log_kept(to: a, era: u64, unit: u64 => facts: Vec<(a, u64)>);",
+            "durable table tell_log_have(sender: a, part: u64, era: u64, unit: u64);",
         ] {
             assert!(text.contains(rule), "{rule}\nis not in\n{text}");
         }
@@ -176,11 +103,10 @@ mod tests {
         );
         let text = crate::print::print(&p);
         for part in [
-            "let p = unit.partition_of(c1 + 1)",
-            "let p = (c0) % unit.partitions()",
+            "for p in [unit.partition_of(c1 + 1)]",
+            "for p in [(c0) % unit.partitions()]",
             "for p in 0..unit.partitions()",
             "collect(true)",
-            "start(unit_2)",
         ] {
             assert!(text.contains(part), "{part}\nis not in\n{text}");
         }

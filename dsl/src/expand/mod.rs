@@ -4,6 +4,8 @@
 //! the kind. It knows `logged` messages ([`logged`]), `ordered` ones ([`ordered`]) between parts of an instance that
 //! share fate, and what is `held` because of them. What the language can say and nothing carries out yet (`sealed`,
 //! `replicated`, other streams) is refused here: to run it as if it were not said would be wrong without a word.
+//!
+//! The rules are modules of the language, in the files `*.anabranch` beside this one. The code here says which are used, and with what.
 
 mod held;
 pub mod logged;
@@ -11,10 +13,11 @@ pub mod ordered;
 
 use crate::diag::Diagnostic;
 use crate::fresh::Names;
-use crate::ir::{Column, Delivery, Expr, Place, Protocol, Relation, RelationKind, RoleId, Routing, Tokens};
+use crate::ir::{
+    Column, Delivery, Expr, Head, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Tokens,
+};
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
-use quote::quote;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The same protocol in plain rules. Places are those of the generated text.
 ///
@@ -31,28 +34,63 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     if streams { ordered::expand(p) } else { Ok(p.clone()) }
 }
 
-/// How the facts of a message stand in a unit: as a list of tuples.
-struct Facts {
-    /// A variable for each column.
-    vars: Vec<String>,
-    /// The same as arguments behind others.
-    listed: String,
-    /// A tuple of them; more than eight are nested.
-    fact: String,
-    /// The same as a pattern.
-    pattern: String,
-    /// The type of a list of such.
+/// A message as arguments of the modules that carry it.
+struct Carried {
+    /// `row`, `fact`, `Facts` and `partitions`.
+    arguments: String,
+    /// The type of a list of its facts.
     ty: String,
 }
 
-impl Facts {
-    fn of(m: &Relation, var: &mut dyn FnMut(&str) -> String) -> Facts {
-        let vars: Vec<String> = (0..m.columns.len()).map(|i| var(&format!("c{i}"))).collect();
+impl Carried {
+    fn of(p: &Protocol, m: &Relation, names: &Names) -> Carried {
+        let mut names = names.clone();
+        let vars: Vec<String> = (0..m.columns.len()).map(|i| names.fresh(&format!("c{i}"))).collect();
         let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
-        let listed = vars.iter().map(|v| format!(", {v}")).collect();
-        let (fact, pattern) = (nested(&vars, "true"), nested(&vars, "_"));
-        Facts { vars, listed, fact, pattern, ty: format!("Vec<{}>", nested(&types, "bool")) }
+        let role = m.role.map_or("", |r| &p.role(r).name);
+        let over = |e: &Expr| columns_in(e, &m.columns, &vars);
+        let partitions = match &m.routing {
+            None => "[0u64]".to_owned(),
+            Some(Routing::By(e)) => format!("[{role}.partition_of({})]", over(e)),
+            Some(Routing::To(e)) => format!("[({}) % {role}.partitions()]", over(e)),
+            Some(Routing::All) => format!("0..{role}.partitions()"),
+        };
+        let ty = format!("Vec<{}>", nested(&types, "bool"));
+        Carried {
+            arguments: format!("({}), {}, {ty}, {partitions}", vars.join(", "), nested(&vars, "true")),
+            ty,
+        }
     }
+}
+
+/// Lets the rules that send some messages derive events instead, and makes events of these messages. Gives the former, by message and sender.
+fn divert(
+    out: &mut Protocol,
+    names: &mut Names,
+    which: impl Fn(Delivery) -> bool,
+) -> BTreeMap<(RelId, RoleId), RelId> {
+    let mut diverted = BTreeMap::new();
+    for i in 0..out.rules.len() {
+        let Head::Send { rel, args, to } = out.rules[i].head.clone() else { continue };
+        let (message, sender) = (out.relation(rel).clone(), out.rules[i].role);
+        if !which(message.delivery) {
+            continue;
+        }
+        let sent = *diverted.entry((rel, sender)).or_insert_with(|| {
+            let types =
+                [address(out, &message)].into_iter().chain(message.columns.iter().map(|c| c.ty.clone()));
+            event(out, names.declare(&format!("{}_out", message.name)), sender, types, message.place)
+        });
+        out.rules[i].head = Head::Now { rel: sent, args: [to].into_iter().chain(args).collect() };
+    }
+    for relation in out.relations.iter_mut().filter(|r| which(r.delivery)) {
+        relation.kind = RelationKind::Event;
+        relation.delivery = Delivery::default();
+        relation.routing = None;
+        // A message's key holds without being looked after; an event's would be.
+        relation.key = None;
+    }
+    diverted
 }
 
 /// A tuple of any length; of none, something else.
@@ -65,51 +103,37 @@ fn nested(items: &[String], none: &str) -> String {
     }
 }
 
-/// Literals that bind the partition of the receiver which takes a fact; none if it is not partitioned.
-fn to_partition(p: &Protocol, m: &Relation, facts: &Facts, variable: &str) -> String {
-    let role = m.role.map_or("", |r| &p.role(r).name);
-    let over = |e: &Expr| columns_in(e, &m.columns, &facts.vars);
-    match &m.routing {
-        None => String::new(),
-        Some(Routing::By(e)) => format!(", let {variable} = {role}.partition_of({})", over(e)),
-        Some(Routing::To(e)) => format!(", let {variable} = ({}) % {role}.partitions()", over(e)),
-        Some(Routing::All) => format!(", for {variable} in 0..{role}.partitions()"),
-    }
+/// The type of the addresses at which a message or request is taken.
+fn address(p: &Protocol, input: &Relation) -> Tokens {
+    Tokens::name(&p.role(p.family(input.role.expect("messages and requests belong to a role"))).name)
 }
 
-/// What a tick sends of one message, collected: the receiver, then the message's columns.
-fn collected(
-    p: &Protocol,
-    message: &Relation,
-    sender: RoleId,
-    receiver: RoleId,
-    names: &mut Names,
-) -> Relation {
-    let family = Ident::new(&p.role(p.family(receiver)).name, Span::call_site());
-    let place = message.place;
-    let mut columns = vec![Column {
-        name: "receiver".into(),
-        ty: Tokens(quote!(#family)),
-        lattice: None,
-        first: None,
-        place,
-    }];
-    columns.extend(
-        message.columns.iter().enumerate().map(|(i, c)| Column { name: format!("c{i}"), ..c.clone() }),
-    );
-    Relation {
-        name: names.declare(&format!("{}_out", message.name)),
+/// Declares an event.
+fn event(
+    out: &mut Protocol,
+    name: String,
+    role: RoleId,
+    types: impl IntoIterator<Item = Tokens>,
+    place: Place,
+) -> RelId {
+    let column = |(i, ty)| Column { name: format!("c{i}"), ty, lattice: None, first: None, place };
+    out.relations.push(Relation {
+        name,
         docs: Vec::new(),
-        role: Some(sender),
+        role: Some(role),
         kind: RelationKind::Event,
-        columns,
+        columns: types.into_iter().enumerate().map(column).collect(),
         key: None,
+        durable: false,
+        ghost: false,
         routing: None,
         delivery: Delivery::default(),
+        replicated: false,
+        call: None,
         declared_by: None,
-        place: Place(place.0),
-        ..message.clone()
-    }
+        place,
+    });
+    RelId(out.relations.len() as u32 - 1)
 }
 
 /// An expression over the columns of a message, with variables in place of the columns.

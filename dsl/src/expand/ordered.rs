@@ -17,60 +17,69 @@
 // A diagnostic is large and made once per mistake.
 #![allow(clippy::result_large_err)]
 
-use super::{Facts, collected, held, to_partition};
+use super::held::Held;
+use super::{Carried, divert, nested};
 use crate::diag::Diagnostic;
 use crate::fresh::Names;
-use crate::ir::{Delivery, Expr, Head, Protocol, RelId, Relation, RelationKind, RoleId};
+use crate::ir::{Expr, Head, Protocol, RelId, Relation, RoleId};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 /// Puts all ordered messages, and what is held because of them, into plain rules.
 ///
 /// # Errors
 /// What does not run yet, with its place.
 pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
+    for rule in &p.rules {
+        let Head::Send { rel, to, .. } = &rule.head else { continue };
+        let message = p.relation(*rel);
+        if let (true, Some(receiver)) = (message.delivery.ordered, message.role) {
+            suits(p, message, rule.role, receiver, to).map_err(|e| vec![e])?;
+        }
+    }
     let mut out = p.clone();
     let mut names = Names::of(p);
-    let mut streams: BTreeMap<(RoleId, RoleId), BTreeMap<RelId, RelId>> = BTreeMap::new();
-    for i in 0..p.rules.len() {
-        let Head::Send { rel, args, to } = &p.rules[i].head else { continue };
-        let message = p.relation(*rel);
-        let (true, Some(receiver)) = (message.delivery.ordered, message.role) else { continue };
-        let sender = p.rules[i].role;
-        suits(p, message, sender, receiver, to).map_err(|e| vec![e])?;
-        let stream = streams.entry((sender, receiver)).or_default();
-        let sent = *stream.entry(*rel).or_insert_with(|| {
-            out.relations.push(collected(p, message, sender, receiver, &mut names));
-            RelId(out.relations.len() as u32 - 1)
-        });
-        let args = [to].into_iter().chain(args).cloned().collect();
-        out.rules[i].head = Head::Now { rel: sent, args };
+    let mut streams: BTreeMap<(RoleId, RoleId), Vec<(RelId, RelId)>> = BTreeMap::new();
+    for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.ordered) {
+        let receiver = p.relation(message).role.expect("a message is sent to a role");
+        streams.entry((sender, receiver)).or_default().push((message, sent));
     }
-    for relation in out.relations.iter_mut().filter(|r| r.delivery.ordered) {
-        relation.kind = RelationKind::Event;
-        relation.delivery = Delivery::default();
-        relation.routing = None;
-        // A message's key holds without being looked after; an event's would be.
-        relation.key = None;
-    }
-    let mut text = String::new();
-    let mut waits: BTreeMap<RoleId, held::Waits> = BTreeMap::new();
-    for ((sender, receiver), messages) in &streams {
-        let st = names.stem(&format!("{}_{}", p.role(*sender).name, p.role(*receiver).name));
-        let wait = p.role(*sender).held.then(|| {
-            let made = || held::Waits::new(p, *sender, &mut names);
-            let wait = waits.entry(*sender).or_insert_with(made);
-            wait.streams.push(st.clone());
-            wait.name.clone()
-        });
-        text += &stream(p, &out, (*sender, *receiver), &st, messages, wait.as_deref(), names.clone());
-    }
-    for (role, wait) in &waits {
-        held::hold(p, &mut out, *role, wait, &mut names, &mut text);
+    let mut uses = Vec::new();
+    let mut held = BTreeMap::new();
+    for ((sender, receiver), kinds) in streams {
+        let (source, target) = (&p.role(sender).name, &p.role(receiver).name);
+        let called = names.stem(&format!("{source}_{target}"));
+        let [used, numbered, taken, life] =
+            ["used", "numbered", "taken", "life"].map(|name| names.fresh(&format!("{called}_{name}")));
+        let [lane, list] = ["lane", "list"].map(|name| names.clone().fresh(name));
+        let (mut gathered, mut types) = (Vec::new(), Vec::new());
+        for (i, (message, sent)) in kinds.iter().enumerate() {
+            let (sent, arrived) = (&out.relation(*sent).name, &p.relation(*message).name);
+            let Carried { arguments, ty } = Carried::of(p, p.relation(*message), &names);
+            let bundle = names.fresh(&format!("{called}_all{i}"));
+            let mut content = vec!["_".to_owned(); kinds.len()];
+            content[i].clone_from(&list);
+            let content = nested(&content, "");
+            uses.push(format!(
+                "kind({source}, {target}, {sent}, {arrived}, {arguments}, {bundle}, {used}, {taken}, ({list}), {content}) as {bundle}"
+            ));
+            gathered.push(format!("{bundle}[{lane}].unwrap_or_default()"));
+            types.push(ty);
+        }
+        let (gathered, ty) = (nested(&gathered, ""), nested(&types, ""));
+        let ends = format!("{numbered}, {taken}, {life}");
+        uses.push(format!(
+            "stream({source}, {target}, ({lane}: u64), {used}, {gathered}, {ty}, {ends}) as {called}"
+        ));
+        if p.role(sender).held {
+            let Held { streams, now, open } =
+                held.entry(sender).or_insert_with(|| Held::new(&mut out, sender, &mut names, &mut uses));
+            uses.push(format!(
+                "receipts({source}, {target}, {ends}, {streams}, {now}, {open}) as {called}_receipts"
+            ));
+        }
     }
     out.roles.iter_mut().for_each(|r| r.held = false);
-    let settled = crate::print::normalize(&out);
-    crate::reparse(&(crate::print::print(&settled) + &text))
+    crate::with_modules(&out, include_str!("ordered.anabranch"), &uses)
 }
 
 fn suits(
@@ -100,100 +109,6 @@ fn suits(
     Ok(())
 }
 
-/// The declarations and rules of one stream, as text. `wait` is the prefix of what the sender holds, if it does.
-fn stream(
-    p: &Protocol,
-    out: &Protocol,
-    (sender, receiver): (RoleId, RoleId),
-    st: &str,
-    messages: &BTreeMap<RelId, RelId>,
-    wait: Option<&str>,
-    mut names: Names,
-) -> String {
-    let mut text = String::new();
-    let (from, to) = (p.role(sender), p.role(receiver));
-    let mut var = |wanted: &str| names.variable(wanted);
-    let [e, n, r, q, u] = ["era", "n", "part", "q", "unit"].map(&mut var);
-    let all: Vec<(&Relation, &Relation, Facts, String)> = messages
-        .iter()
-        .enumerate()
-        .map(|(i, (m, o))| {
-            let m = p.relation(*m);
-            (m, out.relation(*o), Facts::of(m, &mut var), var(&format!("facts{i}")))
-        })
-        .collect();
-    let each = |f: &dyn Fn(usize) -> String| -> String { (0..all.len()).map(f).collect() };
-    let typed = each(&|i| format!(", facts{i}: {}", all[i].2.ty));
-    let held = each(&|i| format!(", {}", all[i].3));
-    let (from_name, to_name) = (&from.name, &to.name);
-    let (route, mine) = if to.partitioned { (" routed to p", "partition") } else { ("", "0") };
-    let (route_back, part) = if from.partitioned { (" routed to part", "partition") } else { ("", "0") };
-    let mut line = |l: String| writeln!(text, "{l}").expect("writing to a string");
-
-    line(format!(
-        "message {st}_unit(era: u64, part: u64, p: u64, unit: u64{typed}) to {to_name}{route}, once;"
-    ));
-    line(format!("message {st}_go(p: u64, part: u64, unit: u64) to {to_name}{route};"));
-    if wait.is_some() {
-        line(format!("message {st}_ack(era: u64, part: u64, p: u64, unit: u64) to {from_name}{route_back};"));
-    }
-
-    line(format!("at {from_name} {{"));
-    line(format!("var {st}_era_out(n: Max<u64>); {st}_era_out({n}) <= start({n});"));
-    line(format!("event {st}_used(p: u64);"));
-    for (i, (m, o, facts, _)) in all.iter().enumerate() {
-        let by = to_partition(p, m, facts, &q);
-        let q = if by.is_empty() { "0" } else { &q };
-        let atom = format!("{}(_{})", o.name, facts.listed);
-        line(format!("{st}_used({q}) <= {atom}{by};"));
-        line(format!("event {st}_all{i}(p: u64 => facts: {});", facts.ty));
-        line(format!("{st}_all{i}({q}, collect({})) <= {atom}{by};", facts.fact));
-    }
-    line(format!("table {st}_next(p: u64, unit: Max<u64>); event {st}_number(p: u64, unit: u64);"));
-    line(format!("{st}_number({q}, {u}) <= {st}_used({q}), old {st}_next({q}, {u});"));
-    line(format!("{st}_number({q}, 0) <= {st}_used({q}), !old {st}_next({q}, _);"));
-    line(format!("{st}_next({q}, {u} + 1) <= {st}_number({q}, {u});"));
-    let looked = each(&|i| format!(", {st}_all{i}[{q}].unwrap_or_default()"));
-    line(format!(
-        "{st}_unit({e}, {part}, {q}, {u}{looked}) @ me <~ {st}_number({q}, {u}), {st}_era_out({e});"
-    ));
-    if let Some(wait) = wait {
-        line(format!("table {st}_open(p: u64, unit: u64 => at: u64);"));
-        line(format!("{st}_open({q}, {u}, {n}) <= {st}_number({q}, {u}), {wait}_now({n});"));
-        line(format!("{st}_open({q}, {u}, _) <- {st}_ack({e}, _, {q}, {u}), {st}_era_out({e});"));
-    }
-    line("}".into());
-
-    line(format!("at {to_name} {{"));
-    line(format!("var {st}_era_in(n: Max<u64>); {st}_era_in({n}) <= start({n});"));
-    line(format!("table {st}_turns(part: u64 => unit: u64);"));
-    line(format!("table {st}_kept(part: u64, unit: u64 => {});", typed.trim_start_matches(", ")));
-    line(format!("{st}_kept({r}, {u}{held}) <= {st}_unit({e}, {r}, _, {u}{held}), {st}_era_in({e});"));
-    line(format!("view {st}_ready(part: u64, unit: u64);"));
-    line(format!("{st}_ready({r}, {u}) <= {st}_kept({r}, {u}, ..), if {st}_turns[{r}].unwrap_or(0) == {u};"));
-    line(format!("{st}_go({mine}, {r}, {u}) @ me <~ new {st}_ready({r}, {u});"));
-    line(format!("event {st}_turn(part: u64); {st}_turn(choose({r})) <= {st}_go(_, {r}, _);"));
-    line(format!("{st}_go({q}, {r}, {u}) @ me <~ {st}_go({q}, {r}, {u}), !{st}_turn({r});"));
-    line(format!("event {st}_take(part: u64, unit: u64);"));
-    line(format!("{st}_take({r}, {u}) <= {st}_turn({r}), {st}_go(_, {r}, {u}), {st}_ready({r}, {u});"));
-    for (i, (m, _, facts, f)) in all.iter().enumerate() {
-        let others = each(&|j| if i == j { format!(", {f}") } else { ", _".into() });
-        line(format!(
-            "{}({}) <= {st}_take({r}, {u}), {st}_kept({r}, {u}{others}), for {} in {f};",
-            m.name,
-            facts.vars.join(", "),
-            facts.pattern
-        ));
-    }
-    line(format!("{st}_kept({r}, {u}, ..) <- {st}_take({r}, {u});"));
-    line(format!("{st}_turns({r}, {u} + 1) <+ {st}_take({r}, {u});"));
-    if wait.is_some() {
-        line(format!("{st}_ack({e}, {r}, {mine}, {u}) @ me <~ {st}_take({r}, {u}), {st}_era_in({e});"));
-    }
-    line("}".into());
-    text
-}
-
 #[cfg(test)]
 mod tests {
     fn plain(program: &str) -> Result<String, Vec<crate::diag::Diagnostic>> {
@@ -216,15 +131,15 @@ mod tests {
     fn units_and_what_is_held() {
         let text = plain(HELD).expect("it runs");
         for part in [
-            "let q = b.partition_of(c0)",
-            "message a_b_ack(era: u64, part: u64, p: u64, unit: u64) to a routed to part;",
-            "one(c0) <= a_b_take(part, unit), a_b_kept(part, unit, facts0, _), for c0 in facts0;",
-            "none() <= a_b_take(part, unit), a_b_kept(part, unit, _, facts1), for _ in facts1;",
-            "ask_hold_kept(n, h0, h1) <= ask_hold(h0, h1), a_held_now(n);",
-            "reply ask(h0, h1) <~ new a_held_free(n), ask_hold_kept(n, h0, h1);",
-            "refuse ask(h0, h1) <~ ask_hold_2(h0, h1), !a_held_now(_), !a_held_least(_);",
-            "tell(h1, h2) @ h0 <~ new a_held_free(n), tell_hold_kept(n, h0, h1, h2);",
-            "a_b_open(q, unit, _) <- a_b_ack(era, _, q, unit), a_b_era_out(era);",
+            "for q in [b.partition_of(c0)]",
+            "message a_b_receipts_ack(era: u64, part: u64, p: u64, number: u64) to a routed to part;",
+            "one(c0) <= a_b_taken(_, _, _, (list, _)), for c0 in list;",
+            "none() <= a_b_taken(_, _, _, (_, list)), for true in list;",
+            "ask_hold_kept(n, c0, c1) <= ask_hold(c0, c1), a_held_now(n);",
+            "ask_hold_leaves(c0, c1) <= new a_held_free(n), ask_hold_kept(n, c0, c1);",
+            "reply ask(c0, c1) <~ ask_hold_leaves(c0, c1);",
+            "refuse ask(c0, c1) <~ ask_hold_2_leaves(c0, c1);",
+            "tell(c1, c2) @ c0 <~ tell_hold_leaves(c0, c1, c2);",
         ] {
             assert!(text.contains(part), "{part}\nis not in\n{text}");
         }

@@ -80,7 +80,8 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
     let ast = items::protocol(&trees, &mut diagnostics);
     let mut protocol = None;
     if let Some(ast) = ast.filter(|_| complete) {
-        let ir = crate::resolve::resolve(&ast, &mut diagnostics);
+        let mut ir = crate::resolve::resolve(&ast, &mut diagnostics);
+        modules::unroute(&used, &mut ir);
         let whole = !diagnostics.iter().any(is_error);
         crate::check::errors(&ir, whole, &mut diagnostics);
         if warn {
@@ -110,8 +111,27 @@ pub fn parse_str(text: &str) -> Outcome {
 /// # Errors
 /// What is wrong with it.
 pub fn reparse(text: &str) -> Result<ir::Protocol, Vec<Diagnostic>> {
+    reparse_with(text, &no_files)
+}
+
+/// A protocol with further rules: `modules` is the text of a file of modules, and each of `uses` is what follows `use module`.
+///
+/// # Errors
+/// What is wrong with the result.
+pub fn with_modules(
+    p: &ir::Protocol,
+    modules: &str,
+    uses: &[String],
+) -> Result<ir::Protocol, Vec<Diagnostic>> {
+    let mut text = crate::print::print(&crate::print::normalize(p)) + "\nuse \"modules\";\n";
+    text.extend(uses.iter().map(|used| format!("use module {used};\n")));
+    // Read once more, so that each rule has a place of its own.
+    crate::print::reread(&reparse_with(&text, &|_| Ok(modules.to_owned()))?)
+}
+
+fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic>> {
     let tokens = text.parse::<TokenStream>().map_err(|error| vec![lexical(&error)])?;
-    let mut outcome = parse(tokens, &no_files, false);
+    let mut outcome = parse(tokens, files, false);
     outcome.diagnostics.retain(|d| d.severity == Severity::Error);
     outcome.protocol.ok_or(outcome.diagnostics)
 }

@@ -4,7 +4,7 @@
 //! as one moment. Credits get through to a busy account: no two wait for each other.
 
 use anabranch::Data;
-use anabranch::core::id::{Id, Req};
+use anabranch::core::id::Req;
 use std::time::Duration;
 
 /// What is done with an account's money.
@@ -64,23 +64,12 @@ impl Op {
 /// What an account has to do, the most urgent first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Job {
-    /// Money comes from another account: the transfer, its key, how much, from whom.
-    Credit(Id, String, i64, String),
-    /// The other account has taken its money, or not.
-    Settle(Id, bool),
     /// A change under a key; nobody asks for the end of a hold that runs out.
     Change(Option<Req>, String, Op),
     /// Somebody wants to know how much there is.
     Balance(Req),
     /// Somebody wants to see lines, from one on and so many.
     Statement(Req, u64, u64),
-}
-
-impl Job {
-    /// Whether it has to wait while money leaves the account.
-    pub fn waits(&self) -> bool {
-        !matches!(self, Job::Credit(..) | Job::Settle(..))
-    }
 }
 
 /// Whether an account exists and can take so much more.
@@ -121,77 +110,53 @@ anabranch::protocol! {
     use crate::{Job, Op, Outcome, judge, takes};
 
     role bank;
+    type Deal = (Option<Req>, String, Op, i64);     // who asked, under which key, what, and how much
 
     request open(account: String) -> () at bank by account;
     request change(account: String, key: String, op: Op) -> (outcome: Outcome) at bank by account;
     request balance(account: String) -> (free: Option<i64>, held: i64) at bank by account;
     request statement(account: String, after: u64, limit: u64)
         -> (lines: Vec<(u64, i64, String)>) at bank by account;
-    message credit(account: String, id: Id, key: String, n: i64, from: String) to bank;
-    message settle(account: String, id: Id, ok: bool) to bank;
 
     at bank {
         durable table free(account: String => n: i64);
         durable table held(account: String, key: String => n: i64, valid: Duration);
         durable table done(account: String, key: String, ends: bool => op: Op, n: i64);
         durable table lines(account: String, i: u64 => by: i64, key: String);
-        durable table sent(account: String => id: Id, key: String, op: Op, n: i64);    // on its way: the account is busy
-        durable table got(account: String, id: Id => ok: bool, n: i64);                // what came, taken or not
-        table asked(account: String => req: Req);                                      // who waits for what is on its way
         view kept(account => sum(n)) <= held(account, _, n, _);
 
         free(a, 0) <= open(_, a), !old free(a, _);
         reply open(req) <~ open(req, _);
 
         // One job at a time for each account.
-        table jobs(account: String, job: Job);
+        use module transactions(bank, String, Job, jobs, turn, Deal, begin, asked, accept, settled,
+                locked) as transfer;
         timer expire(account: String, key: String) after valid while held(account, key, _, valid);
         jobs(a, Job::Change(Some(req), key, op)) <= change(req, a, key, op);
         jobs(a, Job::Change(None, key, Op::Release)) <= expire(a, key);
         jobs(a, Job::Balance(req)) <= balance(req, a);
         jobs(a, Job::Statement(req, after, limit)) <= statement(req, a, after, limit);
-        jobs(a, Job::Credit(id, key, n, from)) <= credit(a, id, key, n, from);
-        jobs(a, Job::Settle(id, ok)) <= settle(a, id, ok);
-        view ready(account, job) <= jobs(account, job), if !job.waits();
-        ready(a, job) <= jobs(a, job), !sent(a, ..);
-        view first(account => min(job)) <= ready(account, job);
-        event turn(account, job) <= new first(account, job);
-        jobs(a, job) <- turn(a, job);
 
         // A change happens at once, or begins with a message to the other account.
         event applied(account: String, key: String, op: Op, n: i64);
-        event begun(id: Id, account: String, key: String, op: Op, n: i64);
         event told(req: Req, outcome: Outcome);
         on turn(a, Job::Change(who, key, op)),
             let (outcome, may) = judge(&a, &op, done[a, key, op.ends()].map(|(did, _)| did), free[a],
-                kept[a].unwrap_or(0), held[a, key].map(|(n, _)| n))
-        {
+                kept[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
             told(req, outcome) <= let Some(req) = who, if may.is_none() || op.to().is_none();
             applied(a, key, op, n) <= let Some(n) = may, if op.to().is_none();
-            begun(unique(), a, key, op, n) <= let Some(n) = may, if op.to().is_some();
-            asked(a, req) <+ let Some(req) = who, if may.is_some() && op.to().is_some();
+            begin(a, to, (who, key, op, n)) <= let Some(n) = may, let Some(to) = op.to();
         }
         reply change(req, outcome) <~ told(req, outcome);
-        sent(a, id, key, op, n) <+ begun(id, a, key, op, n);
-        timer again(account: String, id: Id, key: String, op: Op, n: i64) every 200ms..5s
-            while sent(account, id, key, op, n);
-        credit(to, id, key, n, a) @ bank.of(to) <~ begun(id, a, key, op, n), let Some(to) = op.to();
-        credit(to, id, key, n, a) @ bank.of(to) <~ again(a, id, key, op, n), let Some(to) = op.to();
 
-        // The other account answers each time, and takes the money once.
         event changed(account: String, by: i64, key: String);
-        on turn(b, Job::Credit(id, key, n, from)),
-            let ok = got[b, id].map_or(takes(free[b], kept[b].unwrap_or(0), n), |(ok, _)| ok)
-        {
-            got(b, id, ok, n) <+;
-            changed(b, n, key) <= if ok && got[b, id].is_none();
-            settle(from, id, ok) @ bank.of(from) <~;
+        on asked(b, _, (_, key, _, n)), if takes(free[b], kept[b].unwrap_or(0), n) {
+            accept(b) <=;
+            changed(b, n, key) <=;
         }
-        on turn(a, Job::Settle(id, ok)), sent(a, id, key, op, n) {
+        on settled(a, (who, key, op, n), ok) {
             applied(a, key, op, n) <= if ok;
-            told(req, if ok { Outcome::Done } else { Outcome::NotTaken }) <= asked(a, req);
-            sent(a, ..) <-;
-            asked(a, _) <-;
+            told(req, if ok { Outcome::Done } else { Outcome::NotTaken }) <= let Some(req) = who;
         }
 
         on applied(a, key, op, n) {
@@ -210,14 +175,16 @@ anabranch::protocol! {
         reply statement(req, page[a, req].unwrap_or_default()) <~ turn(a, Job::Statement(req, ..));
 
         // For the properties alone: what has left an account for good, and its books, which must come to nothing.
-        durable ghost table left(id: Id, account: String, n: i64);
-        left(id, a, n) <= turn(a, Job::Settle(id, true)), sent(a, id, _, _, n);
+        durable ghost table got(account: String, deal: Deal);
+        got(b, deal) <= asked(b, _, deal), accept(b);
+        durable ghost table left(account: String, deal: Deal);
+        left(a, deal) <= settled(a, deal, true);
         ghost view paid_in(account => sum(n)) <= done(account, _, _, Op::Deposit(_), n);
-        ghost view came(account => sum(n)) <= got(account, _, true, n);
-        ghost view went(account => sum(n)) <= left(_, account, n);
+        ghost view came(account => sum(deal.3)) <= got(account, deal);
+        ghost view went(account => sum(deal.3)) <= left(account, deal);
         ghost view off(account, x) <= free(account, has),
-            let x = has + kept[account].unwrap_or(0) + went[account].unwrap_or(0)
-            - came[account].unwrap_or(0) - paid_in[account].unwrap_or(0), if x != 0;
+            let x = has + kept[account].unwrap_or(0) + went[account].unwrap_or(0) - came[account].unwrap_or(0) - paid_in[account].unwrap_or(0),
+            if x != 0;
         ghost view book(account => sum(by)) <= lines(account, _, by, _);
     }
 
@@ -225,7 +192,7 @@ anabranch::protocol! {
     never unbalanced(a, x) <= off(a, x) at _;
     never drift(a, n, m) <= free(a, n) at p, book(a, m) at p, if n != m;
     /// Money arrives only while it is on its way, or after it has left; and what has left has arrived.
-    never made(id) <= got(_, id, true, _) at _, !left(id, ..) at _, !sent(_, id, ..) at _;
-    never lost(id) <= left(id, _, n) at _, !got(_, id, true, n) at _;
-    sometimes moved(a, b) <= sent(a, id, _, _, n) at _, got(b, id, true, _) at _, if n > 0;
+    never made(deal) <= got(_, deal) at _, !left(_, deal) at _, !locked(.., deal) at _;
+    never lost(deal) <= left(_, deal) at _, !got(_, deal) at _;
+    sometimes moved(a, b) <= locked(a, .., deal) at _, got(b, deal) at _, if deal.3 > 0;
 }

@@ -37,13 +37,13 @@ anabranch::protocol! {
     message stored(req: Req, by: replica, ballot: u64, payload: Bytes) to leader;
     /// A step is to be decided: keep what comes.
     message sequencer_freeze(number: u64) to replica routed to all, once;
-    message sequencer_frozen(number: u64, by: u64) to sequencer, once;
-    message sequencer_thaw(number: u64, by: u64) to replica routed to by, once;
-    message sequencer_top(step_number: u64, ballot: u64) to replica routed to all, once;
-    /// A step was decided; so many rows of each kind come with it.
-    message sequencer_apply(number: u64, c0: u64) to replica routed to all, once;
-    /// A partition has applied a step; so many parts of each kind come with it.
-    message sequencer_done(number: u64, by: u64) to sequencer, once;
+    message sequencer_frozen(number: u64, part: u64) to sequencer, once;
+    /// A step was decided; so many rows come with it.
+    message sequencer_apply(number: u64, size: u64) to replica routed to all, once;
+    /// A partition has applied a step; so many parts come with it.
+    message sequencer_done(number: u64, part: u64 => size: u64) to sequencer, once;
+    message sequencer_thaw(number: u64, part: u64) to replica routed to part, once;
+    message top_step_rows(number: u64, ballot: u64) to replica routed to all, once;
 
     at leader {
         store(me, req, payload) @ r <~ put(req, payload), replica(r);
@@ -65,35 +65,34 @@ anabranch::protocol! {
         var frozen_at(number: Max<u64>);
         frozen_at(n) <= sequencer_freeze(n);
         sequencer_frozen(n, partition) @ me <~ sequencer_freeze(n);
-        sequencer_thaw(n, partition) @ me <~ applied_step(n);
 
+        table sequencer_coming(number: u64, size: u64);
+        sequencer_coming(n, k) <= sequencer_apply(n, k);
+
+        view sequencer_whole(number: u64);
         var thawed_to(number: Max<u64>);
+        table top_step_kept(number: u64, ballot: u64);
+        view top_here(number: u64 => size: u64);
+        sequencer_whole(n) <= sequencer_coming(n, k), if top_here[n].unwrap_or(0) == k;
+        applied_step(n) <= new sequencer_whole(n);
+        sequencer_coming(n, _) <- applied_step(n);
+        sequencer_done(n, partition, 0) @ me <~ applied_step(n);
+        sequencer_thaw(n, partition) @ me <~ applied_step(n);
         thawed_to(n + 1) <= sequencer_thaw(n, _);
+        top_step_kept(n, ballot) <= top_step_rows(n, ballot);
+        top_here(n, count()) <= top_step_kept(n, ballot);
+        top(ballot) <= applied_step(n), top_step_kept(n, ballot);
+        top_step_kept(n, _) <- applied_step(n);
+        store_now(from, req, payload) <= store(from, req, payload), old frozen_at(f), old thawed_to(t),
+            if t > f;
 
-        table top_in(step_number: u64, ballot: u64);
-        top_in(n, x0) <= sequencer_top(n, x0);
-
-        view top_here(step_number: u64 => rows: u64);
-        top_here(n, count()) <= top_in(n, x0);
-        top(x0) <= applied_step(n), top_in(n, x0);
-        top_in(n, _) <- applied_step(n);
-        store_now(x0, x1, x2) <= store(x0, x1, x2), old frozen_at(f), old thawed_to(t), if t > f;
-
-        table store_late(from: leader, req: Req, payload: Bytes);
-        store_late(x0, x1, x2) <= store(x0, x1, x2), old frozen_at(f), old thawed_to(t), if t <= f;
-        on sequencer_thaw(f, _), frozen_at(f), store_late(x0, x1, x2) {
-            store_now(x0, x1, x2) <+;
-            store_late(x0, x1, x2) <-;
+        table store_now_late(from: leader, req: Req, payload: Bytes);
+        store_now_late(from, req, payload) <= store(from, req, payload), old frozen_at(f), old thawed_to(t),
+            if t <= f;
+        on sequencer_thaw(f, _), frozen_at(f), store_now_late(from, req, payload) {
+            store_now(from, req, payload) <+;
+            store_now_late(from, req, payload) <-;
         }
-
-        table applied_step_rows(number: u64, c0: u64);
-        applied_step_rows(n, c0) <= sequencer_apply(n, c0);
-
-        view whole_applied_step(number: u64);
-        whole_applied_step(n) <= applied_step_rows(n, c0), if top_here[n].unwrap_or(0) == c0;
-        applied_step(n) <= new whole_applied_step(n);
-        applied_step_rows(n, _) <- applied_step(n);
-        sequencer_done(n, partition) @ me <~ applied_step(n);
     }
 
     at sequencer {
@@ -104,60 +103,50 @@ anabranch::protocol! {
         top(b) <= announce_now(_, _, b);
         announced(req, b) @ from <~ announce_now(from, req, _), top(b);
 
-        var step(number: u64) = 0;
-        table asked(number: u64);
-        table cold(number: u64, by: u64);
-        cold(n, i) <= sequencer_frozen(n, i), asked(n);
-
-        view cold_count(number: u64 => partitions: u64);
-        cold_count(n, count(i)) <= cold(n, i);
-
-        view all_cold(number: u64);
-        all_cold(n) <= cold_count(n, k), if k == replica.partitions();
-
+        var sequencer_step(number: u64) = 0;
+        table sequencer_asked(number: u64);
         view call_step(number: u64);
+        view no_step(number: u64);
+        no_step(n) <= sequencer_step(n), !sequencer_asked(_);
         on new call_step(n) {
-            step(n + 1) <+;
-            asked(n + 1) <+;
+            sequencer_step(n + 1) <+;
+            sequencer_asked(n + 1) <+;
             sequencer_freeze(n + 1) @ me <~;
         }
 
-        decide(n) <= new all_cold(n);
-        cold(n, _) <- decide(n);
-        asked(0) <= start(_);
-        asked(n) <- complete(n);
+        sequencer_asked(0) <= start(_);
+        sequencer_asked(n) <- complete(n);
 
-        event top_out(step_number: u64, ballot: u64);
-        top_out(n, x0) <= decide(n), new top(x0);
-        top_out(0, x0) <= start(_), top(x0);
+        table sequencer_cold(number: u64, part: u64);
+        sequencer_cold(n, i) <= sequencer_frozen(n, i), sequencer_asked(n);
+        view sequencer_freezing_voters(n_2 => count(m)) <= sequencer_cold(n_2, m);
+        view sequencer_all_cold(n_2) <= sequencer_freezing_voters(n_2, n), if n >= replica.partitions();
+        decide(n) <= new sequencer_all_cold(n);
+        sequencer_cold(n, _) <- decide(n);
 
-        event top_sent(step_number: u64 => rows: u64);
-        top_sent(n, count()) <= top_out(n, x0);
-        sequencer_top(n, x0) @ me <~ top_out(n, x0);
-
-        table announce_waits(from: leader, req: Req, ballot: u64);
-        announce_waits(x0, x1, x2) <= announce(x0, x1, x2);
-        call_step(n) <= announce_waits(..), step(n), !asked(_);
-        on decide(_), announce_waits(x0, x1, x2) {
-            announce_now(x0, x1, x2) <=;
-            announce_waits(x0, x1, x2) <-;
-        }
-
+        table sequencer_told(number: u64, part: u64, size: u64);
+        view sequencer_full(number: u64, part: u64);
+        event top_out(number: u64, ballot: u64);
+        event top_sent(number: u64 => size: u64);
         sequencer_apply(n, top_sent[n].unwrap_or(0)) @ me <~ decide(n);
-        sequencer_apply(0, top_sent[0].unwrap_or(0)) @ me <~ start(_);
+        sequencer_apply(n, top_sent[n].unwrap_or(0)) @ me <~ start(_), let n = 0u64;
+        sequencer_told(n, i, k) <= sequencer_done(n, i, k);
+        sequencer_full(n, i) <= sequencer_told(n, i, k), if 0 == k;
+        view sequencer_applying_voters(n_2 => count(m)) <= sequencer_full(n_2, m);
+        view sequencer_all_full(n_2) <= sequencer_applying_voters(n_2, n), if n >= replica.partitions();
+        complete(n) <= new sequencer_all_full(n);
+        sequencer_told(n, ..) <- complete(n);
+        top_out(n, ballot) <= decide(n), new top(ballot);
+        top_out(0, ballot) <= start(_), top(ballot);
+        top_sent(n, count()) <= top_out(n, ballot);
+        top_step_rows(n, ballot) @ me <~ top_out(n, ballot);
 
-        table complete_parts(number: u64, by: u64);
-        complete_parts(n, i) <= sequencer_done(n, i);
-
-        view full_complete(number: u64, by: u64);
-        full_complete(n, i) <= complete_parts(n, i);
-
-        view complete_count(number: u64 => partitions: u64);
-        complete_count(n, count(i)) <= full_complete(n, i);
-
-        view all_complete(number: u64);
-        all_complete(n) <= complete_count(n, k), if k == replica.partitions();
-        complete(n) <= new all_complete(n);
-        complete_parts(n, _) <- complete(n);
+        table announce_now_waits(from: leader, req: Req, ballot: u64);
+        announce_now_waits(from, req, ballot) <= announce(from, req, ballot);
+        call_step(n) <= announce_now_waits(..), no_step(n);
+        on decide(_), announce_now_waits(from, req, ballot) {
+            announce_now(from, req, ballot) <=;
+            announce_now_waits(from, req, ballot) <-;
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The mechanism, as plain rules.
+//! The mechanism: where rules go, and which modules of `sequencer.anabranch` connect them.
 //!
 //! What the sequencer's inputs that partitions may notice bring is kept until all partitions are frozen; then the
 //! sequencer's rules run on all of it in one tick, the *decision*. What partitions read of it goes to them, numbered and
@@ -13,12 +13,11 @@ use crate::keys::aggregates_of;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
 use anabranch_dsl::ir::{
-    AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
-    Relation, RelationKind, Role, RoleId, Rule, Tokens, Var, Version,
+    Aggregate, AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol,
+    RelId, Relation, RelationKind, Role, RoleId, Rule, Tokens, Var, Version,
 };
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 /// The rewritten protocol, or what is wrong with its text.
 pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -> Result<Protocol, String> {
@@ -29,34 +28,26 @@ pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -
     b.send_seen();
     b.rules();
     b.sealing();
-    let mut text = anabranch_dsl::print::print(&anabranch_dsl::print::normalize(&b.out));
-    let generated = format!(
-        "{}\nat {} {{\n{}}}\nat {} {{\n{}}}\n",
-        b.messages, b.names.sequencer, b.at_sequencer, b.names.role, b.at_partitions
-    );
-    text += &settled(&generated, &b.free);
-    anabranch_dsl::reparse(&text).map_err(|errors| {
+    b.steps();
+    anabranch_dsl::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses).map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        format!("{}\n{text}", errors.join("\n"))
+        format!("{}\n{}", errors.join("\n"), b.uses.join("\n"))
     })
 }
 
-/// Names of what is generated.
+/// Names of what the modules have in common.
 struct Names {
     role: String,
     sequencer: String,
-    step: String,
-    asked: String,
-    cold: String,
+    /// What the use of `steps` is called.
+    steps: String,
+    wanted: String,
+    idle: String,
     go: String,
-    freeze: String,
-    frozen: String,
-    apply: String,
     applied: String,
     thaw: String,
     frozen_at: String,
     thawed: String,
-    done: String,
     complete: String,
     /// A column and variable with the number of a step, beside a user's columns and variables.
     number: String,
@@ -86,11 +77,12 @@ struct Builder<'d> {
     complete: RelId,
     /// A partition applies it.
     applied: RelId,
-    /// For each kind of row that a step brings: the sequencer's count of them, and a partition's.
-    kinds: Vec<(String, String)>,
-    messages: String,
-    at_sequencer: String,
-    at_partitions: String,
+    /// For each kind of row that a step brings: the count of those sent, and of those that have come.
+    rows: Vec<[String; 2]>,
+    /// The same for what partitions send back.
+    parts: Vec<[String; 2]>,
+    /// What follows each `use module`.
+    uses: Vec<String>,
 }
 
 fn variable(name: &str) -> Expr {
@@ -105,33 +97,15 @@ fn atom(rel: RelId, version: Version, args: Vec<Pattern>) -> Literal {
     Literal::Atom(Atom { rel, version, negated: false, args, at: None, place: Place::default() })
 }
 
-/// `a: A, b: B`.
-fn declared(columns: &[Column]) -> String {
+/// Columns as the argument of a module.
+fn row(columns: &[Column]) -> String {
     let one = |c: &Column| format!("{}: {}", c.name, c.ty.0);
-    columns.iter().map(one).collect::<Vec<_>>().join(", ")
+    format!("({})", columns.iter().map(one).collect::<Vec<_>>().join(", "))
 }
 
-/// Variables for columns. In generated text a variable is a name that begins with `__`, which no user's does: [`settled`]
-/// then finds one for it that means nothing else.
-fn vars(columns: &[Column]) -> Vec<String> {
-    (0..columns.len()).map(|i| format!("__x{i}")).collect()
-}
-
-/// Generated text with names for its variables.
-fn settled(text: &str, free: &fresh::Names) -> String {
-    let ends = |rest: &str| rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-    let mut parts = text.split("__");
-    let mut out = parts.next().unwrap_or_default().to_owned();
-    let parts: Vec<(&str, &str)> = parts.map(|part| part.split_at(ends(part))).collect();
-    let mut wanted: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
-    wanted.sort_unstable();
-    wanted.dedup();
-    let found = free.variables(wanted.iter().copied());
-    for (name, rest) in parts {
-        out += &found[wanted.binary_search(&name).expect("all were gathered")];
-        out += rest;
-    }
-    out
+/// A column of numbers.
+fn counting(name: &str, place: Place) -> Column {
+    Column { name: name.into(), ty: Tokens::name("u64"), lattice: None, first: None, place }
 }
 
 impl<'d> Builder<'d> {
@@ -140,23 +114,20 @@ impl<'d> Builder<'d> {
         if !free.is_free(sequencer) {
             return Err(format!("`{sequencer}` is no free name for a role"));
         }
+        let steps = free.stem(sequencer);
         free.take(sequencer);
         let mut name = |wanted: &str| free.stem(wanted);
         let names = Names {
             role: p.role(role).name.clone(),
             sequencer: sequencer.to_owned(),
-            step: name("step"),
-            asked: name("asked"),
-            cold: name("cold"),
+            wanted: name("call_step"),
+            idle: name("no_step"),
             go: name("decide"),
-            freeze: name(&format!("{sequencer}_freeze")),
-            frozen: name(&format!("{sequencer}_frozen")),
-            apply: name(&format!("{sequencer}_apply")),
             applied: name("applied_step"),
-            thaw: name(&format!("{sequencer}_thaw")),
+            thaw: name(&format!("{steps}_thaw")),
+            steps,
             frozen_at: name("frozen_at"),
             thawed: name("thawed_to"),
-            done: name(&format!("{sequencer}_done")),
             complete: name("complete"),
             number: name("step_number"),
             part_of: name("part_of"),
@@ -176,10 +147,9 @@ impl<'d> Builder<'d> {
             go: RelId(0),
             complete: RelId(0),
             applied: RelId(0),
-            kinds: Vec::new(),
-            messages: String::new(),
-            at_sequencer: String::new(),
-            at_partitions: String::new(),
+            rows: Vec::new(),
+            parts: Vec::new(),
+            uses: Vec::new(),
         })
     }
 
@@ -244,52 +214,44 @@ impl<'d> Builder<'d> {
                 relation.routing = Some(routing.clone());
             }
         }
-        self.go = self.number(self.names.go.clone(), self.new, RelationKind::Event);
-        self.complete = self.number(self.names.complete.clone(), self.new, RelationKind::Event);
-        self.applied = self.number(self.names.applied.clone(), self.role, RelationKind::Event);
-        let n = &self.names;
-        let (role, seq) = (&n.role, &n.sequencer);
-        let m = &mut self.messages;
-        let _ = writeln!(
-            m,
-            "/// A step is to be decided: keep what comes.\nmessage {}(number: u64) to {role} routed to all, once;",
-            n.freeze
-        );
-        let _ = writeln!(m, "message {}(number: u64, by: u64) to {seq}, once;", n.frozen);
-        let _ = writeln!(m, "message {}(number: u64, by: u64) to {role} routed to by, once;", n.thaw);
-        let s = &mut self.at_sequencer;
-        let _ = write!(
-            s,
-            "var {step}(number: u64) = 0;\ntable {asked}(number: u64);\ntable {cold}(number: u64, by: u64);\n\
-             {cold}(__n, __i) <= {frozen}(__n, __i), {asked}(__n);\n\
-             view {cold}_count(number: u64 => partitions: u64);\n{cold}_count(__n, count(__i)) <= {cold}(__n, __i);\n\
-             view all_{cold}(number: u64);\nall_{cold}(__n) <= {cold}_count(__n, __k), if __k == {role}.partitions();\n\
-             view call_{step}(number: u64);\n\
-             on new call_{step}(__n) {{ {step}(__n + 1) <+; {asked}(__n + 1) <+; {freeze}(__n + 1) @ me <~; }}\n\
-             {go}(__n) <= new all_{cold}(__n);\n\
-             {cold}(__n, _) <- {go}(__n);\n\
-             // What partitions know after a restart is brought anew; no step is begun before.\n\
-             {asked}(0) <= start(_);\n{asked}(__n) <- {complete}(__n);\n",
-            step = n.step,
-            asked = n.asked,
-            cold = n.cold,
-            frozen = n.frozen,
-            go = n.go,
-            freeze = n.freeze,
-            complete = n.complete,
-        );
-        let a = &mut self.at_partitions;
-        let _ = write!(
-            a,
-            "{frozen_at}(__n) <= {freeze}(__n);\n{frozen}(__n, partition) @ me <~ {freeze}(__n);\n\
-             {thaw}(__n, partition) @ me <~ {applied}(__n);\n{thawed}(__n + 1) <= {thaw}(__n, _);\n",
-            frozen_at = n.frozen_at,
-            thawed = n.thawed,
-            freeze = n.freeze,
-            frozen = n.frozen,
-            thaw = n.thaw,
-            applied = n.applied,
-        );
+        self.go = self.number(self.names.go.clone(), self.new);
+        self.complete = self.number(self.names.complete.clone(), self.new);
+        self.applied = self.number(self.names.applied.clone(), self.role);
+    }
+
+    /// The steps themselves, once it is known what travels in them.
+    fn steps(&mut self) {
+        let Names {
+            role,
+            sequencer,
+            steps,
+            wanted,
+            idle,
+            go,
+            applied,
+            complete,
+            thaw,
+            frozen_at,
+            thawed,
+            ..
+        } = &self.names;
+        let [n, i] = ["n", "i"].map(|name| self.free.clone().variable(name));
+        let total = |kinds: &[[String; 2]], end: usize, key: &str| {
+            let each = kinds.iter().map(|counts| format!("{}[{key}].unwrap_or(0)", counts[end]));
+            each.reduce(|all, one| format!("{all} + {one}")).unwrap_or_else(|| "0".into())
+        };
+        let (rows, parts) = (&self.rows, &self.parts);
+        let counts = [
+            total(rows, 0, &n),
+            total(rows, 1, &n),
+            total(parts, 0, &n),
+            total(parts, 1, &format!("{n}, {i}")),
+        ];
+        let relations =
+            format!("{wanted}, {idle}, {go}, {applied}, {complete}, {thaw}, {frozen_at}, {thawed}");
+        let counts = counts.join(", ");
+        self.uses
+            .insert(0, format!("steps({sequencer}, {role}, {relations}, ({n}), ({i}), {counts}) as {steps}"));
     }
 
     /// What partitions see of the sequencer.
@@ -302,15 +264,7 @@ impl<'d> Builder<'d> {
             self.out.relations.push(copy);
             let copy = RelId(self.out.relations.len() as u32 - 1);
             self.copy.insert(*rel, copy);
-            let name = original.name.clone();
-            let x = vars(&original.columns).join(", ");
-            let go = self.names.go.clone();
-            let rules = |out: &str| {
-                format!(
-                    "{out}(__n, {x}) <= {go}(__n), new {name}({x});\n{out}(0, {x}) <= start(_), {name}({x});\n"
-                )
-            };
-            self.bring(&original, &name, rules);
+            self.bring("copied", *rel, copy);
         }
         for rel in &self.d.seen {
             let original = self.p.relation(*rel).clone();
@@ -323,83 +277,23 @@ impl<'d> Builder<'d> {
     /// Events of a decision go out with it: called when inputs that wait have their stand-ins.
     fn send_seen(&mut self) {
         for rel in &self.d.seen {
-            let original = self.p.relation(*rel).clone();
-            let from = self.out.relation(self.decided.get(rel).copied().unwrap_or(*rel)).name.clone();
-            let x = vars(&original.columns).join(", ");
-            let go = self.names.go.clone();
-            let seen = self.out.relation(self.copy[rel]).name.clone();
-            self.bring(&original, &seen, |out: &str| format!("{out}(__n, {x}) <= {go}(__n), {from}({x});\n"));
+            self.bring("seen", self.decided.get(rel).copied().unwrap_or(*rel), self.copy[rel]);
         }
-        let n = &self.names;
-        let number = |i: usize| format!(", __c{i}");
-        let counts: String = (0..self.kinds.len()).map(number).collect();
-        let columns: String = (0..self.kinds.len()).map(|i| format!(", c{i}: u64")).collect();
-        let sent = |at: &str| -> String {
-            self.kinds.iter().map(|(out, _)| format!(", {out}[{at}].unwrap_or(0)")).collect()
-        };
-        let whole: Vec<String> = self
-            .kinds
-            .iter()
-            .enumerate()
-            .map(|(i, (_, have))| format!("{have}[__n].unwrap_or(0) == __c{i}"))
-            .collect();
-        let whole = if whole.is_empty() { String::new() } else { format!(", if {}", whole.join(" && ")) };
-        let rest = if self.kinds.is_empty() { "" } else { ", .." };
-        let _ = writeln!(
-            self.messages,
-            "/// A step was decided; so many rows of each kind come with it.\nmessage {}(number: u64{columns}) to {} routed to all, once;",
-            n.apply, n.role
-        );
-        let _ = write!(
-            self.at_sequencer,
-            "{apply}(__n{}) @ me <~ {go}(__n);\n{apply}(0{}) @ me <~ start(_);\n",
-            sent("__n"),
-            sent("0"),
-            apply = n.apply,
-            go = n.go,
-        );
-        let _ = write!(
-            self.at_partitions,
-            "table {a}_rows(number: u64{columns});\n{a}_rows(__n{counts}) <= {apply}(__n{counts});\n\
-             view whole_{a}(number: u64);\nwhole_{a}(__n) <= {a}_rows(__n{counts}){whole};\n\
-             {a}(__n) <= new whole_{a}(__n);\n{a}_rows(__n{rest}) <- {a}(__n);\n",
-            a = n.applied,
-            apply = n.apply,
-        );
     }
 
-    /// Rows of one kind that a step brings: gathered and counted at the sequencer, kept at the partitions until the
-    /// step is whole.
-    fn bring(&mut self, original: &Relation, into: &str, gather: impl Fn(&str) -> String) {
-        let (x, columns) = (vars(&original.columns).join(", "), declared(&original.columns));
-        let message = self.free.declare(&format!("{}_{}", self.names.sequencer, original.name));
-        let out = self.free.declare(&format!("{}_out", original.name));
-        let outs = self.free.declare(&format!("{}_sent", original.name));
-        let kept = self.free.declare(&format!("{}_in", original.name));
-        let have = self.free.declare(&format!("{}_here", original.name));
-        let n = &self.names;
-        let _ = writeln!(
-            self.messages,
-            "message {message}({number}: u64, {columns}) to {} routed to all, once;",
-            n.role,
-            number = n.number
-        );
-        let _ = write!(
-            self.at_sequencer,
-            "event {out}({number}: u64, {columns});\n{}event {outs}(step_number: u64 => rows: u64);\n\
-             {outs}(__n, count()) <= {out}(__n, {x});\n{message}(__n, {x}) @ me <~ {out}(__n, {x});\n",
-            gather(&out),
-            number = n.number,
-        );
-        let _ = write!(
-            self.at_partitions,
-            "table {kept}({number}: u64, {columns});\n{kept}(__n, {x}) <= {message}(__n, {x});\n\
-             view {have}(step_number: u64 => rows: u64);\n{have}(__n, count()) <= {kept}(__n, {x});\n\
-             {into}({x}) <= {a}(__n), {kept}(__n, {x});\n{kept}(__n, ..) <- {a}(__n);\n",
-            a = n.applied,
-            number = n.number,
-        );
-        self.kinds.push((outs, have));
+    /// Rows of one kind that a step brings; the module `which` picks them.
+    fn bring(&mut self, which: &str, from: RelId, into: RelId) {
+        let row = row(&self.out.relation(from).columns);
+        let [from, into] = [from, into].map(|rel| &self.out.relation(rel).name);
+        let called = self.free.stem(&format!("{into}_step"));
+        let [out, sent, here] =
+            ["out", "sent", "here"].map(|name| self.free.fresh(&format!("{into}_{name}")));
+        let Names { role, sequencer, go, applied, .. } = &self.names;
+        self.uses.push(format!("{which}({sequencer}, {from}, {row}, {out}, {go}) as {out}"));
+        self.uses.push(format!(
+            "bring({sequencer}, {role}, {row}, {out}, {into}, {sent}, {here}, {applied}) as {called}"
+        ));
+        self.rows.push([sent, here]);
     }
 
     fn push(&mut self, role: RoleId, head: Head, body: Vec<Literal>) {
@@ -412,22 +306,12 @@ impl<'d> Builder<'d> {
         for rel in self.d.stepped.clone() {
             let original = self.p.relation(rel).clone();
             let name = &original.name;
-            let waits = self.free.declare(&format!("{name}_waits"));
-            let now = self.free.declare(&format!("{name}_now"));
+            let now = self.free.stem(&format!("{name}_now"));
             let event = self.relation(&original, now.clone(), self.new, RelationKind::Event);
             self.decided.insert(rel, event);
-            let (x, n) = (vars(&original.columns).join(", "), &self.names);
-            let any = vec!["_"; original.columns.len()].join(", ");
-            let _ = write!(
-                self.at_sequencer,
-                "table {waits}({columns});\n{waits}({x}) <= {name}({x});\n\
-                 call_{step}(__n) <= {waits}({any}), {step}(__n), !{asked}(_);\n\
-                 on {go}(_), {waits}({x}) {{ {now}({x}) <=; {waits}({x}) <-; }}\n",
-                columns = declared(&original.columns),
-                step = n.step,
-                asked = n.asked,
-                go = n.go,
-            );
+            let (row, Names { sequencer, wanted, idle, go, .. }) = (row(&original.columns), &self.names);
+            self.uses
+                .push(format!("stepped({sequencer}, {name}, {row}, {now}, {wanted}, {idle}, {go}) as {now}"));
         }
         let own: Vec<RelId> = (0..self.p.relations.len() as u32).map(RelId).collect();
         for rel in own {
@@ -443,31 +327,20 @@ impl<'d> Builder<'d> {
                 continue;
             }
             let name = &original.name;
-            // A timer that fires while its partition is frozen fires again.
-            let late = (!timer).then(|| self.free.declare(&format!("{name}_late")));
-            let now = self.free.declare(&format!("{name}_now"));
+            let now = self.free.stem(&format!("{name}_now"));
             let event = self.relation(&original, now.clone(), self.role, RelationKind::Event);
             self.released.insert(rel, event);
-            let (x, Names { frozen_at, thawed, thaw, .. }) =
-                (vars(&original.columns).join(", "), &self.names);
-            let comes = format!("{name}({x}), old {frozen_at}(__f), old {thawed}(__t)");
-            let taken = format!("{now}({x}) <= {comes}, if __t > __f;\n");
-            self.at_partitions += &match late {
-                None => taken,
-                Some(late) => format!(
-                    "table {late}({columns});\n{taken}{late}({x}) <= {comes}, if __t <= __f;\n\
-                     on {thaw}(__f, _), {frozen_at}(__f), {late}({x}) {{ {now}({x}) <+; {late}({x}) <-; }}\n",
-                    columns = declared(&original.columns),
-                ),
-            };
+            let (row, Names { role, frozen_at, thawed, thaw, .. }) = (row(&original.columns), &self.names);
+            let arguments = format!("{role}, {name}, {row}, {now}, {frozen_at}, {thawed}");
+            self.uses.push(format!("gate({arguments}) as {now}_gate"));
+            if !timer {
+                self.uses.push(format!("keep({arguments}, {thaw}) as {now}"));
+            }
         }
     }
 
     /// Rules go where they run and read what is there.
     fn rules(&mut self) {
-        for mark in [self.names.frozen_at.clone(), self.names.thawed.clone()] {
-            self.number(mark, self.role, RelationKind::Var(None));
-        }
         let number = &self.names.number;
         let name = Tokens::name(number).0;
         let positive = Expr { tokens: Tokens(quote!(#name > 0)), var: None, ..variable(number) };
@@ -519,120 +392,58 @@ impl<'d> Builder<'d> {
         }
     }
 
-    /// A relation with the number of a step, that rules of the IR read.
-    fn number(&mut self, name: String, role: RoleId, kind: RelationKind) -> RelId {
+    /// An event with the number of a step, that rules of the IR read.
+    fn number(&mut self, name: String, role: RoleId) -> RelId {
         let mut like = self.p.relation(self.p.role(self.role).start).clone();
         like.columns[0].name = "number".into();
-        let var = matches!(kind, RelationKind::Var(_));
-        let rel = self.relation(&like, name, role, kind);
-        let relation = &mut self.out.relations[rel.index()];
-        if var {
-            relation.key = Some(0);
-            relation.columns[0].lattice = Some(anabranch_dsl::ir::Lattice::Max);
-        }
-        rel
+        self.relation(&like, name, role, RelationKind::Event)
     }
 
     /// Parts of aggregates, and what is sent when they are together.
     fn sealing(&mut self) {
-        let seq = self.names.sequencer.clone();
-        let applied = self.names.applied.clone();
-        // For each kind of part: its count at the partition, and how many the sequencer has.
-        let mut counts: Vec<(String, String)> = Vec::new();
         let mut totals: BTreeMap<RelId, RelId> = BTreeMap::new();
         for rel in self.d.parts.clone() {
-            let original = self.p.relation(rel).clone();
-            let head =
-                self.p.rules.iter().find(|r| super::divide::local_head(r) == Some(rel)).map(|r| &r.head);
-            let function = head
-                .map(aggregates_of)
-                .and_then(|a| a.first().map(|a| a.function))
-                .unwrap_or(AggregateFn::Sum);
-            let aggregated = match head {
-                Some(Head::Now { args, .. } | Head::Next { args, .. }) => {
-                    args.iter().position(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_))))
-                }
-                _ => None,
-            };
-            let merge = match function {
-                AggregateFn::Min => "min",
-                AggregateFn::Max => "max",
-                _ => "sum",
-            };
-            let name = &original.name;
-            let part = self.free.declare(&format!("{seq}_{name}"));
-            let kept = self.free.declare(&format!("{name}_parts"));
-            let total = self.free.declare(&format!("{name}_total"));
-            let (x, columns) = (vars(&original.columns), declared(&original.columns));
-            let (number, part_of) = (self.names.number.clone(), self.names.part_of.clone());
-            let all = x.join(", ");
-            let head: Vec<String> = x
-                .iter()
-                .enumerate()
-                .map(|(i, x)| if Some(i) == aggregated { format!("{merge}({x})") } else { x.clone() })
-                .collect();
-            let sent = self.free.declare(&format!("{name}_sent"));
-            let here = self.free.declare(&format!("{name}_here"));
-            let _ = writeln!(
-                self.messages,
-                "message {part}({number}: u64, {part_of}: u64, {columns}) to {seq}, once;"
-            );
-            let _ = write!(
-                self.at_partitions,
-                "{part}(__n, partition, {all}) @ me <~ {applied}(__n), {name}({all});\n\
-                 event {sent}(number: u64 => rows: u64);\n{sent}(__n, count()) <= {applied}(__n), {name}({all});\n",
-            );
-            let _ = write!(
-                self.at_sequencer,
-                "table {kept}({number}: u64, {part_of}: u64, {columns});\n{kept}(__n, __i, {all}) <= {part}(__n, __i, {all});\n\
-                 {kept}(__n, ..) <- {c}(__n);\n\
-                 view {here}(number: u64, part_of: u64 => rows: u64);\n{here}(__n, __i, count()) <= {kept}(__n, __i, {all});\n\
-                 {total}(__n, {}) <= {kept}(__n, _, {all});\n",
-                head.join(", "),
-                c = self.names.complete,
-            );
-            counts.push((sent, here));
-            let mut like = original.clone();
-            let number = Column {
-                name: self.names.number.clone(),
-                ty: Tokens::name("u64"),
-                lattice: None,
-                first: None,
-                place: like.place,
-            };
-            like.columns.insert(0, number);
-            let stand_in = self.relation(&like, total, self.new, RelationKind::View);
-            self.out.relations[stand_in.index()].key = original.key.map(|k| k + 1);
-            totals.insert(rel, stand_in);
+            let mut like = self.p.relation(rel).clone();
+            let (name, row, place) = (like.name.clone(), row(&like.columns), like.place);
+            let called = self.free.stem(&format!("{name}_part"));
+            let [kept, total, sent, here] =
+                ["parts", "total", "sent", "here"].map(|what| self.free.fresh(&format!("{name}_{what}")));
+            let Names { role, sequencer, applied, complete, .. } = &self.names;
+            self.uses.push(format!(
+                "gather({sequencer}, {role}, {name}, {row}, {kept}, {sent}, {here}, {applied}, {complete}) as {called}"
+            ));
+            self.parts.push([sent, here]);
+
+            let mut vars = self.free.columns(&like.columns);
+            vars.insert(0, self.names.number.clone());
+            like.columns.insert(0, counting(&self.names.number, place));
+            let total = self.relation(&like, total, self.new, RelationKind::View);
+            self.out.relations[total.index()].key = like.key.map(|k| k + 1);
+            like.columns.insert(1, counting(&self.names.part_of, place));
+            let kept = self.relation(&like, kept, self.new, RelationKind::Table);
+            let mut patterns: Vec<Pattern> = vars.iter().map(|name| bind(name)).collect();
+            patterns.insert(1, Pattern::Wild(place));
+            let mut args: Vec<Expr> = vars.iter().map(|name| variable(name)).collect();
+            if let Some((at, function)) = self.merged(rel) {
+                let merge = Aggregate { function, args: vec![args[at + 1].clone()], over: Vec::new(), place };
+                let holes = vec![Hole::Aggregate(merge)];
+                args[at + 1] = Expr { tokens: Tokens::name("__hole0"), holes, ..Expr::me(place) };
+            }
+            self.push(self.new, Head::Now { rel: total, args }, vec![atom(kept, Version::Now, patterns)]);
+            totals.insert(rel, total);
         }
         self.sealed_rules(&totals);
-        let n = &self.names;
-        let list: String = (0..counts.len()).map(|i| format!(", __c{i}")).collect();
-        let columns: String = (0..counts.len()).map(|i| format!(", c{i}: u64")).collect();
-        let sent: String = counts.iter().map(|(sent, _)| format!(", {sent}[__n].unwrap_or(0)")).collect();
-        let full: Vec<String> = counts
-            .iter()
-            .enumerate()
-            .map(|(i, (_, here))| format!("{here}[__n, __i].unwrap_or(0) == __c{i}"))
-            .collect();
-        let full = if full.is_empty() { String::new() } else { format!(", if {}", full.join(" && ")) };
-        let _ = writeln!(
-            self.messages,
-            "/// A partition has applied a step; so many parts of each kind come with it.\nmessage {}(number: u64, by: u64{columns}) to {seq}, once;",
-            n.done
-        );
-        let _ = writeln!(self.at_partitions, "{}(__n, partition{sent}) @ me <~ {applied}(__n);", n.done);
-        let _ = write!(
-            self.at_sequencer,
-            "table {c}_parts(number: u64, by: u64{columns});\n{c}_parts(__n, __i{list}) <= {done}(__n, __i{list});\n\
-             view full_{c}(number: u64, by: u64);\nfull_{c}(__n, __i) <= {c}_parts(__n, __i{list}){full};\n\
-             view {c}_count(number: u64 => partitions: u64);\n{c}_count(__n, count(__i)) <= full_{c}(__n, __i);\n\
-             view all_{c}(number: u64);\nall_{c}(__n) <= {c}_count(__n, __k), if __k == {role}.partitions();\n\
-             {c}(__n) <= new all_{c}(__n);\n{c}_parts(__n, ..) <- {c}(__n);\n",
-            c = n.complete,
-            done = n.done,
-            role = n.role,
-        );
+    }
+
+    /// Which column of a relation is aggregated, and by what its parts are put together.
+    fn merged(&self, rel: RelId) -> Option<(usize, AggregateFn)> {
+        let head = &self.p.rules.iter().find(|r| super::divide::local_head(r) == Some(rel))?.head;
+        let (Head::Now { args, .. } | Head::Next { args, .. }) = head else { return None };
+        let at = args.iter().position(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_))))?;
+        match aggregates_of(head).first()?.function {
+            extreme @ (AggregateFn::Min | AggregateFn::Max) => Some((at, extreme)),
+            _ => Some((at, AggregateFn::Sum)),
+        }
     }
 
     /// Each in two: what it binds at the decision is kept, and sent with the whole.
@@ -685,14 +496,7 @@ impl<'d> Builder<'d> {
                 }
             }
             let mut like = self.p.relation(self.p.role(self.role).start).clone();
-            let number = Column {
-                name: self.names.number.clone(),
-                ty: Tokens::name("u64"),
-                lattice: None,
-                first: None,
-                place: like.place,
-            };
-            like.columns = std::iter::once(number)
+            like.columns = std::iter::once(counting(&self.names.number, like.place))
                 .chain(columns.into_iter().map(|c| Column { lattice: None, first: None, ..c }))
                 .collect();
             let table = self.relation(&like, due, self.new, RelationKind::Table);

@@ -79,10 +79,10 @@ fn acceptors_by_slot() {
     let parts = [
         "message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor routed by slot;",
         "message adopt(ballot: Ballot, floor: u64) to order;",
-        "message order_raised(step_number: u64, b: Ballot) to acceptor routed to all, once;",
+        "message raised_seen_step_rows(number: u64, b: Ballot) to acceptor routed to all, once;",
         "durable var promised(ballot: Max<Ballot>);",
-        "reports_total(n, x0, sum(x1)) <= reports_parts(n, _, x0, x1);",
-        "raised_out(n, x0) <= decide(n), raised(x0);",
+        "reports_total(step_number, b, sum(count_2)) <= reports_parts(step_number, _, b, count_2);",
+        "raised_seen_out(n, b) <= decide(n), raised(b);",
         "lost(unique()) <= replaced();",
     ];
     judge(&p, "acceptor", "slot", Ok(&parts));
@@ -205,8 +205,8 @@ fn outputs_tell_the_key_or_are_sealed() {
             "{RAISE} event all(b => {head}) <= raise(b), kv(k, v); told_all(b, all[b].unwrap_or(0)) @ p <~ raise(b), peer(p);"
         )
     };
-    check(&node(&sum("count(k)")), "k", Ok(&["all_total(n, x0, sum(x1))"]));
-    check(&node(&sum("max(v)")), "k", Ok(&["all_total(n, x0, max(x1))"]));
+    check(&node(&sum("count(k)")), "k", Ok(&["all_total(step_number, b, sum(count_2))"]));
+    check(&node(&sum("max(v)")), "k", Ok(&["all_total(step_number, b, max(max_2))"]));
     check(&node(&sum("count(v)")), "k", Err(("sealing.aggregate", "count(v)")));
     check(&node(&sum("first_gap(v)")), "k", Err(("sealing.aggregate", "first_gap(v)")));
     // Without the key an event is one row, and may be in each partition.
@@ -251,7 +251,7 @@ fn timers_and_the_rest() {
     check(
         &node(&every),
         "k",
-        Ok(&["again_now(x0) <= again(x0), old frozen_at(f),", "<~ again_now(k), top(t)"]),
+        Ok(&["again_now(k) <= again(k), old frozen_at(f),", "<~ again_now(k), top(t)"]),
     );
     // While a step is applied, the timer has not fired.
     let unless = format!("{every} kv(k, v) <- raise(_), kv(k, v), !again(k);");
@@ -354,5 +354,5 @@ fn generated_names_capture_nothing() {
     let p = parse(&text);
     let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|r| panic!("{}", r.diagnostic));
     let whole = anabranch_dsl::print::print(&done.protocol);
-    assert!(whole.contains("x1_2") && whole.contains("n_2") && !whole.contains("(x1"), "{whole}");
+    assert!(whole.contains("(n_2") && !whole.contains("(n)") && !whole.contains("(x1"), "{whole}");
 }

@@ -13,6 +13,7 @@ use super::cursor::{flatten, is_punct, is_word};
 use super::rules::docs_of;
 use super::statements::statements;
 use crate::diag::Diagnostic;
+use crate::ir::Protocol;
 use declared::{Module, Origin, named};
 use filling::{Filling, declared, relations, said};
 use proc_macro2::{Delimiter, Group, Ident, Literal, Punct, Spacing, Span, TokenStream, TokenTree};
@@ -25,7 +26,12 @@ pub const LIBRARY: &[(&str, &str)] = &[
     ("deliver", include_str!("../../../library/deliver.anabranch")),
     ("election", include_str!("../../../library/election.anabranch")),
     ("failure_detector", include_str!("../../../library/failure_detector.anabranch")),
+    ("gossip", include_str!("../../../library/gossip.anabranch")),
+    ("pick", include_str!("../../../library/pick.anabranch")),
     ("quorum", include_str!("../../../library/quorum.anabranch")),
+    ("sessions", include_str!("../../../library/sessions.anabranch")),
+    ("transactions", include_str!("../../../library/transactions.anabranch")),
+    ("turns", include_str!("../../../library/turns.anabranch")),
 ];
 
 /// One use of a module, by which a mistake is reported with the places of both.
@@ -103,6 +109,24 @@ pub(super) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
                 d.primary.1 = format!("it stands for `{param}` in `module {}`", u.name);
             }
         }
+    }
+}
+
+/// A module does not know whether its roles are partitioned: what it says of routing counts where they are.
+pub(super) fn unroute(used: &[Used], p: &mut Protocol) {
+    let mut changed = false;
+    for relation in p.relations.iter_mut().filter(|r| r.routing.is_some()) {
+        let whole = relation.role.is_some_and(|role| !p.roles[role.index()].partitioned);
+        let place = relation.place.0;
+        let of = |u: &Used| {
+            within(place, u.body.unwrap_or(u.at)) || u.arguments.iter().any(|(at, _)| within(place, *at))
+        };
+        if whole && used.iter().any(of) {
+            (relation.routing, changed) = (None, true);
+        }
+    }
+    if changed {
+        crate::resolve::number_leaves(p);
     }
 }
 
@@ -322,7 +346,8 @@ impl Expander<'_> {
             );
             return Vec::new();
         }
-        if let Err(error) = named(called) {
+        // It only stands in front of other names, so it may be a word of the language.
+        if let (Err(error), true) = (named(called), called.to_string().starts_with("r#")) {
             self.errors.push(error);
             return Vec::new();
         }
