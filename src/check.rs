@@ -4,6 +4,8 @@ use crate::args::{Check, Format};
 use crate::exit::{Exit, Result};
 use crate::source;
 use anabranch_dsl::diag::{Diagnostic, Severity};
+use anabranch_dsl::ir::Protocol;
+use anabranch_dsl::plan::cost::Costly;
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 use proc_macro2::Span;
@@ -14,7 +16,7 @@ use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &Check) -> Result {
-    let (mut errors, mut warnings, mut protocols) = (0, 0, 0);
+    let (mut errors, mut warnings, mut notes, mut protocols) = (0, 0, 0, 0);
     for file in &args.files {
         let text = source::read(file)?;
         let found = diagnose(file, &text);
@@ -31,19 +33,40 @@ pub fn run(args: &Check) -> Result {
                 Format::Json => println!("{}", to_json(file, &text, report)),
             }
         }
+        for costly in found.checked.iter().flat_map(anabranch_dsl::plan::cost::costly) {
+            notes += 1;
+            note(file, &text, &costly, args.format);
+        }
         if found.protocols == 0 && found.reports.is_empty() && args.format == Format::Text {
             eprintln!("warning: {} holds no `protocol!` block\n", file.display());
         }
     }
     if args.format == Format::Text {
+        let notes = match notes {
+            0 => String::new(),
+            n => format!(", {} on cost (no matter where tables are small or events rare)", count(n, "note")),
+        };
         eprintln!(
-            "{}, {}, {}",
+            "{}, {}, {}{notes}",
             count(protocols, "protocol"),
             count(errors, "error"),
             count(warnings, "warning")
         );
     }
     Ok(if errors > 0 { Exit::Violation } else { Exit::Ok })
+}
+
+/// Says, in few lines, that a rule's work can exceed what changed.
+fn note(file: &Path, text: &str, costly: &Costly, format: Format) {
+    let Costly { place, what, order, help } = costly;
+    if format == Format::Json {
+        let mut json =
+            diagnostic_json(file, text, &Diagnostic::warning("cost", place.0, what).here(order).help(help));
+        json["severity"] = "note".into();
+        return println!("{json}");
+    }
+    let order = if order.is_empty() { String::new() } else { format!("\n  order: {order}") };
+    eprintln!("note[cost]: {what}\n  --> {}:{place:?}{order}\n  help: {help}\n", file.display());
 }
 
 fn count(n: usize, what: &str) -> String {
@@ -54,6 +77,8 @@ fn count(n: usize, what: &str) -> String {
 pub(crate) struct Found {
     pub protocols: usize,
     pub reports: Vec<Report>,
+    /// Those without errors.
+    pub checked: Vec<Protocol>,
 }
 
 /// A diagnostic with places in bytes, since spans do not outlive their file.
@@ -69,7 +94,11 @@ pub(crate) struct Report {
 pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
     let outcomes = source::protocols(file, text);
     let reports = outcomes.iter().flat_map(|o| &o.diagnostics).map(|d| report(text, d)).collect();
-    Found { protocols: outcomes.len(), reports }
+    Found {
+        protocols: outcomes.len(),
+        reports,
+        checked: outcomes.into_iter().filter_map(|o| o.protocol).collect(),
+    }
 }
 
 fn report(text: &str, diagnostic: &Diagnostic) -> Report {

@@ -49,6 +49,7 @@
 //!
 //! Omitted: log records and wire formats (the code generator knows tables and messages from the IR).
 
+pub mod cost;
 pub mod display;
 pub mod facts;
 pub mod lower;

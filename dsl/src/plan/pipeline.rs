@@ -118,6 +118,8 @@ pub struct Access {
     /// One match is enough: the rest cannot make a difference to the heads (nothing is bound, and heads
     /// are sets).
     pub once: bool,
+    /// The atom, if a rule has it.
+    pub place: ir::Place,
 }
 
 /// Which rows of a relation an access sees.

@@ -229,6 +229,7 @@ impl Builder<'_> {
             );
             self.rules.push(scope.rule(Some(id), Emit::Contribute { rel: hidden, group, args, binding }));
             second.body.push(Lit::Atom(Atom {
+                place: Default::default(),
                 rel: hidden,
                 version: Version::Now,
                 negated: false,

@@ -50,7 +50,13 @@ impl Builder<'_> {
             false => Pat::Wild,
         });
         let cols = cols.collect();
-        scope.body.push(Lit::Atom(Atom { rel, version: Version::Now, negated: false, cols }));
+        scope.body.push(Lit::Atom(Atom {
+            rel,
+            version: Version::Now,
+            negated: false,
+            cols,
+            place: Default::default(),
+        }));
         let args = slots.into_iter().map(PExpr::Var).collect();
         self.rules.push(scope.rule(None, Emit::Row { rel: view, args }));
         view
@@ -97,7 +103,13 @@ impl Builder<'_> {
                 _ => None,
             };
         }
-        scope.body.push(Lit::Atom(Atom { rel: view, version: Version::New, negated: false, cols }));
+        scope.body.push(Lit::Atom(Atom {
+            rel: view,
+            version: Version::New,
+            negated: false,
+            cols,
+            place: Default::default(),
+        }));
         for (literal, _) in again {
             self.literals(scope, std::slice::from_ref(literal));
         }
@@ -143,7 +155,13 @@ impl Builder<'_> {
             cols.push(Pat::Var(slot));
             scope.route = Some(slot);
         }
-        scope.body.push(Lit::Atom(Atom { rel: prefix.rel, version: Version::Now, negated: false, cols }));
+        scope.body.push(Lit::Atom(Atom {
+            rel: prefix.rel,
+            version: Version::Now,
+            negated: false,
+            cols,
+            place: Default::default(),
+        }));
         scope
     }
 

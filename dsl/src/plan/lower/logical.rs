@@ -59,6 +59,8 @@ pub struct Atom {
     pub negated: bool,
     /// One per column.
     pub cols: Vec<Pat>,
+    /// Where it stands, if a rule has it.
+    pub place: ir::Place,
 }
 
 /// A pattern over variables.

@@ -203,7 +203,7 @@ impl Planner<'_, '_> {
             };
         let exclude_start = self.purpose == Purpose::Delta
             && self.start.is_some_and(|(start, rel)| rel == atom.rel && at > start);
-        Access { rel: atom.rel, version, index, cols, exclude_start, unique, once }
+        Access { rel: atom.rel, version, index, cols, exclude_start, unique, once, place: atom.place }
     }
 
     /// Smaller is earlier: class, then minus the number of known columns.

@@ -187,7 +187,7 @@ impl Builder<'_> {
             first = Some(std::mem::replace(&mut cols[0], Pat::Var(slot))).filter(|p| !matches!(p, Pat::Wild));
             scope.route = Some(slot);
         }
-        scope.body.push(Lit::Atom(Atom { rel, version, negated: atom.negated, cols }));
+        scope.body.push(Lit::Atom(Atom { rel, version, negated: atom.negated, cols, place: atom.place }));
         if let (Some(pattern), Some(slot)) = (first, scope.route) {
             scope.body.push(Lit::Let(pattern, PExpr::Var(slot)));
         }

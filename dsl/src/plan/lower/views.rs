@@ -95,7 +95,7 @@ pub fn expand(b: &Builder<'_>, rule: &Rule) -> Vec<Vec<Lit>> {
         let width = b.at(*rel).columns.len();
         let atom = |negated: bool, rest: Vec<Pat>| {
             let cols = key.iter().cloned().chain(rest).collect();
-            Lit::Atom(Atom { rel: *rel, version: Version::Now, negated, cols })
+            Lit::Atom(Atom { rel: *rel, version: Version::Now, negated, cols, place: Default::default() })
         };
         let found: Vec<Pat> = values.iter().map(|s| Pat::Var(*s)).collect();
         let missing = vec![Pat::Wild; width - key.len()];
