@@ -131,6 +131,30 @@ fn one_sick_node_does_not_stop_the_others() {
     }
 }
 
+/// The proposers do not hear each other for three seconds, and both reach the acceptors.
+#[test]
+fn a_proposer_that_is_cut_off_deposes_nobody() {
+    use anabranch_verifier::trace::What;
+    let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
+    let tester = Tester::new(shipped, Layout::of(&[2, 3, 1]), Default::default()).unwrap();
+    let workload = Workload::of(shipped, tester.layout.clone(), commands());
+    let shape = Shape { clients: 2, requests: 10, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload, 1);
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 800_000);
+    plan.vary.uneven = false;
+    let what =
+        FaultKind::Partition { from: vec![0], to: vec![1], both: true, broken: false, for_us: 3_000_000 };
+    (plan.faults, plan.calm_us) = (vec![Fault { at_us: 1_000_000, what }], 4_000_000);
+    let (outcome, trace) = tester.replay(&plan);
+    assert_eq!(outcome.violation, None);
+    let sent = |name: &str| {
+        let since = trace.steps.iter().filter(|step| step.time_us > 1_000_000);
+        since.filter(|step| matches!(&step.what, What::Send { fact, .. } if fact.relation == name)).count()
+    };
+    assert!(sent("canvass") > 0, "one misses the leader");
+    assert_eq!(sent("phase1a"), 0, "and does not stand");
+}
+
 /// Of acceptors, or no replica. The other proposer still hears the leader, and reaches all.
 #[test]
 fn a_leader_that_reaches_no_majority_gives_way() {

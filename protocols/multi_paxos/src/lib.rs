@@ -15,6 +15,9 @@
 //! **Answers do not wait for the replica's disk.** What it answers is chosen, so a majority of acceptors has it on theirs; and these keep it until
 //! a majority of replicas has executed it durably. A replica that forgets an answer comes to the same one again.
 //!
+//! **Before an election** a proposer asks the acceptors whether they still hear the leader (the pre-vote of Ongaro: *Consensus: bridging theory and
+//! practice*, 2014, 9.6). That only decides when a ballot begins, so safety does not rest on it.
+//!
 //! # Members
 //! Not every seat of a deployment decides, but the *members*: some acceptors and some replicas. The log says who: a change is a value
 //! in it. It names the members that it changes, and of several that name the same ones the first counts. `from`, the slot behind it, tells the
@@ -135,6 +138,7 @@ anabranch::protocol! {
     param fewest: u64 = 2;                          // members of each role that must stay: one lets none in that was replaced
     type Members = (u64, Vec<acceptor>, Vec<replica>); // the slot from which on they decide, and who
     type Ballot = (u64, u64, proposer, u64);        // its members' slot, a round (0 is nobody's), whose, its members' majority
+    type Beat = (Ballot, u64);
     type Image = (replica, u64, u64);               // whose, the slot that it leads to, its length
     type Value = Result<(Req, Command), Option<Members>>; // Err(None) fills a hole; a change has the slot of those before
 
@@ -150,6 +154,9 @@ anabranch::protocol! {
     message stale(ballot: Ballot, slot: u64) to proposer;
     message outbid(ballot: Ballot) to proposer;
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
+    message alive(beat: Beat) to acceptor;
+    message canvass(by: proposer, since: Beat) to acceptor;
+    message vacant(since: Beat, by: acceptor) to proposer;
     message chosen(slot: u64, value: Value) to replica;
     message progress(by: replica, upto: u64) to replica;
     message pace(by: replica, upto: u64, members: Members) to proposer;
@@ -179,6 +186,14 @@ anabranch::protocol! {
         bid(b) <= adopt(b, _);                       // for those whom phase 1 missed
         promised(b) <= bid(b), !absent(_);
         outbid(top) @ b.2 <~ bid(b), promised(top), if b < top;
+
+        // To a proposer that hears no leader it passes on a later heartbeat, or says that there was none.
+        var witnessed(beat: Max<Beat>);
+        witnessed(beat) <= alive(beat);
+        on canvass(p, since), witnessed(beat) {
+            heartbeat(beat.0, beat.1) @ p <~ if beat > since;
+            vacant(since, me) @ p <~ if beat <= since, !absent(_);
+        }
 
         // Each vote travels by itself; the count tells the proposer when it has them all. A ballot is promised once.
         event raised(b) <= phase1a(b), promised(b), old promised(p), if p < b;
@@ -224,11 +239,11 @@ anabranch::protocol! {
     at proposer {
         durable var top(ballot: Max<Ballot>);        // highest ballot heard of; never reuse one of ours
         var mine(ballot: Ballot) = Ballot::default(); // ours in this incarnation
-        var heard(beat: Max<(Ballot, u64)>);
+        var heard(beat: Max<Beat>);
         var beats(n: u64) = 0;
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
-        timer election(beat: (Ballot, u64)) every 250ms..3s jitter 100ms while follows(beat);
+        timer election(beat: Beat) every 250ms..3s jitter 100ms while follows(beat);
         timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
         timer pulse(b: Ballot) every 50ms while leading(b);
         view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
@@ -239,13 +254,27 @@ anabranch::protocol! {
         top(b) <= outbid(b);
         on pulse(b), beats(n) {
             heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
+            alive((b, n)) @ a <~ acceptor(a), if gave_way[] != Some(b);
             beats(n + 1) <+;
         }
         // Whoever was held up himself finds heartbeats waiting. Whoever knows of a ballot and has not heard its leader, as
         // after a restart, leaves him the time to reach him.
-        event stand(t) <= election(_), !heartbeat(..), old top(t);
+        event misses(beat) <= election(beat), !heartbeat(..);
+        misses((t, 0)) <= silence(t);
+        // He stands if a majority of acceptors misses the leader, too: so one that is cut off deposes nobody.
+        canvass(me, since) @ a <~ misses(since), members(m), for a in m.1;
+        table vacancies(since: Beat, by: acceptor);
+        vacancies(since, a) <= vacant(since, a);
+        vacancies(..) <- misses(_);
+        use module quorum(vacancies, acceptor, (since), deserted,
+                enough = members[].map_or(1, |now| majority(&now.1))) as canvassing;
+        event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
+        event stand(t) <= free(t, beat), if beat.0 == t;
         // Another one who does not get through may have tried again meanwhile: a round is left out for that.
-        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t;
+        timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
+        table unled(=> since: Beat);
+        unled(beat) <+ forlorn(beat);
         // Not for a replica without its state alone: ballots that follow each other would never be audited.
         stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
@@ -276,8 +305,10 @@ anabranch::protocol! {
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises, or proposers that do not hear each other outbid each other")) <=
-            doubts(b), !leading(b);
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+            leaderless(_);
+        view leaderless(b) <= doubts(b), !leading(b);
+        leaderless(beat.0) <= unled(beat), follows(beat);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, _, _);
 
@@ -455,8 +486,7 @@ anabranch::protocol! {
         }
         phase2a(b, slot, v) @ a <~ push(b, slot), open(b, slot, v), acceptor(a);
         accepts(b, slot, a) <= phase2b(b, slot, a), open(b, slot, _);
-        view backing(b, slot => count(a)) <= accepts(b, slot, a);
-        view won(b, slot) <= backing(b, slot, n), if n >= b.3;
+        use module quorum(accepts, acceptor, (b, slot), won, enough = b.3) as backing;
         on new won(b, slot), open(b, slot, v) {
             chosen(slot, v) @ r <~ replica(r);
             open(b, slot, _) <-;
@@ -614,9 +644,8 @@ anabranch::protocol! {
 
         table grants(id: Id, ballot: Ballot, upto: u64, by: acceptor);
         grants(id, b, n, a) <= confirmed(id, b, n, a), question(id);
-        view backing(id, b, n => count(a)) <= grants(id, b, n, a);
-        view granted(id, n) <= backing(id, b, n, k), if k >= b.3;
-        event named(id, min(n)) <= new granted(id, n);
+        use module quorum(grants, acceptor, (id, b, upto), granted, enough = b.3) as granting;
+        event named(id, min(n)) <= new granted(id, _, n);
         table due(id: Id => upto: u64);              // answered once this replica is there
         on named(id, n) {
             due(id, n) <+;

@@ -12,9 +12,9 @@
 //!    - durable: `mine` is lost in a crash, so the parts share fate
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot
-//!    - independent: the sequencer has `phase1a`, `remember`, `adopt`, `rejoin`, `confirm`, `promised`, `floor`,
-//!      `lost`, `back`, `alarm`, `recall`, `bid`, `raised`, `absent`, `rejoined`, `replaced`, and reads nothing
-//!      that lies in partitions
+//!    - independent: the sequencer has `phase1a`, `remember`, `adopt`, `alive`, `canvass`, `rejoin`, `confirm`,
+//!      `promised`, `floor`, `witnessed`, `lost`, `back`, `alarm`, `recall`, `bid`, `raised`, `absent`,
+//!      `rejoined`, `replaced`, and reads nothing that lies in partitions
 //!    - replicated: partitions read `promised`, `floor`, which only grows, and change nothing of it
 //!    - outputs: on `raised` each partition does what belongs to its rows; nothing of it is durable but
 //!      forgetting
@@ -69,6 +69,7 @@ anabranch::protocol! {
 
     type Members = (u64, Vec<acceptor>, Vec<replica>);
     type Ballot = (u64, u64, proposer, u64);
+    type Beat = (Ballot, u64);
     type Image = (replica, u64, u64);
     type Value = Result<(Req, Command), Option<Members>>;
 
@@ -84,6 +85,9 @@ anabranch::protocol! {
     message stale(ballot: Ballot, slot: u64) to proxy routed by slot;
     message outbid(ballot: Ballot) to proposer;
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
+    message alive(beat: Beat) to arbiter;
+    message canvass(by: proposer, since: Beat) to arbiter;
+    message vacant(since: Beat, by: acceptor) to proposer;
     message chosen(slot: u64, value: Value) to replica;
     message progress(by: replica, upto: u64) to replica;
     message pace(by: replica, upto: u64, members: Members) to proposer;
@@ -105,21 +109,21 @@ anabranch::protocol! {
     message propose_to_proxy(b: Ballot, slot: u64, v: Value) to proxy routed by slot, once;
     /// A step is to be decided: keep what comes.
     message arbiter_freeze(number: u64) to acceptor routed to all, once;
-    message arbiter_frozen(number: u64, by: u64) to arbiter, once;
-    message arbiter_thaw(number: u64, by: u64) to acceptor routed to by, once;
-    message arbiter_promised(step_number: u64, ballot: Ballot) to acceptor routed to all, once;
-    message arbiter_floor(step_number: u64, slot: u64) to acceptor routed to all, once;
-    message arbiter_raised(step_number: u64, b: Ballot) to acceptor routed to all, once;
-    /// A step was decided; so many rows of each kind come with it.
-    message arbiter_apply(number: u64, c0: u64, c1: u64, c2: u64) to acceptor routed to all, once;
-    message arbiter_reports(step_number: u64, part_of: u64, b: Ballot, count: u64) to arbiter, once;
-    /// A partition has applied a step; so many parts of each kind come with it.
-    message arbiter_done(number: u64, by: u64, c0: u64) to arbiter, once;
+    message arbiter_frozen(number: u64, part: u64) to arbiter, once;
+    /// A step was decided; so many rows come with it.
+    message arbiter_apply(number: u64, size: u64) to acceptor routed to all, once;
+    /// A partition has applied a step; so many parts come with it.
+    message arbiter_done(number: u64, part: u64, size: u64) to arbiter, once;
+    message arbiter_thaw(number: u64, part: u64) to acceptor routed to part, once;
+    message promised_step_rows(number: u64, ballot: Ballot) to acceptor routed to all, once;
+    message floor_step_rows(number: u64, slot: u64) to acceptor routed to all, once;
+    message raised_seen_step_rows(number: u64, b: Ballot) to acceptor routed to all, once;
+    message reports_part_rows(number: u64, part: u64, b: Ballot, count: u64) to arbiter, once;
 
     at proposer {
         durable var top(ballot: Max<Ballot>);
         var mine(ballot: Ballot) = Ballot::default();
-        var heard(beat: Max<(Ballot, u64)>);
+        var heard(beat: Max<Beat>);
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
         view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
@@ -128,9 +132,12 @@ anabranch::protocol! {
         top(b) <= outbid(b);
 
         var beats(n: u64) = 0;
-        timer election(beat: (Ballot, u64)) every 250ms..3s jitter 100ms while follows(beat);
+        timer election(beat: Beat) every 250ms..3s jitter 100ms while follows(beat);
         timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
         timer pulse(b: Ballot) every 50ms while leading(b);
+        table vacancies(since: Beat, by: acceptor);
+        timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
+        table unled(=> since: Beat);
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
         table past(ballot: Ballot, by: acceptor, slot: u64 => voted: Ballot, value: Value);
         table remembers(ballot: Ballot, round: u64, by: acceptor);
@@ -151,11 +158,22 @@ anabranch::protocol! {
         table gave_way(=> ballot: Ballot);
         on pulse(b), beats(n) {
             heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
+            alive((b, n)) @ a <~ acceptor(a), if gave_way[] != Some(b);
             beats(n + 1) <+;
         }
 
-        event stand(t) <= election(_), !heartbeat(..), old top(t);
-        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= silence(_), old top(t);
+        event misses(beat) <= election(beat), !heartbeat(..);
+        misses((t, 0)) <= silence(t);
+        canvass(me, since) @ a <~ misses(since), members(m), for a in m.1;
+        vacancies(since, a) <= vacant(since, a);
+        vacancies(..) <- misses(_);
+        view canvassing_voters(since => count(m)) <= vacancies(since, m);
+        view deserted(since) <= canvassing_voters(since, n),
+            if n >= members[].map_or(1, |now| majority(&now.1));
+        event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
+        event stand(t) <= free(t, beat), if beat.0 == t;
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t;
+        unled(beat) <+ forlorn(beat);
         stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
 
@@ -181,8 +199,10 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises, or proposers that do not hear each other outbid each other")) <=
-            doubts(b), !leading(b);
+        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+            leaderless(_);
+        view leaderless(b) <= doubts(b), !leading(b);
+        leaderless(beat.0) <= unled(beat), follows(beat);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),
@@ -369,57 +389,51 @@ anabranch::protocol! {
         var frozen_at(number: Max<u64>);
         frozen_at(n) <= arbiter_freeze(n);
         arbiter_frozen(n, partition) @ me <~ arbiter_freeze(n);
-        arbiter_thaw(n, partition) @ me <~ applied_step(n);
 
+        table arbiter_coming(number: u64, size: u64);
+        arbiter_coming(n, k) <= arbiter_apply(n, k);
+
+        view arbiter_whole(number: u64);
         var thawed_to(number: Max<u64>);
+        table promised_step_kept(number: u64, ballot: Ballot);
+        view promised_here(number: u64 => size: u64);
+        table floor_step_kept(number: u64, slot: u64);
+        view floor_here(number: u64 => size: u64);
+        table phase2a_now_late(ballot: Ballot, slot: u64, value: Value);
+        table raised_seen_step_kept(number: u64, b: Ballot);
+        view raised_seen_here(number: u64 => size: u64);
+        arbiter_whole(n) <= arbiter_coming(n, k),
+            if (promised_here[n].unwrap_or(0) + floor_here[n].unwrap_or(0) + raised_seen_here[n].unwrap_or(0)) == k;
+        applied_step(n) <= new arbiter_whole(n);
+        arbiter_coming(n, _) <- applied_step(n);
+
+        event reports_sent(number: u64 => size: u64);
+        arbiter_done(n, partition, reports_sent[n].unwrap_or(0)) @ me <~ applied_step(n);
+        arbiter_thaw(n, partition) @ me <~ applied_step(n);
         thawed_to(n + 1) <= arbiter_thaw(n, _);
-
-        table promised_in(step_number: u64, ballot: Ballot);
-        promised_in(n, x0) <= arbiter_promised(n, x0);
-
-        view promised_here(step_number: u64 => rows: u64);
-        promised_here(n, count()) <= promised_in(n, x0);
-        promised(x0) <= applied_step(n), promised_in(n, x0);
-        promised_in(n, _) <- applied_step(n);
-
-        table floor_in(step_number: u64, slot: u64);
-        floor_in(n, x0) <= arbiter_floor(n, x0);
-
-        view floor_here(step_number: u64 => rows: u64);
-        floor_here(n, count()) <= floor_in(n, x0);
-        floor(x0) <= applied_step(n), floor_in(n, x0);
-        floor_in(n, _) <- applied_step(n);
-        phase2a_now(x0, x1, x2) <= phase2a(x0, x1, x2), old frozen_at(f), old thawed_to(t), if t > f;
-
-        table phase2a_late(ballot: Ballot, slot: u64, value: Value);
-        phase2a_late(x0, x1, x2) <= phase2a(x0, x1, x2), old frozen_at(f), old thawed_to(t), if t <= f;
-        on arbiter_thaw(f, _), frozen_at(f), phase2a_late(x0, x1, x2) {
-            phase2a_now(x0, x1, x2) <+;
-            phase2a_late(x0, x1, x2) <-;
+        promised_step_kept(n, ballot) <= promised_step_rows(n, ballot);
+        promised_here(n, count()) <= promised_step_kept(n, ballot);
+        promised(ballot) <= applied_step(n), promised_step_kept(n, ballot);
+        promised_step_kept(n, _) <- applied_step(n);
+        floor_step_kept(n, slot) <= floor_step_rows(n, slot);
+        floor_here(n, count()) <= floor_step_kept(n, slot);
+        floor(slot) <= applied_step(n), floor_step_kept(n, slot);
+        floor_step_kept(n, _) <- applied_step(n);
+        phase2a_now(ballot, slot, value) <= phase2a(ballot, slot, value), old frozen_at(f), old thawed_to(t),
+            if t > f;
+        phase2a_now_late(ballot, slot, value) <= phase2a(ballot, slot, value), old frozen_at(f),
+            old thawed_to(t), if t <= f;
+        on arbiter_thaw(f, _), frozen_at(f), phase2a_now_late(ballot, slot, value) {
+            phase2a_now(ballot, slot, value) <+;
+            phase2a_now_late(ballot, slot, value) <-;
         }
 
-        table raised_in(step_number: u64, b: Ballot);
-        raised_in(n, x0) <= arbiter_raised(n, x0);
-
-        view raised_here(step_number: u64 => rows: u64);
-        raised_here(n, count()) <= raised_in(n, x0);
-        raised_seen(x0) <= applied_step(n), raised_in(n, x0);
-        raised_in(n, _) <- applied_step(n);
-
-        table applied_step_rows(number: u64, c0: u64, c1: u64, c2: u64);
-        applied_step_rows(n, c0, c1, c2) <= arbiter_apply(n, c0, c1, c2);
-
-        view whole_applied_step(number: u64);
-        whole_applied_step(n) <= applied_step_rows(n, c0, c1, c2),
-            if promised_here[n].unwrap_or(0) == c0 && floor_here[n].unwrap_or(0) == c1
-            && raised_here[n].unwrap_or(0) == c2;
-        applied_step(n) <= new whole_applied_step(n);
-        applied_step_rows(n, ..) <- applied_step(n);
-        arbiter_reports(n, partition, x0, x1) @ me <~ applied_step(n), reports(x0, x1);
-
-        event reports_sent(number: u64 => rows: u64);
-        reports_sent(n, count()) <= applied_step(n), reports(x0, x1);
-        arbiter_done(n, partition, reports_sent[n].unwrap_or(0)) @ me <~ applied_step(n);
+        raised_seen_step_kept(n, b) <= raised_seen_step_rows(n, b);
+        raised_seen_here(n, count()) <= raised_seen_step_kept(n, b);
+        raised_seen(b) <= applied_step(n), raised_seen_step_kept(n, b);
+        raised_seen_step_kept(n, _) <- applied_step(n);
+        reports_part_rows(n, partition, b, count) @ me <~ applied_step(n), reports(b, count);
+        reports_sent(n, count()) <= applied_step(n), reports(b, count);
     }
 
     at replica {
@@ -560,9 +574,9 @@ anabranch::protocol! {
 
         table grants(id: Id, ballot: Ballot, upto: u64, by: acceptor);
         grants(id, b, n, a) <= confirmed(id, b, n, a), question(id);
-        view backing(id, b, n => count(a)) <= grants(id, b, n, a);
-        view granted(id, n) <= backing(id, b, n, k), if k >= b.3;
-        event named(id, min(n)) <= new granted(id, n);
+        view granting_voters(id, b, upto => count(m)) <= grants(id, b, upto, m);
+        view granted(id, b, upto) <= granting_voters(id, b, upto, n), if n >= b.3;
+        event named(id, min(n)) <= new granted(id, _, n);
 
         table due(id: Id => upto: u64);
         on named(id, n) {
@@ -603,8 +617,8 @@ anabranch::protocol! {
         timer push(b: Ballot, slot: u64) every 200ms..2s while open(b, slot, _);
         phase2a(b, slot, v) @ a <~ push(b, slot), open(b, slot, v), acceptor(a);
         accepts(b, slot, a) <= phase2b(b, slot, a), open(b, slot, _);
-        view backing(b, slot => count(a)) <= accepts(b, slot, a);
-        view won(b, slot) <= backing(b, slot, n), if n >= b.3;
+        view backing_voters(b, slot => count(m)) <= accepts(b, slot, m);
+        view won(b, slot) <= backing_voters(b, slot, n), if n >= b.3;
         on new won(b, slot), open(b, slot, v) {
             chosen(slot, v) @ r <~ replica(r);
             open(b, slot, _) <-;
@@ -620,6 +634,7 @@ anabranch::protocol! {
     at arbiter {
         durable var promised(ballot: Max<Ballot>);
         durable var floor(slot: Max<u64>);
+        var witnessed(beat: Max<Beat>);
         durable table lost(life: Id);
         durable table back(life: Id);
         view alarm(why: String);
@@ -633,10 +648,17 @@ anabranch::protocol! {
         bid(b) <= adopt_now(b, _);
         promised(b) <= bid(b), !absent(_);
         outbid(top) @ b.2 <~ bid(b), promised(top), if b < top;
+        witnessed(beat) <= alive(beat);
+        on canvass(p, since), witnessed(beat) {
+            heartbeat(beat.0, beat.1) @ p <~ if beat > since;
+            vacant(since, me) @ p <~ if beat <= since, !absent(_);
+        }
+
         event raised(b) <= phase1a_now(b), promised(b), old promised(p), if p < b;
 
         event rejoin_now(life: Id, ballot: Ballot, upto: u64);
         view reports_total(step_number: u64, b: Ballot => count: u64);
+        table reports_parts(step_number: u64, part_of: u64, b: Ballot, count: u64);
         table due_1(step_number: u64, kept_0: Ballot, kept_1: u64);
         phase1b(b, me, low, reports_total[step_number, b].unwrap_or(0)) @ b.2 <~ complete(step_number),
             due_1(step_number, b, low);
@@ -652,104 +674,91 @@ anabranch::protocol! {
         back(life) <= rejoined(life, _);
         promised(b) <= rejoined(_, b);
         floor(low) <= adopt_now(_, low);
+        reports_total(step_number, b, sum(count_2)) <= reports_parts(step_number, _, b, count_2);
         due_1(step_number, b, low) <= decide(step_number), raised(b), floor(low);
         due_1(step_number, ..) <- complete(step_number);
 
-        var step_2(number: u64) = 0;
-        table asked_2(number: u64);
-        table cold(number: u64, by: u64);
-        cold(n, i) <= arbiter_frozen(n, i), asked_2(n);
-
-        view cold_count(number: u64 => partitions: u64);
-        cold_count(n, count(i)) <= cold(n, i);
-
-        view all_cold(number: u64);
-        all_cold(n) <= cold_count(n, k), if k == acceptor.partitions();
-
-        view call_step_2(number: u64);
-        on new call_step_2(n) {
-            step_2(n + 1) <+;
-            asked_2(n + 1) <+;
+        var arbiter_step(number: u64) = 0;
+        table arbiter_asked(number: u64);
+        view call_step(number: u64);
+        view no_step(number: u64);
+        no_step(n) <= arbiter_step(n), !arbiter_asked(_);
+        on new call_step(n) {
+            arbiter_step(n + 1) <+;
+            arbiter_asked(n + 1) <+;
             arbiter_freeze(n + 1) @ me <~;
         }
 
-        decide(n) <= new all_cold(n);
-        cold(n, _) <- decide(n);
-        asked_2(0) <= start(_);
-        asked_2(n) <- complete(n);
+        arbiter_asked(0) <= start(_);
+        arbiter_asked(n) <- complete(n);
 
-        event promised_out(step_number: u64, ballot: Ballot);
-        promised_out(n, x0) <= decide(n), new promised(x0);
-        promised_out(0, x0) <= start(_), promised(x0);
+        table arbiter_cold(number: u64, part: u64);
+        arbiter_cold(n, i) <= arbiter_frozen(n, i), arbiter_asked(n);
+        view arbiter_freezing_voters(n_2 => count(m)) <= arbiter_cold(n_2, m);
+        view arbiter_all_cold(n_2) <= arbiter_freezing_voters(n_2, n), if n >= acceptor.partitions();
+        decide(n) <= new arbiter_all_cold(n);
+        arbiter_cold(n, _) <- decide(n);
 
-        event promised_sent(step_number: u64 => rows: u64);
-        promised_sent(n, count()) <= promised_out(n, x0);
-        arbiter_promised(n, x0) @ me <~ promised_out(n, x0);
+        table arbiter_told(number: u64, part: u64, size: u64);
+        view arbiter_full(number: u64, part: u64);
+        event promised_out(number: u64, ballot: Ballot);
+        event promised_sent(number: u64 => size: u64);
+        event floor_out(number: u64, slot: u64);
+        event floor_sent(number: u64 => size: u64);
+        table phase1a_now_waits(ballot: Ballot);
+        table adopt_now_waits(ballot: Ballot, floor: u64);
+        table rejoin_now_waits(life: Id, ballot: Ballot, upto: u64);
+        event raised_seen_out(number: u64, b: Ballot);
+        event raised_seen_sent(number: u64 => size: u64);
+        arbiter_apply(n,
+                (promised_sent[n].unwrap_or(0) + floor_sent[n].unwrap_or(0) + raised_seen_sent[n].unwrap_or(0))) @ me <~
+            decide(n);
+        arbiter_apply(n,
+                (promised_sent[n].unwrap_or(0) + floor_sent[n].unwrap_or(0) + raised_seen_sent[n].unwrap_or(0))) @ me <~
+            start(_), let n = 0u64;
+        arbiter_told(n, i, k) <= arbiter_done(n, i, k);
 
-        event floor_out(step_number: u64, slot: u64);
-        floor_out(n, x0) <= decide(n), new floor(x0);
-        floor_out(0, x0) <= start(_), floor(x0);
-
-        event floor_sent(step_number: u64 => rows: u64);
-        floor_sent(n, count()) <= floor_out(n, x0);
-        arbiter_floor(n, x0) @ me <~ floor_out(n, x0);
-
-        table phase1a_waits(ballot: Ballot);
-        phase1a_waits(x0) <= phase1a(x0);
-        call_step_2(n) <= phase1a_waits(_), step_2(n), !asked_2(_);
-        on decide(_), phase1a_waits(x0) {
-            phase1a_now(x0) <=;
-            phase1a_waits(x0) <-;
+        view reports_here(number: u64, part: u64 => size: u64);
+        arbiter_full(n, i) <= arbiter_told(n, i, k), if reports_here[n, i].unwrap_or(0) == k;
+        view arbiter_applying_voters(n_2 => count(m)) <= arbiter_full(n_2, m);
+        view arbiter_all_full(n_2) <= arbiter_applying_voters(n_2, n), if n >= acceptor.partitions();
+        complete(n) <= new arbiter_all_full(n);
+        arbiter_told(n, ..) <- complete(n);
+        promised_out(n, ballot) <= decide(n), new promised(ballot);
+        promised_out(0, ballot) <= start(_), promised(ballot);
+        promised_sent(n, count()) <= promised_out(n, ballot);
+        promised_step_rows(n, ballot) @ me <~ promised_out(n, ballot);
+        floor_out(n, slot) <= decide(n), new floor(slot);
+        floor_out(0, slot) <= start(_), floor(slot);
+        floor_sent(n, count()) <= floor_out(n, slot);
+        floor_step_rows(n, slot) @ me <~ floor_out(n, slot);
+        phase1a_now_waits(ballot) <= phase1a(ballot);
+        call_step(n) <= phase1a_now_waits(_), no_step(n);
+        on decide(_), phase1a_now_waits(ballot) {
+            phase1a_now(ballot) <=;
+            phase1a_now_waits(ballot) <-;
         }
 
-        table adopt_waits(ballot: Ballot, floor: u64);
-        adopt_waits(x0, x1) <= adopt(x0, x1);
-        call_step_2(n) <= adopt_waits(..), step_2(n), !asked_2(_);
-        on decide(_), adopt_waits(x0, x1) {
-            adopt_now(x0, x1) <=;
-            adopt_waits(x0, x1) <-;
+        adopt_now_waits(ballot, floor) <= adopt(ballot, floor);
+        call_step(n) <= adopt_now_waits(..), no_step(n);
+        on decide(_), adopt_now_waits(ballot, floor) {
+            adopt_now(ballot, floor) <=;
+            adopt_now_waits(ballot, floor) <-;
         }
 
-        table rejoin_waits(life: Id, ballot: Ballot, upto: u64);
-        rejoin_waits(x0, x1, x2) <= rejoin(x0, x1, x2);
-        call_step_2(n) <= rejoin_waits(..), step_2(n), !asked_2(_);
-        on decide(_), rejoin_waits(x0, x1, x2) {
-            rejoin_now(x0, x1, x2) <=;
-            rejoin_waits(x0, x1, x2) <-;
+        rejoin_now_waits(life, ballot, upto) <= rejoin(life, ballot, upto);
+        call_step(n) <= rejoin_now_waits(..), no_step(n);
+        on decide(_), rejoin_now_waits(life, ballot, upto) {
+            rejoin_now(life, ballot, upto) <=;
+            rejoin_now_waits(life, ballot, upto) <-;
         }
 
-        event raised_out(step_number: u64, b: Ballot);
-        raised_out(n, x0) <= decide(n), raised(x0);
-
-        event raised_sent(step_number: u64 => rows: u64);
-        raised_sent(n, count()) <= raised_out(n, x0);
-        arbiter_raised(n, x0) @ me <~ raised_out(n, x0);
-        arbiter_apply(n, promised_sent[n].unwrap_or(0), floor_sent[n].unwrap_or(0),
-                raised_sent[n].unwrap_or(0)) @ me <~ decide(n);
-        arbiter_apply(0, promised_sent[0].unwrap_or(0), floor_sent[0].unwrap_or(0),
-                raised_sent[0].unwrap_or(0)) @ me <~ start(_);
-
-        table reports_parts(step_number: u64, part_of: u64, b: Ballot, count: u64);
-        reports_parts(n, i, x0, x1) <= arbiter_reports(n, i, x0, x1);
+        raised_seen_out(n, b) <= decide(n), raised(b);
+        raised_seen_sent(n, count()) <= raised_seen_out(n, b);
+        raised_seen_step_rows(n, b) @ me <~ raised_seen_out(n, b);
+        reports_parts(n, i, b, count) <= reports_part_rows(n, i, b, count);
         reports_parts(n, ..) <- complete(n);
-
-        view reports_here(number: u64, part_of: u64 => rows: u64);
-        reports_here(n, i, count()) <= reports_parts(n, i, x0, x1);
-        reports_total(n, x0, sum(x1)) <= reports_parts(n, _, x0, x1);
-
-        table complete_parts(number: u64, by: u64, c0: u64);
-        complete_parts(n, i, c0) <= arbiter_done(n, i, c0);
-
-        view full_complete(number: u64, by: u64);
-        full_complete(n, i) <= complete_parts(n, i, c0), if reports_here[n, i].unwrap_or(0) == c0;
-
-        view complete_count(number: u64 => partitions: u64);
-        complete_count(n, count(i)) <= full_complete(n, i);
-
-        view all_complete(number: u64);
-        all_complete(n) <= complete_count(n, k), if k == acceptor.partitions();
-        complete(n) <= new all_complete(n);
-        complete_parts(n, ..) <- complete(n);
+        reports_here(n, i, count()) <= reports_parts(n, i, b, count);
     }
 
     never disagree(slot) <= log(slot, v) at _, log(slot, w) at _, if v != w;

@@ -51,8 +51,7 @@ anabranch::protocol! {
 
         // Votes count only while active: after a crash or an abort they must not revive it.
         yes(txn, by) <= vote(txn, by, true), active(txn, _);
-        view ballots(txn => count(by)) <= yes(txn, by);
-        view unanimous(txn) <= ballots(txn, n), if n == participant.len();
+        use module quorum(yes, participant, (txn), unanimous, enough = participant.len());
 
         end(txn, true) <= new unanimous(txn);
         end(txn, false) <= vote(txn, _, false), active(txn, _);

@@ -126,8 +126,8 @@ anabranch::protocol! {
         }
 
         yes(txn, by) <= vote(txn, by, true), active(txn, _);
-        view ballots(txn => count(by)) <= yes(txn, by);
-        view unanimous(txn) <= ballots(txn, n), if n == participant.len();
+        view quorum_voters(txn => count(m)) <= yes(txn, m);
+        view unanimous(txn) <= quorum_voters(txn, n), if n >= participant.len();
 
         event end(txn: Id, ok: bool);
         end(txn, true) <= new unanimous(txn);
