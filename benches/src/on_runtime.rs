@@ -251,6 +251,7 @@ impl Protocol for ByHand {
     }
     fn requests(&self) -> Vec<RequestInfo> {
         vec![RequestInfo {
+            gone: None,
             name: "commit",
             tag: COMMIT,
             role: 0,

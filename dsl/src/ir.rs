@@ -332,6 +332,8 @@ pub enum Call {
     Done,
     /// `f.failed(key, why)`: no result came, and it may have been carried out or not.
     Failed,
+    /// `r.gone(req, args)`, of a client's call of the request `r`: it waits no longer. There if a rule reads it, right behind the request.
+    Gone,
 }
 
 /// The client's side of a request.
@@ -809,6 +811,11 @@ impl Protocol {
         let (name, all) = (call(relation)?, self.relations.iter());
         let found = all.enumerate().find(|(_, r)| r.call == Some(part) && call(r).as_ref() == Some(&name));
         found.map(|(i, _)| RelId(i as u32))
+    }
+    /// Each request whose `gone` a rule reads, with that.
+    pub fn watched(&self) -> impl Iterator<Item = (RelId, RelId)> {
+        let gone = (0..).zip(&self.relations).filter(|(_, r)| r.call == Some(Call::Gone));
+        gone.map(|(i, _)| (RelId(i - 1), RelId(i)))
     }
     /// The rules of one role, with their ids.
     pub fn rules_of(&self, role: RoleId) -> impl Iterator<Item = (RuleId, &Rule)> {

@@ -56,6 +56,13 @@ pub struct Evidence {
 /// What cannot be proved from the rules, and must be true for the rewrite to be right.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Assumption {
+    /// Properties were verified at the base: the result lacks them.
+    Unchecked {
+        /// What they read, and cannot be partitioned.
+        ghost: String,
+        /// Their names.
+        properties: Vec<String>,
+    },
     /// A function named in rules has no effects and depends on its arguments alone.
     Pure {
         /// The function's path as written.
@@ -87,6 +94,11 @@ pub enum Assumption {
 impl fmt::Display for Assumption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Assumption::Unchecked { ghost, properties } => write!(
+                f,
+                "the base was verified: the ghost `{ghost}` spans keys, and is left out with its properties ({})",
+                properties.join(", ")
+            ),
             Assumption::Pure { function } => write!(f, "`{function}` is pure"),
             Assumption::Key { relation, columns, because } => {
                 write!(f, "`{relation}` has one row for each ({}), ever: {because}", columns.join(", "))

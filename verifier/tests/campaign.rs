@@ -27,6 +27,7 @@ const MUST_DERIVE: &[&str] = &[
     "aggregate in <~",
     "alias",
     "answer to a call",
+    "client gone",
     "call",
     "choose (event)",
     "collect (event)",

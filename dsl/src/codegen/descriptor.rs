@@ -122,9 +122,14 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             .collect();
         answered.sort_unstable();
         answered.dedup();
+        let gone = protocol
+            .watched()
+            .find(|(request, _)| *request == id)
+            .map(|(_, gone)| message_tag(protocol, gone));
+        let gone = gone.map_or(quote!(None), |tag| quote!(Some(#tag)));
         Some(quote!(__core::node::RequestInfo {
             name: #name, tag: #tag, role: #role, resend: #resend, early: #early, by: #by, route: #route, args: #args, reply: #reply,
-            error: #error, answered_by: ::std::vec![#(#answered),*],
+            error: #error, gone: #gone, answered_by: ::std::vec![#(#answered),*],
         }))
     });
     let messages = of(&|i, r| {

@@ -132,7 +132,7 @@ impl super::Printer<'_> {
         match relation.call {
             None => {}
             Some(Call::Made) => return Some(self.call(relation, role)),
-            Some(Call::Done | Call::Failed) => return None,
+            Some(Call::Done | Call::Failed | Call::Gone) => return None,
         }
         match &relation.kind {
             RelationKind::Message => {

@@ -13,7 +13,7 @@ pub mod order;
 mod rule;
 pub(crate) mod visit;
 
-pub use order::normalize;
+pub use order::{normalize, prune, read_by};
 pub use rule::{body_text, head_text, operator, rule_text};
 
 use crate::diag::Diagnostic;

@@ -6,7 +6,8 @@
 //! printing what was parsed from printed text changes nothing.
 
 use super::visit::{Visitor, walk_literals, walk_rule};
-use crate::ir::{GroupId, Head, MachineId, Protocol, RelId, Relation, RelationKind, Rule, RuleId};
+use crate::ir::{GroupId, Head, Invariant, MachineId, Protocol, RelId, Relation, RelationKind, Rule, RuleId};
+use std::collections::BTreeSet;
 
 /// One thing in an `at` block.
 #[derive(Debug)]
@@ -257,4 +258,33 @@ fn renumber(ir: &mut Protocol, rels: &[RelId], machines: &[MachineId]) {
         invariant.args.iter_mut().for_each(|e| e.walk(&mut renumber));
         walk_literals(&mut invariant.body, &mut renumber);
     }
+}
+
+/// The relations that a property reads.
+pub fn read_by(property: &Invariant) -> BTreeSet<RelId> {
+    let (mut property, mut read) = (property.clone(), BTreeSet::new());
+    let mut note = |rel: &mut RelId| _ = read.insert(*rel);
+    property.args.iter_mut().for_each(|e| e.walk(&mut note));
+    walk_literals(&mut property.body, &mut note);
+    read
+}
+
+/// Takes out rules that have neither head nor body, and ghosts that nothing mentions.
+pub fn prune(ir: &mut Protocol) {
+    let says = |rule: &Rule| rule.head != Head::Nothing || !rule.body.is_empty();
+    let mut used: BTreeSet<RelId> = ir.invariants.iter().flat_map(read_by).collect();
+    ir.rules.iter_mut().for_each(|rule| walk_rule(rule, &mut |rel: &mut RelId| _ = used.insert(*rel)));
+    let mut numbers = Vec::new();
+    for (old, mut relation) in (0..).map(RelId).zip(std::mem::take(&mut ir.relations)) {
+        numbers.push(RelId(ir.relations.len() as u32));
+        let before =
+            |id: RuleId| RuleId(ir.rules[..id.index()].iter().filter(|rule| says(rule)).count() as u32);
+        relation.declared_by = relation.declared_by.map(before);
+        if !relation.ghost || used.contains(&old) {
+            ir.relations.push(relation);
+        }
+    }
+    ir.rules.retain(says);
+    let machines: Vec<MachineId> = (0..ir.machines.len() as u32).map(MachineId).collect();
+    renumber(ir, &numbers, &machines);
 }

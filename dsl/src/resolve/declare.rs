@@ -40,6 +40,7 @@ impl Resolver {
         for item in &ast.items {
             if let Item::Relation(relation) = item {
                 self.communication(relation, errors);
+                self.gone(relation, &ast.items);
             }
         }
         let locals = self.locals(ast, errors);
@@ -61,7 +62,7 @@ impl Resolver {
         // Few roles ask for it.
         for i in 0..self.protocol.roles.len() {
             let id = RoleId(i as u32);
-            if locals.iter().any(|(owner, item)| *owner == id && reads_replaced(item)) {
+            if locals.iter().any(|(owner, item)| *owner == id && reads(item, "replaced")) {
                 let place = self.protocol.roles[i].place;
                 let rel =
                     self.push(plain("replaced", Some(id), RelationKind::Start, None, place), Vec::new());
@@ -214,6 +215,21 @@ impl Resolver {
         relation.delivery = ast.delivery;
         let id = self.push(relation, columns);
         self.names.globals.insert(ast.name.to_string(), id);
+    }
+
+    /// `r.gone` for the request that was just declared, if a rule reads it: only then do nodes and clients look after it.
+    fn gone(&mut self, ast: &ast::Relation, items: &[Item]) {
+        let declared = |r: &&Relation| ast.name == r.name && matches!(r.kind, RelationKind::Request(_));
+        let Some(request) = self.protocol.relations.last().filter(declared) else { return };
+        let name = format!("{}.gone", ast.name);
+        if items.iter().any(|item| reads(item, &name)) {
+            let mut gone = plain(&name, request.role, RelationKind::Message, None, request.place);
+            gone.call = Some(Call::Gone);
+            let types = self.written.last().expect("each relation has its types");
+            let columns = request.columns.iter().cloned().zip(types.iter().cloned()).collect();
+            let id = self.push(gone, columns);
+            self.names.globals.insert(name, id);
+        }
     }
 
     /// A call: what rules make, and the two answers, which repeat its key.
@@ -442,16 +458,18 @@ impl Resolver {
     }
 }
 
-/// Whether rules of a role ask whether the node was replaced.
-fn reads_replaced(item: &Item) -> bool {
-    fn any(body: &[ast::Literal]) -> bool {
+/// Whether a rule has an atom of this name.
+fn reads(item: &Item, name: &str) -> bool {
+    fn among(body: &[ast::Literal], name: &str) -> bool {
         body.iter().any(|literal| match literal {
-            ast::Literal::Atom(atom) => atom.name.part.is_none() && atom.name.base == "replaced",
-            ast::Literal::NewJoin(all, _) => any(all),
+            ast::Literal::Atom(atom) => atom.name.text() == name,
+            ast::Literal::NewJoin(all, _) => among(all, name),
             _ => false,
         })
     }
+    let any = |body: &[ast::Literal]| among(body, name);
     match item {
+        Item::At(_, items) => items.iter().any(|item| reads(item, name)),
         Item::Rule(rule) => any(&rule.body),
         Item::On(on) => any(&on.prefix) || on.rules.iter().any(|rule| any(&rule.body)),
         Item::Relation(relation) => relation.rule.as_ref().is_some_and(|rule| any(&rule.body)),

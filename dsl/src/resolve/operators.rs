@@ -39,6 +39,7 @@ pub fn describe(relation: &Relation) -> &'static str {
     use RelationKind::*;
     match relation.kind {
         _ if relation.call == Some(Call::Made) => "a call",
+        _ if relation.call == Some(Call::Gone) => "the event that a client has gone",
         _ if relation.call.is_some() => "the answer to a call",
         Instances(_) => "the set of a role's instances",
         Start => "the start event",
@@ -103,8 +104,8 @@ pub fn suits(
     let there = relation.role.filter(|r| *r != role).map(|r| &role_names[r.index()]);
     match relation.call {
         None => {}
-        Some(Call::Done | Call::Failed) => {
-            return error(format!("`{name}` is the answer to a call: it comes from outside"));
+        Some(Call::Done | Call::Failed | Call::Gone) => {
+            return error(format!("`{name}` is {}: it comes from outside", describe(relation)));
         }
         Some(Call::Made) if head.op != Op::Send => {
             return error(format!("`{name}` is a call: it is made with `<~`"));

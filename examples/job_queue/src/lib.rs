@@ -112,6 +112,7 @@ anabranch::protocol! {
         // Workers wait for jobs: each has the job at its own place, counted from the front.
         table waiting(queue: String, req: Req => hold: Duration);
         waiting(q, req, hold) <= lease(req, q, hold);
+        waiting(q, req, _) <- lease.gone(req, q, _);
         view idle(q) <= waiting(q, ..);
         event serve(q) <= new (idle(q), front(q, _));
         event served(q => collect(req)) <= serve(q), waiting(q, req, _);
@@ -125,7 +126,7 @@ anabranch::protocol! {
             reply lease(req, Some(Lease { job: j, token: n + 1, payload })) <~;
         }
         timer give_up(queue: String, req: Req) after patience while waiting(queue, req, _);
-        on give_up(q, req), !give(req, ..) {
+        on give_up(q, req), !give(req, q, ..) {
             waiting(q, req, _) <-;
             reply lease(req, None) <~;
         }
@@ -172,12 +173,12 @@ anabranch::protocol! {
         view in_hand(q => count(j)) <= leased(j, q, ..);
         view workers(q => count(req)) <= waiting(q, req, _);
         reply stats(req, Stats {
-            ready: in_line[q].unwrap_or(0),
-            delayed: delayed[q].unwrap_or(0),
-            leased: in_hand[q].unwrap_or(0),
-            dead: deaths[q].unwrap_or(0),
-            workers: workers[q].unwrap_or(0),
-        }) <~ stats(req, q);
+                ready: in_line[q].unwrap_or(0),
+                delayed: delayed[q].unwrap_or(0),
+                leased: in_hand[q].unwrap_or(0),
+                dead: deaths[q].unwrap_or(0),
+                workers: workers[q].unwrap_or(0),
+            }) <~ stats(req, q);
     }
 
     never lost(j) <= jobs(j, ..) at s, !line(_, _, j) at s, !leased(j, ..) at s, !later(j, ..) at s,

@@ -1,5 +1,6 @@
-//! Two shards over TCP, and a worker that is too slow.
+//! Two shards over TCP, and workers that are too slow, or go away.
 
+use anabranch::Data;
 use anabranch::client::CallError;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
@@ -12,7 +13,8 @@ use std::time::Duration;
 #[test]
 fn who_is_too_slow_loses_the_job() {
     let protocol: Arc<dyn Protocol> = Arc::new(protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[2]);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[2]);
+    deployment.params.insert("patience".into(), Duration::from_hours(1).to_value());
     let cluster = LocalCluster::start(protocol, deployment).expect("start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
@@ -34,6 +36,35 @@ fn who_is_too_slow_loses_the_job() {
         assert_eq!(settle(slow.token).await, Err(CallError::Refused(Lost::Expired)));
         assert_eq!(settle(quick.token).await, Ok(()));
         assert_eq!(settle(quick.token).await, Err(CallError::Refused(Lost::Gone)));
+
+        // A worker that drops its call, runs out of time or dies waits no longer, and gets no job.
+        let hold = Duration::from_secs(60);
+        let workers = async |n| while client.stats(mail()).await.expect("an answer").workers != n {};
+        let patient = Client(client.0.clone().with_timeout(Duration::from_hours(1)));
+        let none_waits = async || tokio::time::timeout(hold, workers(0)).await.expect("the worker is missed");
+        tokio::select! {
+            _ = patient.lease(mail(), hold) => panic!("there is no job"),
+            () = workers(1) => {}
+        }
+        none_waits().await;
+
+        let hasty = Client(client.0.clone().with_timeout(Duration::from_millis(20)));
+        assert!(matches!(hasty.lease(mail(), hold).await, Err(CallError::Unknown(_))));
+        none_waits().await;
+
+        let deployment = cluster.deployment().clone();
+        let dies = std::thread::spawn(move || {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+            runtime.block_on(async {
+                let client = Client::connect(&deployment).await.expect("connect");
+                let worker = client.clone();
+                tokio::spawn(async move { worker.lease(mail(), hold).await });
+                while client.stats(mail()).await.expect("an answer").workers == 0 {}
+            });
+        });
+        dies.join().expect("it has waited");
+        none_waits().await;
     });
     cluster.stop();
 }

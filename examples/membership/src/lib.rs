@@ -35,8 +35,6 @@ anabranch::protocol! {
     message ping(id: Id, asker: member, via: member, news: News) to member;
     message ack(id: Id, asker: member, news: News) to member;
     message ping_req(id: Id, asker: member, whom: member, news: News) to member;
-    message digest(from: member, have: Vec<(member, u64)>) to member;
-    message carry(source: member, n: u64, topic: String, text: String) to member;
 
     request members() -> (all: Vec<(member, Health)>) at member;
     request publish(topic: String, text: String) -> () at member;
@@ -89,45 +87,28 @@ anabranch::protocol! {
         timer late(id: Id, whom: member) after reach while probe(id, whom);
         timer failed(id: Id, whom: member) after patience while probe(id, whom);
         timer condemned(who: member, life: Life) after mercy while known(who, (life, Health::Suspected));
-        event helper(index(), id, whom, h) <= late(id, whom), known(h, (_, Health::Alive)),
-            if h != me && h != whom;
-        ping_req(id, me, whom, list) @ h <~ helper(i, id, whom, h), news(list), if i < helpers;
+        event able(id, h) <= late(id, whom), known(h, (_, Health::Alive)), if h != me && h != whom;
+        use module pick(able, (id: Id), member, helpers, helper);
+        ping_req(id, me, whom, list) @ h <~ helper(id, h), probe(id, whom), news(list);
         probe(id, _) <- failed(id, _);
         known(m, (life, Health::Suspected)) <+ failed(_, m), known(m, (life, Health::Alive));
         known(m, (life, Health::Dead)) <+ condemned(m, life);
         known(me, ((life.0, life.1 + 1), Health::Alive)) <+ new known(me, (life, s)), if s != Health::Alive;
         view doubted(m) <= known(m, (_, s)), if s != Health::Alive;
 
-        // Members number what they publish. `feed` has the order in which it arrived here.
-        durable table post(source: member, n: u64 => topic: String, text: String);
+        // What is published reaches everybody. `feed` has the order in which it arrived here.
+        use module gossip(member, (id: Req, topic: String, text: String), post, posted, helpers, period);
+        post(req, topic, text) <= publish(req, topic, text);
+        reply publish(req) <~ publish(req, ..);
         durable table feed(at: u64 => topic: String, text: String);
-        durable var sent(n: u64) = 0;
         durable var end(at: u64) = 0;
-        event publishing(index(), req, topic, text) <= publish(req, topic, text);
-        on publishing(i, req, topic, text), sent(n) {
-            post(me, n + i, topic, text) <=;
-            sent(n + count(req)) <+;
-            reply publish(req) <~;
-        }
-        post(s, n, topic, text) <= carry(s, n, topic, text);
-        ghost table fed(source: member, n: u64, at: u64);
-        event arrival(index(), s, n, topic, text) <= new post(s, n, topic, text);
-        on arrival(i, s, n, topic, text), end(at) {
+        durable ghost table fed(id: Req, at: u64);
+        event arrival(index(), id, topic, text) <= posted(id, topic, text);
+        on arrival(i, id, topic, text), end(at) {
             feed(at + i, topic, text) <=;
-            fed(s, n, at + i) <=;
-            end(at + count((s, n))) <+;
+            fed(id, at + i) <=;
+            end(at + count(id)) <+;
         }
-
-        // What is new is passed on to some. With each beat somebody is told what is here, and sends the rest.
-        event gossip(index(), s, n, topic, text, m) <= arrival(_, s, n, topic, text),
-            known(m, (_, Health::Alive)), if m != me;
-        carry(s, n, topic, text) @ m <~ gossip(i, s, n, topic, text, m), if i < helpers;
-        view upto(s, first_gap(n)) <= post(s, n, _, _);
-        view summary(=> collect((s, n))) <= upto(s, n);
-        event partner(choose(m)) <= beat(), known(m, (_, Health::Alive)), if m != me;
-        digest(me, summary[].unwrap_or_default()) @ m <~ partner(m);
-        carry(s, n, topic, text) @ m <~ digest(m, have), post(s, n, topic, text),
-            if !have.iter().any(|(o, upto)| *o == s && n < *upto);
 
         // Subscribers wait until there is something.
         table waiting(req: Req => topic: String, from: u64);
@@ -138,12 +119,12 @@ anabranch::protocol! {
         reply subscribe(req, from, Vec::new()) <~ lapse(req), waiting(req, _, from), !found(req, _, _);
         waiting(req, ..) <- found(req, _, _);
         waiting(req, ..) <- lapse(req);
+        waiting(req, ..) <- subscribe.gone(req, ..);
     }
 
-    never twice(s, n) <= fed(s, n, a) at p, fed(s, n, b) at p, if a != b;
+    never twice(id) <= fed(id, a) at p, fed(id, b) at p, if a != b;
     sometimes refuted(m) <= known(m, ((_, n), Health::Alive)) at _, if n > 0;
     eventually trusted() within 10s <= member(_), !doubted(_) at _;
-    eventually spread() within 10s <= let all = count((s, n) <= post(s, n, ..) at _),
-        let copies = count(<= post(..) at _),
-        if copies == all * member.len();
+    eventually spread() within 10s <= let all = count(id <= fed(id, _) at _),
+        let copies = count(<= fed(..) at _), if copies == all * member.len();
 }

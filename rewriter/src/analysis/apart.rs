@@ -19,6 +19,7 @@ use super::against::Against;
 use crate::cohash::{find_keys, uses::Scope, uses::Uses};
 use crate::keys::{Read, Term};
 use crate::routing::{Routings, is_input};
+use crate::verdict::Assumption;
 use anabranch_dsl::ir::{
     Head, Invariant, Literal, Pattern, Protocol, RelId, Relation, RoleId, Routing, Rule,
 };
@@ -38,6 +39,8 @@ pub fn apart(p: &Protocol) -> Result<Apart, Against> {
         let mut found = Vec::new();
         for candidate in find_keys(p, role) {
             match candidate.verdict {
+                // Searches check all properties.
+                Ok(why) if why.assumptions.iter().any(|a| matches!(a, Assumption::Unchecked { .. })) => {}
                 Ok(_) => found.extend(columns(p, role, &candidate.routings)),
                 Err(refusal) => drop(first.get_or_insert(refusal)),
             }

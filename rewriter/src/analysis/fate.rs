@@ -1,7 +1,7 @@
 //! What becomes of the parts when one of them crashes.
 //!
 //! Parts may restart apart if nothing volatile is lost that the other half would still remember: no volatile table, no
-//! machine without durable state, and no `after` timer (its rows fire once more after a restart of the whole). Otherwise
+//! machine without durable state, no rule that reads `start`, and no `after` timer whose rows stay when they have fired (they fire once more after a restart of the whole). Otherwise
 //! they share fate, and so they do if a rule notes that a disk is lost. Facts that end in a durable table are logged until they are durable there. Where durable and
 //! volatile tables mix, what is logged must not meet emptied tables.
 //!
@@ -10,8 +10,11 @@
 use super::against::Against;
 use super::sides::{Crossing, Sides, Way};
 use super::walk;
-use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule};
-use std::collections::BTreeSet;
+use anabranch_dsl::ir::{
+    Atom, Column, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
+    Schedule, Timer, Version,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a cut asks of crashes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,14 +112,56 @@ pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Opt
         relation.is_table() && !relation.durable && !relation.ghost
     };
     let once = |r: &&RelId| match &p.relation(**r).kind {
-        RelationKind::Timer(t) => matches!(t.schedule, Schedule::After { .. }),
+        RelationKind::Timer(t) => matches!(t.schedule, Schedule::After { .. }) && !is_spent(p, **r, t),
         _ => false,
     };
     let machine = p.machines.iter().find(|m| m.role == role && !m.durable);
     let taken = own.iter().find(table).map(|r| format!("`{}` is lost in a crash", p.relation(*r).name));
-    taken.or_else(|| Some(format!("machine `{}` is lost in a crash", machine?.name))).or_else(|| {
-        Some(format!("timer `{}` starts anew after a crash", p.relation(*own.iter().find(once)?).name))
-    })
+    let starts = !walk::readers(p, p.role(role).start).is_empty();
+    taken
+        .or_else(|| Some(format!("machine `{}` is lost in a crash", machine?.name)))
+        .or_else(|| starts.then(|| "a rule reads `start`".to_owned()))
+        .or_else(|| {
+            let name = &p.relation(*own.iter().find(once)?).name;
+            Some(format!("timer `{name}` fires once more after a crash (one that says `every` would anyway)"))
+        })
+}
+
+/// Whether a row of a timer always ends when it fires, so that no crash can have it fire again: the timer waits on rows of one table, a rule deletes
+/// these whenever it fires, and none keeps them by `<+` or puts them back by itself.
+fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
+    let [Literal::Atom(rows)] = timer.parts().0 else { return false };
+    let name = |pattern: &Pattern| match pattern {
+        Pattern::Var(v) => Some(v.name.clone()),
+        _ => None,
+    };
+    let deletes = |rule: &&Rule| {
+        let (Head::Delete { args, forget: false, .. }, [Literal::Atom(fired), rest @ ..]) =
+            (&rule.head, &rule.body[..])
+        else {
+            return false;
+        };
+        // By variable of the rule: the column of the table whose value it has.
+        let mut columns: BTreeMap<String, Option<usize>> = BTreeMap::new();
+        let mut matches = |pattern: &Pattern, column: Option<usize>| match name(pattern) {
+            Some(v) => columns.insert(v, column).is_none_or(|before| before == column && column.is_some()),
+            None => matches!(pattern, Pattern::Wild(_)),
+        };
+        let column = |of: &Column| rows.args.iter().position(|x| name(x).as_ref() == Some(&of.name));
+        let plain = |atom: &Atom, of: RelId| atom.rel == of && !atom.negated && atom.version == Version::Now;
+        let always = plain(fired, rel)
+            && fired.args.iter().zip(&p.relation(rel).columns).all(|(x, of)| matches(x, column(of)))
+            && rest.iter().all(|literal| {
+                matches!(literal, Literal::Atom(a) if plain(a, rows.rel) && a.args.iter().enumerate().all(|(i, x)| matches(x, Some(i))))
+            });
+        let same = |i: usize, e: &Expr| e.var.as_ref().is_some_and(|v| columns.get(v) == Some(&Some(i)));
+        always
+            && args.iter().enumerate().all(|(i, e)| e.as_ref().is_none_or(|e| same(i, e)))
+            && !rule.on.is_some_and(|(block, _)| crate::obligations::all_or_nothing(p, block))
+    };
+    let keeps = |rule: &&Rule| matches!(rule.head, Head::Next { .. }) || !walk::is_driven(p, rule);
+    let writers: Vec<&Rule> = p.rules.iter().filter(|rule| rule.head.relation() == Some(rows.rel)).collect();
+    !rows.negated && writers.iter().any(deletes) && !writers.iter().any(keeps)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

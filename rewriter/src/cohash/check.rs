@@ -171,6 +171,21 @@ fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
 /// Every input says where it goes, by expressions that may be used.
 fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
+    for (request, gone) in p.watched() {
+        let [taken, heard] = [request, gone].map(|rel| routings.0.get(&rel).map(crate::routing::text));
+        if let (Some(taken), Some(heard)) = (taken, heard)
+            && taken != heard
+        {
+            let gone = p.relation(gone);
+            return Err(refuse(
+                "gone",
+                gone.place,
+                format!("`{}` would have to be routed {heard}", gone.name),
+            )
+            .here(format!("it comes where the request was taken, which is routed {taken}"))
+            .help("let the rules that read it use the request's key"));
+        }
+    }
     for rel in uses.own() {
         let relation = p.relation(rel);
         match routings.0.get(&rel) {

@@ -25,12 +25,13 @@
 //! reads the union of the partitions' rows, which is the original's state.
 //!
 //! **Crashes.** Nothing crosses between partitions. If a table is lost in a crash they share fate, since the original
-//! loses all of it at once, or if an `after` timer would fire again for all keys; otherwise they restart apart. Durable tables keep their routing, so that rows can move when
+//! loses all of it at once, or if `start` or an `after` timer would act again for all keys; otherwise they restart apart. Durable tables keep their routing, so that rows can move when
 //! the number of partitions changes.
 //!
 //! Beyond the published conditions, `same` is refused; it could be admitted in cases that nobody has asked for.
 
 pub(crate) mod check;
+mod ghosts;
 pub(crate) mod infer;
 mod near;
 pub(crate) mod ordered;
@@ -77,6 +78,15 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
 }
 
 fn finish(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
+    with_all_ghosts(p, uses, start).or_else(|refusal| {
+        let shed = ghosts::shed(p, &refusal).ok_or(refusal)?;
+        let mut done = finish(&shed.protocol, &mut Uses::of(&shed.protocol, uses.role), start)?;
+        done.justification.assumptions.push(shed.said);
+        Ok(done)
+    })
+}
+
+fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
     let cutting = check::owed(uses)?;
     let mut found = None;
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
@@ -129,6 +139,7 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
             relation.routing = Some(routing.clone());
         }
     }
+    anabranch_dsl::print::prune(&mut out);
     anabranch_dsl::resolve::number_leaves(&mut out);
     // Places of the result are those of its own text; what cannot be read again is reported by whoever prints it.
     crate::split::finish(&out).unwrap_or(out)
@@ -236,6 +247,13 @@ fn candidate(
         Ok(_) => verdict.map(|()| found.expect("the verdict was favourable")),
         Err(refusal) => Err(refusal.clone()),
     };
+    if let Some(shed) = verdict.as_ref().err().and_then(|refusal| ghosts::shed(p, refusal)) {
+        let mut uses = Uses::of(&shed.protocol, uses.role);
+        let owed = check::owed(&uses);
+        let mut found = candidate(&shed.protocol, &mut uses, &owed, key)?;
+        found.verdict.iter_mut().for_each(|why| why.assumptions.push(shed.said.clone()));
+        return Some(found);
+    }
     Some(Candidate { key: key.to_owned(), also: Vec::new(), routings, verdict })
 }
 

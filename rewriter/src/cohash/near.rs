@@ -87,17 +87,17 @@ fn put(refusals: &mut Vec<Refusal>, p: &mut Protocol, role: RoleId, refusal: Ref
 
 fn leave_out(p: &mut Protocol, role: RoleId, at: Span) -> bool {
     let rules: Vec<RuleId> = p.rules_of(role).filter(|(_, r)| holds(r, at)).map(|(id, _)| id).collect();
-    for id in &rules {
-        let rule = &mut p.rules[id.index()];
-        rule.head = Head::Nothing;
-        rule.body.clear();
-        rule.on = None;
-    }
+    rules.iter().for_each(|id| blank(&mut p.rules[id.index()]));
     !rules.is_empty()
 }
 
+/// Makes a rule say nothing; the others keep their numbers.
+pub(super) fn blank(rule: &mut Rule) {
+    (rule.head, rule.body, rule.on) = (Head::Nothing, Vec::new(), None);
+}
+
 /// Whether a place lies in a rule, or in the prefix of its `on` block.
-fn holds(rule: &Rule, at: Span) -> bool {
+pub(super) fn holds(rule: &Rule, at: Span) -> bool {
     let begins = |place: Place| start(place.0) == start(at);
     let end = (rule.place.0.end().line, rule.place.0.end().column);
     let inside = start(rule.place.0) <= start(at) && start(at) < end;
@@ -108,6 +108,6 @@ fn holds(rule: &Rule, at: Span) -> bool {
             || walk::exprs(rule).iter().any(|e| begins(e.place)))
 }
 
-fn start(span: Span) -> (usize, usize) {
+pub(super) fn start(span: Span) -> (usize, usize) {
     (span.start().line, span.start().column)
 }

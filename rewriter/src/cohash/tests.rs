@@ -310,7 +310,7 @@ fn what_no_key_helps() {
         "table want(k: u64, c: u64); want(k, c) <= ask(k, c); out(c) @ p <~ ask(k, _), want(k, c), peer(p);";
     check(&node(g, t), "node", "k", Holds(&["ask by k"]));
     check(
-        &node(g, &format!("{t} out(c) @ p <~ start(_), want(_, c), peer(p);")),
+        &node(g, &format!("{t} durable table kept(k: u64); kept(k) <= start(_), want(k, _);")),
         "node",
         "k",
         Refused("start", "start(_)"),
@@ -598,4 +598,57 @@ fn a_key_has_a_type_of_its_own() {
     };
     let holds = |p: Protocol| cohash_by(&p, role(&p, "s"), "keys.k").is_ok();
     assert!(holds(program("parse::<u64>()")) && !holds(program("parse()")));
+}
+
+const KEPT: &str = "durable table t(k: u64 => c: u64); t(k, min(c)) <= ask(_, k, c), !old t(k, _);";
+const ASK: &str = "request ask(k: u64, c: u64) -> () at node;";
+
+/// The role with a durable table and these rules, partitioned.
+#[track_caller]
+fn by_k(globals: &str, rules: &str) -> Rewritten {
+    let p = parse(&node(&format!("{ASK} {globals}"), &format!("{KEPT} {rules}")));
+    cohash_by(&p, RoleId(0), "k").unwrap_or_else(|refusal| panic!("{}", refusal.diagnostic))
+}
+
+#[test]
+fn a_start_may_act_on_each_key() {
+    assert!(by_k("", "out(c) @ p <~ start(_), t(_, c), peer(p);").protocol.roles[0].shares_fate);
+    let refused =
+        |rules: &str, item, at| check(&node(ASK, &format!("{KEPT} {rules}")), "node", "k", Refused(item, at));
+    refused("out(n) @ p <~ start(n), peer(p);", "same", "out(n)");
+    refused("event e(n) <= start(n); out(n) @ p <~ e(n), peer(p);", "same", "out(n)");
+    refused("event e(k: u64); e(k) <+ start(_), t(k, _); t(k, _) <- e(k);", "start", "start(_)");
+}
+
+#[test]
+fn a_client_is_missed_where_its_request_went() {
+    by_k("", "t(k, _) <- ask.gone(_, k, _);");
+    let other = node(ASK, &format!("{KEPT} t(c, _) <- ask.gone(_, _, c);"));
+    assert!(cohash_by(&parse(&other), RoleId(0), "k").is_err());
+}
+
+#[test]
+fn partitions_restart_apart_if_no_timer_can_fire_again() {
+    let together = |rules: &str| {
+        by_k("", &format!("timer due(k: u64) after 1s while t(k, _); {rules}")).protocol.roles[0].shares_fate
+    };
+    assert!(!together("t(k, _) <- due(k);"));
+    assert!(!together("on due(x), t(x, c) { out(c) @ p <~ peer(p); t(x, c) <-; }"));
+    assert!(together("out(k) @ p <~ due(k), peer(p);"));
+    assert!(together("t(k, _) <- due(k), if k > 1;"));
+    assert!(together("t(k, k) <- due(k);"));
+    assert!(together("t(k, _) <- due(k), t(k, k);"));
+    assert!(together("t(k, _) <- due(k); t(k, 1) <+ ask(_, k, 1);"));
+}
+
+#[test]
+fn ghosts_over_several_keys_are_left_out() {
+    let done = by_k(
+        "never much(n) <= over(n) at _; never odd(k) <= ever(k) at _, if k == 9;",
+        "ghost view total(sum(c)) <= t(_, c); ghost view over(n) <= total(n), if n > 9; ghost view ever(k) <= t(k, _);",
+    );
+    let text = anabranch_dsl::print::print(&done.protocol);
+    assert!(!text.contains("total") && !text.contains("much") && text.contains("never odd"), "{text}");
+    let said = done.justification.assumptions.last().expect("it says so").to_string();
+    assert!(said.contains("`total`") && said.contains("(much)"), "{said}");
 }

@@ -129,6 +129,8 @@ impl<'p> Uses<'p> {
                 self.same.insert(RelId(i as u32));
             }
         }
+        // Partitions that read it start together.
+        self.same.insert(self.p.role(self.role).start);
         // What only such relations lead to, and nothing takes away, is alike everywhere.
         loop {
             let found = self.own().find(|rel| {

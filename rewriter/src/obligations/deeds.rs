@@ -36,7 +36,7 @@ pub(crate) struct Deeds<'p> {
     pub lots: Vec<(Option<String>, Place)>,
     /// Where it numbers all bindings of the tick.
     pub numbers: Option<Place>,
-    /// Where it tells a node's first tick from others: by `start`, because something is new or not yet old that came of no input, or
+    /// Where it tells a node's first tick from others without `start`: by `replaced`, because something is new or not yet old that came of no input, or
     /// because it keeps what holds only until the first input.
     pub starts: Option<Place>,
     /// It does nothing but note that the node was replaced, and no rule sees when that note comes.
@@ -142,7 +142,7 @@ impl FirstTick {
                 walk::Form::Atom { joined: true, .. } => fixed || comes && inside.iter().all(may_hold),
                 walk::Form::Atom { version: Version::New, .. } => comes || self.statics.contains(&m.rel),
                 walk::Form::Atom { version: Version::Old, .. } => comes,
-                _ => p.relation(m.rel).kind == RelationKind::Start,
+                _ => p.roles.iter().any(|role| role.replaced == Some(m.rel)),
             }
         };
         inside.iter().find(first).map(|m| m.place)
@@ -151,7 +151,7 @@ impl FirstTick {
 
 /// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
 /// value.
-pub(super) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
+pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
     let rules = || p.rules.iter().filter_map(|r| r.on.filter(|(g, _)| *g == group).map(|(_, n)| (r, n)));
     let fails = |(rule, n): (&Rule, usize)| {
         let bound: BTreeSet<&str> = rule.body[..n].iter().flat_map(walk::literal_vars).collect();

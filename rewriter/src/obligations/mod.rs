@@ -22,7 +22,8 @@
 //! | `once` | so are messages that say `once` (or `logged`), in whole ticks: equal ones of two nodes or ticks would arrive twice |
 //! | `event-driven` | every rule that does something has an event: a node without events sleeps |
 //! | `ends` | no macro-step of the role is seen to run for ever: it would stop the other rules too |
-//! | `start` | no rule tells a node's first tick from others: each part has one of its own. That a lost disk is noted is no harm where nothing comes before it |
+//! | `start` | each part has a first tick of its own: what `start` sets off stays within it and is not durable, and no rule tells that tick from others in another way. That a lost disk is noted is no harm where nothing comes before it |
+//! | `gone` | what hears that a client has gone runs where its request is taken, in its own ticks |
 //! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks that run at another time than they count: or time would run backwards |
 //! | `pure` | what runs late takes nothing from its tick: facts of two ticks may meet in one |
 //! | `draws` | what several rules draw together is drawn once: those of an `on` block stay together, and so do those that choose by one tick's seed |
@@ -39,12 +40,12 @@ mod answers;
 mod deeds;
 
 pub(crate) use answers::commute;
-pub(crate) use deeds::{Deeds, functions};
+pub(crate) use deeds::{Deeds, all_or_nothing, functions};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_dsl::ir::{
-    GroupId, Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
+    Call, GroupId, Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,6 +90,8 @@ pub(crate) struct Cutting<'p> {
     pub taken: BTreeMap<RelId, Node>,
     /// Tables of which each node may have one of its own, since nobody reads them.
     pub unread: BTreeSet<RelId>,
+    /// Partitions wait for a sequencer at times, and at their start.
+    pub sequenced: bool,
 }
 
 /// What an obligation is called, and what finds it broken.
@@ -103,6 +106,7 @@ const OWED: &[Owed] = &[
     ("ends", ends),
     ("start", start),
     ("calls", calls),
+    ("gone", gone),
     ("place", place),
     ("clock", clock),
     ("draws", draws),
@@ -123,7 +127,8 @@ pub(crate) fn answers(
     let assumed = [answers::check(c)?, prompt(c.p, &c.shifted())].concat();
     // Most protocols call nobody, and need not be told about it.
     let said = |name: &&str| match *name {
-        "calls" => c.p.relations.iter().any(|r| r.call.is_some()),
+        "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),
+        "gone" => c.p.watched().next().is_some(),
         "block" => c.rules().any(|(_, deeds, _)| deeds.whole.is_some()),
         _ => true,
     };
@@ -156,6 +161,7 @@ impl<'p> Cutting<'p> {
             runs: s.rules.iter().map(run).collect(),
             taken: s.relations.iter().map(|(rel, side)| (*rel, node(*side))).collect(),
             unread: s.unread.clone(),
+            sequenced: false,
         }
     }
 
@@ -174,6 +180,7 @@ impl<'p> Cutting<'p> {
             runs: p.rules_of(role).map(|(id, _)| (id, run(id))).collect(),
             taken: BTreeMap::new(),
             unread: BTreeSet::new(),
+            sequenced: false,
         }
     }
 
@@ -355,18 +362,74 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
         let harmless = deeds.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
         deeds.starts.filter(|_| !harmless)
     };
-    let Some(place) = c.rules().find_map(tells) else { return Ok(()) };
+    let Some(place) = c.rules().find_map(tells) else { return first_step(c) };
     Err(Against::new(
         "start",
         place,
         "this happens in the first tick of the whole role, and each of its nodes will have a first tick of its own",
     )
     .here("read here")
-    .help("leave `start` out if this holds for ever; else give the rule an event: a timer, a message, or `new (..)` of what it reads"))
+    .help("make it a view if it holds for ever; else give the rule an event: `start(_)`, a timer or a message"))
+}
+
+/// The macro-step with `start` takes nothing else, and the nodes of a role that reads it share fate. So each node's share of that step can be moved before all that the
+/// others do, if nothing of it crosses. A share that a crash forestalled must leave nothing to miss: nothing durable.
+fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
+    let start = c.p.role(c.role).start;
+    let all: Vec<RuleId> = c.runs.keys().copied().collect();
+    let read = c.rules().find_map(|(_, deeds, _)| deeds.reads.iter().find(|m| m.rel == start));
+    let Some(place) = read.map(|m| m.place) else { return Ok(()) };
+    let readers = walk::readers(c.p, start);
+    for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
+        let lasts = |rel: RelId| {
+            let relation = c.p.relation(rel);
+            relation.durable
+                || relation.delivery.logged
+                || relation.delivery.ordered
+                || relation.kind.machine().is_some()
+        };
+        let (message, there) = if c.p.rules[id.index()].head.relation().is_some_and(lasts) {
+            (
+                "a start leaves something durable behind, and one node may crash before it has done its share",
+                "this lasts",
+            )
+        } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
+            (
+                "what a start sets off would be done later, or elsewhere, and requests could come before it",
+                "this follows from it",
+            )
+        } else {
+            continue;
+        };
+        return Err(Against::new("start", place, message)
+            .here("read here")
+            .label(c.place(id), there)
+            .help("let a timer do it, or the first message that needs it"));
+    }
+    Ok(())
+}
+
+/// To the rules it is a message that the request's node sends to itself. Partitions get it [where the request went](crate::cohash).
+fn gone(c: &Cutting<'_>) -> Result<(), Against> {
+    for (request, gone) in c.p.watched() {
+        for (id, _, run) in c.rules().filter(|(_, deeds, _)| deeds.reads.iter().any(|m| m.rel == gone)) {
+            let elsewhere =
+                [request, gone].iter().any(|rel| c.taken.get(rel).is_some_and(|node| *node != run.node));
+            if elsewhere || c.sequenced || run.ticks != Ticks::Own {
+                let message =
+                    format!("`{}` would be heard on another node than its request, or later", c.name(gone));
+                return Err(Against::new("gone", c.place(id), message)
+                    .here("read here")
+                    .label(c.p.relation(request).place, "only the node that takes this hears of its client")
+                    .help("keep this rule with those that take the request"));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn calls(c: &Cutting<'_>) -> Result<(), Against> {
-    let called = |rel: &RelId| c.p.relation(*rel).call.is_some();
+    let called = |rel: &RelId| c.p.relation(*rel).call.is_some_and(|part| part != Call::Gone);
     for (id, deeds, run) in c.rules() {
         let Some(rel) = deeds.writes.into_iter().chain(deeds.reads.iter().map(|m| m.rel)).find(called) else {
             continue;

@@ -40,7 +40,8 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     let led = led(p, d);
     // A view holds in its partition whatever has changed it.
     let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
-    let cutting = Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id)));
+    let cutting =
+        Cutting { sequenced: true, ..Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id))) };
     obligations::check(&cutting).map_err(refuse)?;
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;

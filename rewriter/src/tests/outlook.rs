@@ -85,7 +85,7 @@ at node {
     kv(k, v) <= put(_, k, v);
     reply put(req) <~ put(req, ..);
     tell(k, v) @ p <~ new kv(k, v), peer(p);
-    hello(me) @ p <~ start(_), peer(p);
+    hello(me) @ p <~ replaced(), peer(p);
 }
 ",
     );

@@ -440,6 +440,17 @@ pub struct RequestInfo {
     pub error: Option<crate::data::Schema>,
     /// Roles with a rule that answers it: a client connects to all of them.
     pub answered_by: Vec<u16>,
+    /// The tag of the message that says that its client has gone, if a rule reads that.
+    pub gone: Option<u16>,
+}
+
+/// The message with this tag ([`RequestInfo::gone`]) for one request.
+pub fn gone(tag: u16, req: Req, args: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    crate::wire::put_varint(tag.into(), &mut out);
+    crate::data::Data::encode(&req, &mut out);
+    out.extend_from_slice(args);
+    out
 }
 
 /// A message's description.

@@ -41,6 +41,8 @@ pub struct Client {
 /// What handles want of the task.
 enum Ask {
     Call(Call),
+    /// Somebody waits no longer for a call whose node wants to know that.
+    Dropped,
     /// Whether all answers so far are certain, once that is known.
     Barrier(oneshot::Sender<bool>),
     /// To rest on these, too, and what it rests on then.
@@ -55,6 +57,24 @@ struct Call {
     route: Option<u64>,
     timeout: Duration,
     answer: oneshot::Sender<Result<Bytes, CallError<Bytes>>>,
+}
+
+/// The wait for an answer.
+struct Awaited<'c> {
+    client: &'c Client,
+    tag: u16,
+    answer: oneshot::Receiver<Result<Bytes, CallError<Bytes>>>,
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        let watched = |r: &RequestInfo| r.tag == self.tag && r.gone.is_some();
+        if !self.answer.is_terminated() && self.client.requests.iter().any(watched) {
+            self.answer.close();
+            // With a full queue the node hears of it when the call's time is over.
+            let _ = self.client.calls.try_send(Ask::Dropped);
+        }
+    }
 }
 
 impl Client {
@@ -165,7 +185,8 @@ impl Client {
         if self.calls.send(Ask::Call(call)).await.is_err() {
             return Err(CallError::NotSent("the client's runtime has ended".into()));
         }
-        match answered.await {
+        let mut awaited = Awaited { client: self, tag, answer: answered };
+        match (&mut awaited.answer).await {
             Ok(outcome) => outcome,
             Err(_) => Err(CallError::Unknown("the client's runtime ended before an answer came".into())),
         }
@@ -289,7 +310,7 @@ impl Task {
     /// Takes calls and lets sockets work; ready if anything happened.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = self.core.now();
-        let mut busy = false;
+        let (mut busy, mut dropped) = (false, false);
         while !self.closed && self.ready.is_none() && !self.core.client.clogged() {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
@@ -311,12 +332,18 @@ impl Task {
                     self.core.client.submit(call.tag, &call.args, call.route, self.token, call.timeout, now);
                     busy = true;
                 }
+                Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {
                     self.closed = true;
                     busy = true;
                 }
                 Poll::Pending => break,
             }
+        }
+        if dropped {
+            self.core
+                .client
+                .abandon(|token| self.waiting.get(&token).is_some_and(|answer| answer.is_closed()));
         }
         for node in 0..self.core.client.nodes() {
             let wants_write = self.core.client.wants_write(node);

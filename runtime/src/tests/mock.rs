@@ -112,6 +112,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
     fn requests(&self) -> Vec<RequestInfo> {
         let all = (0..self.roles.len() as u16).collect();
         let info = RequestInfo {
+            gone: None,
             name: "ask",
             tag: ASK,
             role: 0,

@@ -29,6 +29,15 @@ pub(super) fn call(text: &str) -> Option<(&str, Vec<&str>, &str)> {
     Some((text[..open].trim(), commas(&inside[1..close]), inside[close + 1..].trim()))
 }
 
+/// What stands before the first `and` outside of parentheses, and what behind it.
+pub(super) fn before_and(text: &str) -> (&str, &str) {
+    let outside = |at: &usize| !text[..*at].contains('(') || call(&text[..*at]).is_some();
+    match text.match_indices(" and ").map(|(at, _)| at).find(outside) {
+        Some(at) => (&text[..at], text[at + " and ".len()..].trim()),
+        None => (text, ""),
+    }
+}
+
 /// The position of the bracket that closes the first one.
 fn end_of_group(text: &str) -> Option<usize> {
     let mut depth = 0_usize;
@@ -86,6 +95,10 @@ mod tests {
         assert_eq!(got, ("put", vec![r#""a, (b""#, "(1, 2)", "Some([3])"], "at store.0"));
         assert_eq!(call("get()"), Some(("get", vec![], "")));
         assert_eq!(call("get(1"), None);
+        assert_eq!(
+            before_and(r#"a("x) and y") at n.0 and r1 at n.0"#),
+            (r#"a("x) and y") at n.0"#, "r1 at n.0")
+        );
     }
 
     #[test]

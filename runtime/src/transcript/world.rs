@@ -1,6 +1,6 @@
 //! The nodes, what is under way between them, and the steps.
 
-use super::script::call;
+use super::script::{before_and, call};
 use super::text::{Names, request};
 use crate::deploy::Deployment;
 use anabranch_core::data::Schema;
@@ -28,7 +28,8 @@ pub(super) struct World {
     calls: usize,
     names: Names,
     messages: usize,
-    requests: Vec<(u16, Vec<u8>)>,
+    /// Tag, arguments, and the node that took it first.
+    requests: Vec<(u16, Vec<u8>, usize)>,
     now_ms: u64,
     ticks: u64,
 }
@@ -86,6 +87,7 @@ impl World {
         }
         match verb {
             "request" => self.request(rest),
+            "gone" => self.gone(rest),
             "deliver" => self.deliver(rest, false),
             "together" => self.deliver(rest, true),
             "drop" => {
@@ -355,11 +357,37 @@ impl World {
         })
     }
 
-    fn request(&mut self, rest: &str) -> Step {
+    /// Requests, between `and`: a node takes those for it in one tick.
+    fn request(&mut self, mut rest: &str) -> Step {
+        let mut nodes = Vec::new();
+        while !rest.is_empty() {
+            let one;
+            (one, rest) = before_and(rest);
+            let node = self.one_request(one)?;
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+        Ok(nodes.into_iter().map(|node| self.macro_step(node)).collect::<Step<Vec<_>>>()?.concat())
+    }
+
+    fn gone(&mut self, rest: &str) -> Step {
+        let number: u64 = rest.strip_prefix('r').and_then(|n| n.parse().ok()).ok_or("expected `gone r1`")?;
+        let (tag, args, at) =
+            self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
+        let info = self.protocol.requests().into_iter().find(|r| r.tag == tag).expect("it was made");
+        let tag = info.gone.ok_or_else(|| format!("no rule reads `{}.gone`", info.name))?;
+        let message = anabranch_core::node::gone(tag, request(number), &args);
+        self.live(at)?.deliver(&mut Reader::new(&message)).map_err(|e| e.to_string())?;
+        self.macro_step(at)
+    }
+
+    /// Puts a request into the inbox of a node, and says of which.
+    fn one_request(&mut self, rest: &str) -> Step<usize> {
         let again = rest.strip_prefix('r').and_then(|r| r.split_once(" at "));
         if let Some((number, at)) = again.and_then(|(n, at)| Some((n.trim().parse::<u64>().ok()?, at))) {
             let at = self.seat(at.trim())?;
-            let (tag, bytes) =
+            let (tag, bytes, _) =
                 self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
             return self.ask(at, tag, number, &bytes);
         }
@@ -391,13 +419,13 @@ impl World {
             }
             _ => self.seat(place)?,
         };
-        self.requests.push((info.tag, bytes.clone()));
+        self.requests.push((info.tag, bytes.clone(), at));
         self.ask(at, info.tag, self.requests.len() as u64, &bytes)
     }
 
-    fn ask(&mut self, at: usize, tag: u16, number: u64, bytes: &[u8]) -> Step {
+    fn ask(&mut self, at: usize, tag: u16, number: u64, bytes: &[u8]) -> Step<usize> {
         self.live(at)?.request(tag, request(number), &mut Reader::new(bytes)).map_err(|e| e.to_string())?;
-        self.macro_step(at)
+        Ok(at)
     }
 
     /// Numbers of the messages that a choice means.

@@ -155,7 +155,7 @@ fn scope(seed: u64, source: &Source) -> Scope {
 fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
     assumptions.iter().any(|a| match a {
         // Timers here fire whenever they may.
-        Assumption::Pure { .. } | Assumption::Timer { .. } => false,
+        Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
         Assumption::Key { .. } => true,
         // Which of two answers comes first.
         Assumption::Answers { .. } => compared.contradicts,

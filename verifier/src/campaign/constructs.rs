@@ -166,8 +166,10 @@ fn body(protocol: &Protocol, literals: &[Literal], add: &mut dyn FnMut(&str), po
                     add("nested pattern");
                 }
                 let relation = protocol.relation(atom.rel);
-                if relation.call.is_some() {
-                    add("answer to a call");
+                match relation.call {
+                    Some(anabranch_dsl::ir::Call::Gone) => add("client gone"),
+                    Some(_) => add("answer to a call"),
+                    None => {}
                 }
                 match (&relation.kind, atom.version) {
                     (RelationKind::Timer(_), _) => add("timer fired"),

@@ -28,7 +28,53 @@ pub fn program(seed: u64) -> Source {
     keyed(&mut gen_.source, &mut Dice::part(seed, 10));
     once(&mut gen_.source, &mut Dice::part(seed, 11));
     calls(&mut gen_.source, &mut Dice::part(seed, 12));
+    gone(&mut gen_.source, &mut Dice::part(seed, 13));
+    modules(&mut gen_.source, &mut Dice::part(seed, 14));
     gen_.source
+}
+
+/// Adds rules, each a head and a body.
+fn add<const N: usize>(source: &mut Source, rules: [(&str, String); N]) {
+    for (head, body) in rules {
+        let rule = Rule { head: head.into(), body: vec![body] };
+        source.rules.push(Block { prefix: vec![], rules: vec![rule] });
+    }
+}
+
+/// A message whose first column is a number.
+fn numbered(source: &Source) -> Option<String> {
+    source.outside.iter().find_map(|line| {
+        let (number, _) = line.strip_prefix("message m")?.split_once("(c0: u64")?;
+        Some(format!("m{number}"))
+    })
+}
+
+/// Lets some programs keep requests until their clients have gone.
+fn gone(source: &mut Source, dice: &mut Dice) {
+    if source.outside.iter().any(|line| line.starts_with("request ask")) && dice.percent(30) {
+        source.declarations.push("table askers(req: Req)".into());
+        let gone = || "ask.gone(r, ..)".to_string();
+        add(
+            source,
+            [("askers(r) <=", "ask(r, ..)".into()), ("askers(r) <-", gone()), ("event left(r) <=", gone())],
+        );
+    }
+}
+
+/// Lets some programs use modules of the library.
+fn modules(source: &mut Source, dice: &mut Dice) {
+    let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
+    source.declarations.extend([
+        "use module turns((key: u64), u64, jobs, turn)".into(),
+        "table served(key: u64, job: u64)".into(),
+        "use module quorum(served, node, (key), sated, enough = limit)".into(),
+    ]);
+    let rules = [
+        ("jobs(a % 2, a) <=", format!("{message}(a, ..)")),
+        ("served(k, j) <=", "turn(k, j)".into()),
+        ("served(k, _) <-", "new sated(k)".into()),
+    ];
+    add(source, rules);
 }
 
 /// Gives a message of some programs a key.
@@ -52,11 +98,7 @@ fn once(source: &mut Source, dice: &mut Dice) {
 
 /// Lets some programs call a function outside, and take its answers.
 fn calls(source: &mut Source, dice: &mut Dice) {
-    let numbered = |line: &String| {
-        let (number, _) = line.strip_prefix("message m")?.split_once("(c0: u64")?;
-        Some(format!("m{number}"))
-    };
-    let (Some(message), true) = (source.outside.iter().find_map(numbered), dice.percent(10)) else { return };
+    let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
     // Two calls of one key agree in the other argument, too.
     let after_key = dice.pick(&[" =>", ","]);
     let key = if *after_key == "," { "k, _" } else { "k" };
@@ -67,10 +109,7 @@ fn calls(source: &mut Source, dice: &mut Dice) {
         ("event answered(k, r) <=", format!("far.done({key}, r)")),
         ("event excused(k, why) <=", format!("far.failed({key}, why)")),
     ];
-    for (head, body) in rules {
-        let rule = Rule { head: head.into(), body: vec![body] };
-        source.rules.push(Block { prefix: vec![], rules: vec![rule] });
-    }
+    add(source, rules);
 }
 
 /// Makes some programs scaled ones: partitioned roles, routed messages, a part. By dice of its own, so that what is

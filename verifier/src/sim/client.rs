@@ -8,8 +8,8 @@ use super::workload::encoded;
 use super::world::{Event, World};
 use crate::random::Dice;
 use anabranch_core::data::Bytes;
-use anabranch_core::host::Limits;
 use anabranch_core::host::client::{CallError, Client as Core, Completion};
+use anabranch_core::host::{HEARD, Limits};
 use anabranch_core::node::Protocol;
 use anabranch_core::session::frame::{self, Kind as FrameKind};
 use anabranch_core::wire::Reader;
@@ -111,7 +111,12 @@ impl World<'_> {
             Call { client, number, tag, args: args.clone(), invoked_us: now, ended_us: now, end: End::Open };
         self.tell_invoke(client, number, tag, &args);
         let route = self.shapes.route(tag, &args).map(u64::from);
-        let patience = Duration::from_micros(plan.patience_us);
+        // Where rules ask whether a client has gone, some go: at once, or after up to a second.
+        let mut dice = Dice::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
+        let leaves = self.shapes.request(tag).gone.is_some() && dice.percent(20);
+        let patience =
+            if leaves { (1 << dice.within(4, 20)).min(plan.patience_us / 2) } else { plan.patience_us };
+        let patience = Duration::from_micros(patience);
         let state = &mut self.clients[client as usize];
         state.calls.push(call);
         state.core.submit(tag, &args, route, number, patience, Duration::from_micros(now));
@@ -198,6 +203,9 @@ impl World<'_> {
                 let tag = u16::from_le_bytes([head[8], head[9]]);
                 let len = u32::from_le_bytes(head[10..].try_into().expect("four bytes"));
                 input.take(len as usize).expect("clients write whole requests");
+                if tag >= HEARD {
+                    continue;
+                }
                 let state = &mut self.clients[client as usize];
                 let call = state.calls.len() as u64;
                 while (state.asked.len() as u64) < number {

@@ -199,6 +199,10 @@ impl Onlooker for Eye<'_, '_> {
         }
         self.world.requested(node, tag, req, args);
     }
+    fn gone(&mut self, message: &[u8]) {
+        self.world.tell_answer(self.node, message);
+        self.world.heard(self.node, self.node, message);
+    }
     fn fire(&mut self, node: &mut dyn Node, now_ms: u64, noted: &mut Vec<TimerRow>) -> usize {
         if node.next_due_ms().is_none_or(|due| due > now_ms) {
             return 0;

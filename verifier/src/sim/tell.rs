@@ -397,7 +397,7 @@ impl World<'_> {
         }
     }
 
-    /// A call of a function outside will be answered: a message from the node to itself, which no tick has sent.
+    /// A call of a function outside will be answered, or a client has gone: a message from the node to itself, which no tick has sent.
     pub(super) fn tell_answer(&mut self, node: u32, bytes: &[u8]) {
         let Some((teller, shapes)) = self.teller() else { return };
         let Ok((info, row)) = shapes.message(&mut Reader::new(bytes)) else { return };

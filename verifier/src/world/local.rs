@@ -64,8 +64,6 @@ struct Local {
     key: Key,
     /// The state after a crash, once it was asked for.
     crashed: Option<u32>,
-    /// Whether a tick of nothing would do something, once that was asked.
-    restless: Option<bool>,
     /// Number of its rows that properties read.
     view: Option<u32>,
 }
@@ -121,6 +119,8 @@ pub(crate) struct Locals {
     calling: Vec<bool>,
     /// Whether a tick with nothing but `start` may do something.
     starting: Vec<bool>,
+    /// By role: it reads `start`.
+    alone: Vec<bool>,
     /// What each timer needs to have rows: those wait from the first tick on.
     timers: Vec<Vec<Vec<RelId>>>,
     /// Macro-steps that an engine ran.
@@ -141,6 +141,7 @@ impl Locals {
             seeded: roles().map(|r| flow::seeded(p, r)).collect(),
             draws: roles().map(|r| flow::draws(p, r)).collect(),
             calling: seats.iter().map(|s| system.calls(RoleId(u32::from(s.role)))).collect(),
+            alone: roles().map(|r| flow::reads_start(p, r)).collect(),
             starting: roles().map(|r| flow::reads_start(p, r) || flow::stands(p, r)).collect(),
             timers: roles().map(|r| flow::timers(p, r)).collect(),
             runs: 0,
@@ -230,7 +231,7 @@ impl World {
         }
         let number = self.locals.all.len() as u32;
         self.locals.numbers.insert(key.clone(), number);
-        self.locals.all.push(Local { engine, key, crashed: None, restless: None, view: None });
+        self.locals.all.push(Local { engine, key, crashed: None, view: None });
         number
     }
 
@@ -249,16 +250,13 @@ impl World {
     }
 
     /// Whether the node has a tick to run although nothing is there for it: its first.
-    pub(crate) fn restless(&mut self, local: u32) -> bool {
-        let known = &self.locals.all[local as usize];
-        if !known.key.starting {
-            return false;
-        }
-        if let Some(known) = known.restless {
-            return known;
-        }
-        self.locals.all[local as usize].restless = Some(true);
-        true
+    pub(crate) fn restless(&self, local: u32) -> bool {
+        self.locals.all[local as usize].key.starting
+    }
+
+    /// Whether that tick takes nothing else, as in a role that reads `start`.
+    pub(crate) fn starts_alone(&self, node: usize, local: u32) -> bool {
+        self.restless(local) && self.locals.alone[usize::from(self.seats[node].role)]
     }
 
     /// Whether some node's ticks depend on their seeds.
@@ -360,6 +358,14 @@ impl World {
                     let (from, fact) = (node as u32, self.facts.number(rel, &row));
                     let message = self.messages.number(Message { from, to: from, fact });
                     out.sent.push(Flight { message, risk: false });
+                }
+            }
+            // Its client may go at any later time, or never.
+            for (request, gone) in self.system.protocol.watched() {
+                for row in input.arrived.get(&request).into_iter().flatten() {
+                    let (from, fact) = (node as u32, self.facts.number(gone, row));
+                    let message = self.messages.number(Message { from, to: from, fact });
+                    out.sent.push(Flight { message, risk: true });
                 }
             }
             step.ticks.push(out);

@@ -5,7 +5,7 @@ use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Relation, RelationKind, RoleId};
+use anabranch_dsl::ir::{Call, Relation, RelationKind, RoleId};
 use std::rc::Rc;
 
 /// Something that may happen.
@@ -112,6 +112,9 @@ impl World {
             let choices = self.choices(node);
             if self.restless(local) {
                 self.tick(node, Vec::new(), Vec::new(), choices, state, out);
+            }
+            if self.starts_alone(node, local) {
+                continue;
             }
             let items = flights.len() + waiting.len();
             let mut chosen: Vec<usize> = Vec::new();
@@ -303,7 +306,8 @@ impl World {
                 if !fired.iter().all(|f| self.locals.key(local).waiting.contains(f)) {
                     return None;
                 }
-                if flights.is_empty() && fired.is_empty() && !self.restless(local) {
+                let empty = flights.is_empty() && fired.is_empty();
+                if empty && !self.restless(local) || !empty && self.starts_alone(*node as usize, local) {
                     return None;
                 }
                 let mut must = crash.is_none() && flights.iter().all(|f| !f.risk);
@@ -322,6 +326,7 @@ impl World {
                 }
                 for flight in flights {
                     self.requested(&mut next, *node, flight.message);
+                    self.left(&mut next, flight.message);
                 }
                 let given = self.given_of(state, *node, flights, fired, *choice);
                 let step = self.step(&given);
@@ -399,6 +404,17 @@ impl World {
             spent[place] += 1;
             spent[place] <= most
         })
+    }
+
+    /// A client of which a node hears that it has gone may go on without an answer.
+    fn left(&self, state: &mut State, message: u32) {
+        let gone = self.facts.get(self.messages.get(message).fact);
+        if self.system.protocol.relation(gone.rel).call != Some(Call::Gone) {
+            return;
+        }
+        for (client, asking) in state.clients.iter_mut().enumerate() {
+            asking.doubt |= !self.finished(client, asking.op) && self.facts.get(asking.fact).row == gone.row;
+        }
     }
 
     /// Notes that a node takes a request, if the message is one.

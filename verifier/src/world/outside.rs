@@ -20,7 +20,7 @@ pub(super) type Results = Arc<dyn Fn((RelId, usize), Value, u32) -> Value>;
 impl System {
     /// Whether a role calls functions outside.
     pub(super) fn calls(&self, role: RoleId) -> bool {
-        self.protocol.relations.iter().any(|r| r.call.is_some() && r.role == Some(role))
+        self.protocol.relations.iter().any(|r| r.call == Some(Call::Made) && r.role == Some(role))
     }
 
     /// The answers to a tick's calls, in the ways that `order` says, whose rest is for what comes after; and in how many ways they

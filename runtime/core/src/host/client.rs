@@ -8,9 +8,9 @@ mod late;
 mod speculate;
 mod take;
 
-use super::Pace;
 use super::conn::{Conn, Sock};
 use super::take::ACK_BYTES;
+use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;
 use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of};
@@ -97,6 +97,8 @@ struct RequestKind {
     role: u16,
     answered_by: Vec<u16>,
     resend: bool,
+    /// Nodes want to hear what became of it.
+    watched: bool,
     by: bool,
     route: Option<RequestRoute>,
 }
@@ -108,6 +110,7 @@ struct Pending {
     node: u32,
     sent: bool,
     resend: bool,
+    watched: bool,
     /// Kept, since it may have to be sent again, or elsewhere.
     args: Bytes,
     /// How often it was repeated or redirected.
@@ -234,6 +237,7 @@ impl<S: Sock> Client<S> {
                 role: r.role,
                 answered_by: r.answered_by.clone(),
                 resend: r.resend,
+                watched: r.gone.is_some(),
                 by: r.by.is_some(),
                 route: r.route,
             });
@@ -472,7 +476,7 @@ impl<S: Sock> Client<S> {
         let kind =
             self.kinds.get(usize::from(tag)).and_then(Option::as_ref).expect("a request of this protocol");
         let role = kind.role;
-        let resend = kind.resend;
+        let (resend, watched) = (kind.resend, kind.watched);
         let instances = self.layout.roles[usize::from(role)].instances;
         if args.len() + 64 > self.frame_bytes {
             let why =
@@ -508,6 +512,7 @@ impl<S: Sock> Client<S> {
             node,
             sent: false,
             resend,
+            watched,
             args,
             tries: 0,
             cause: traced.then_some(Cause { trace, span: 0 }),
@@ -611,9 +616,31 @@ impl<S: Sock> Client<S> {
     }
 
     fn complete(&mut self, number: u64, outcome: Result<Bytes, CallError<Bytes>>) {
+        self.tell(number, if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) { HEARD } else { LEFT });
         let Some(pending) = self.take_out(number) else { return };
         self.open -= 1;
         self.done.push(Completion { token: pending.token, outcome });
+    }
+
+    /// Tells the node that watches a request what became of it. The word follows the request, also over another connection.
+    fn tell(&mut self, number: u64, word: u16) {
+        let Some(node) = self.pending_mut(number).filter(|p| p.watched && p.sent).map(|p| p.node) else {
+            return;
+        };
+        if self.remote(node).boot.is_some() {
+            // It rests on nothing, and is not traced.
+            self.remote(node).stream.headed(&[], false);
+            self.write(number, word, node, &[]);
+        }
+    }
+
+    /// Gives up the watched requests for whose tokens nobody waits any more.
+    pub fn abandon(&mut self, unwanted: impl Fn(u64) -> bool) {
+        for number in self.first..self.next_number() {
+            if self.pending_mut(number).is_some_and(|p| p.watched && unwanted(p.token)) {
+                self.complete(number, Err(CallError::Unknown("nobody waits for it".into())));
+            }
+        }
     }
 
     /// Ends what was asked under a number: no answer to it counts any more.

@@ -399,6 +399,9 @@ impl<O: Outside> Host<O> {
             }
             With::Client(slot) => {
                 self.guests -= 1;
+                if let Some(client) = &self.clients[slot] {
+                    self.watched.disconnected(client.session);
+                }
                 if let Some(client) = &mut self.clients[slot]
                     && client.link == Some(number)
                 {

@@ -26,6 +26,7 @@ mod clock;
 mod conn;
 mod counters;
 mod give;
+mod gone;
 mod house;
 mod journal;
 mod links;
@@ -37,6 +38,7 @@ mod trace;
 pub use arbiter::Breach;
 pub use conn::Sock;
 pub use counters::Counters;
+pub use gone::{HEARD, LEFT};
 pub use links::STRANGERS;
 pub use members::DEPLOYMENT;
 pub use speculate::Speculates;
@@ -144,6 +146,8 @@ pub trait Onlooker {
     fn taken(&mut self, _from: u32, _messages: u32) {}
     /// The node takes a request.
     fn request(&mut self, _tag: u16, _req: Req, _args: &[u8]) {}
+    /// The node takes the message that a client has gone.
+    fn gone(&mut self, _message: &[u8]) {}
     /// Timer rows may be due: puts them into the node's inbox and says how many. If they are not all that are due, they are noted.
     fn fire(&mut self, node: &mut dyn Node, now_ms: u64, _fired: &mut Vec<TimerRow>) -> usize {
         match node.next_due_ms().is_some_and(|due| due <= now_ms) {
@@ -238,6 +242,8 @@ pub struct Config {
     pub resend: Vec<bool>,
     /// By tag: whether it is answered before the disk has what led to the answer.
     pub early_answers: Vec<bool>,
+    /// By tag: that of the message which says that its client has gone, if a rule reads that.
+    pub gone: BTreeMap<u16, u16>,
     /// Numbers of requests are taken for the time, by machines that forget sessions: none may come from the future.
     pub numbers_tell_time: bool,
     /// Tags of calls that begin before what they rest on is on the disk.
@@ -303,6 +309,7 @@ impl Config {
             boot,
             resend,
             early_answers,
+            gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
             numbers_tell_time: protocol.text().contains("machine "),
             early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
@@ -473,6 +480,7 @@ pub struct Host<O: Outside> {
     clients: Vec<Option<Client>>,
     free_clients: Vec<usize>,
     sessions: FxHashMap<u64, usize>,
+    watched: gone::Watched,
     dirty_peers: Vec<u32>,
     dirty_clients: Vec<usize>,
     questions: Vec<(usize, String)>,
@@ -580,6 +588,7 @@ impl<O: Outside> Host<O> {
             clients: Vec::new(),
             free_clients: Vec::new(),
             sessions: FxHashMap::default(),
+            watched: gone::Watched::default(),
             dirty_peers: Vec::new(),
             dirty_clients: Vec::new(),
             questions: Vec::new(),
@@ -727,7 +736,8 @@ impl<O: Outside> Host<O> {
     /// How long there is nothing to do, unless something arrives.
     pub fn idle(&mut self, now: Duration, clock_ms: u64) -> Duration {
         let still = self.stands_still();
-        let works = self.fresh || !self.self_inbox.is_empty() || self.node.has_input();
+        let works =
+            self.fresh || self.watched.any_gone() || !self.self_inbox.is_empty() || self.node.has_input();
         if works && !still || !self.news.is_empty() || self.may_read(now) {
             return Duration::ZERO;
         }
@@ -781,7 +791,12 @@ impl<O: Outside> Host<O> {
         }
         self.counters.timers_fired += fired;
         self.inputs += fired;
-        self.steps(now_ms, look)
+        self.steps(now_ms, look)?;
+        if self.watched.any_gone() {
+            self.tell_gone(look);
+            self.steps(now_ms, look)?;
+        }
+        Ok(())
     }
 
     /// Runs a macro-step on what is in the inbox, and further ones on what the node sends to itself.

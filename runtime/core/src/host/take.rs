@@ -5,7 +5,7 @@
 //! logged with its reason, and touches nothing else.
 
 use super::conn::{Fill, Sock as _};
-use super::{Exit, Host, Input, Link, Onlooker, Outside, PATIENCE, With};
+use super::{Exit, HEARD, Host, Input, Link, Onlooker, Outside, PATIENCE, With};
 use crate::id::Req;
 use crate::session::directory::Directory;
 use crate::session::frame::{FrameError, Header, Kind};
@@ -194,6 +194,10 @@ impl<O: Outside> Host<O> {
             let Some((header, payload, used)) = link.conn.frame(limit)? else { return Ok(false) };
             let mut cause = None;
             if matches!(header.kind, Kind::Messages | Kind::Requests) {
+                // The first macro-step takes nothing.
+                if self.counters.steps == 0 && !self.stands_still() {
+                    return Ok(true);
+                }
                 // What is traced is worked on by itself.
                 cause = self.traced_frame(link.conn.cause(), header.kind == Kind::Requests, now);
                 if cause.is_some() && (self.node.has_input() || !self.self_inbox.is_empty()) {
@@ -425,6 +429,11 @@ impl<O: Outside> Host<O> {
             let tag = u16::from_le_bytes(input.take(2)?.try_into().expect("two bytes"));
             let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
             let args = input.take(len as usize)?;
+            let req = Req { session: client.session, number };
+            if tag >= HEARD {
+                self.watched.told(req, tag);
+                continue;
+            }
             if number > latest {
                 return Err(WireError::Invalid("number: the client's clock is minutes ahead of most nodes'"));
             }
@@ -438,9 +447,13 @@ impl<O: Outside> Host<O> {
                     Err(at) => client.seen.insert(at, number),
                 }
             }
-            let req = Req { session: client.session, number };
             look.request(tag, req, args);
-            self.node.request(tag, req, &mut Reader::new(args))?;
+            let mut read = Reader::new(args);
+            self.node.request(tag, req, &mut read)?;
+            if let Some(&gone) = self.config.gone.get(&tag) {
+                let message = crate::node::gone(gone, req, &args[..args.len() - read.rest().len()]);
+                self.watched.taken(req, message, self.config.limits.queue_bytes / 4);
+            }
             if let Some(speculation) = &mut self.speculation {
                 speculation.on.unite(on);
                 speculation.journal.request(tag, req, args, on);

@@ -48,15 +48,20 @@ impl Version {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
                 say("message", m.name, format!("{} {}", m.tag, m.role), types)
             };
-            // What calls bring does not come from another node.
-            let (all, calls) = (protocol.messages(), protocol.calls());
-            let between = all.iter().filter(|m| !calls.iter().any(|c| [c.done, c.failed].contains(&m.tag)));
+            // What calls bring does not come from another node, nor that a client has gone.
+            let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
+            let outside: Vec<u16> =
+                answers.chain(protocol.requests().iter().filter_map(|r| r.gone)).collect();
+            let all = protocol.messages();
+            let between = all.iter().filter(|m| !outside.contains(&m.tag));
             version.messages = bounded(between.map(message).collect());
         }
         if who != Who::Tool {
             let request = |r: &RequestInfo| {
                 let types = r.args.iter().chain(&r.reply).map(|(_, schema)| schema).chain(&r.error).collect();
-                let rest = format!("{} {} {} {:?} {:?}", r.tag, r.role, r.resend, r.by, r.answered_by);
+                let watched = if r.gone.is_some() { " gone" } else { "" };
+                let rest =
+                    format!("{} {} {} {:?} {:?}{watched}", r.tag, r.role, r.resend, r.by, r.answered_by);
                 say("request", r.name, rest, types)
             };
             version.requests = bounded(protocol.requests().iter().map(request).collect());

@@ -57,10 +57,17 @@ pub(super) const ALL: &[Entry] = &[
     },
     Entry {
         item: "independent.start",
-        rules: "var s(x: Max<u64>); s(1) <= start(_); reply a(r, x) <~ a(r, _), s(x); reply b(r, 0) <~ b(r, _);",
+        rules: "durable var s(x: Max<u64>); s(1) <= start(_); reply a(r, x) <~ a(r, _), s(x); reply b(r, 0) <~ b(r, _);",
         how: Split("independent", &["b"]),
         at: "start(_)",
-        forced: Same(A_B, "cautious: only one half reads it"),
+        forced: Same(A_B, "cautious: each start writes the same"),
+    },
+    Entry {
+        item: "functional.gone",
+        rules: "reply a(r, 0) <~ a(r, _); event left(k) <= a.gone(_, k); ping(k) @ p <~ left(k), peer(p); reply b(r, 0) <~ b(r, _);",
+        how: Split("functional", &["left", "ping"]),
+        at: "event left(k)",
+        forced: Unbuilt("only the role of a request can read that its client has gone"),
     },
     Entry {
         item: "independent.start",

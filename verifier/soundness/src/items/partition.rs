@@ -109,10 +109,10 @@ pub(super) const ALL: &[Entry] = &[
     },
     Entry {
         item: "cohash.start",
-        rules: "table t(k: u64); t(k) <= a(_, k); reply a(r, 0) <~ a(r, k), !old t(k); ping(k) @ p <~ start(_), t(k), peer(p); reply b(r, 0) <~ b(r, _);",
+        rules: "table t(k: u64); t(k) <= a(_, k); reply a(r, 0) <~ a(r, k), !old t(k); durable table u(k: u64); u(k) <= start(_), t(k); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "start(_)",
-        forced: Same(A_B, "cautious: nobody counts the pings"),
+        forced: Same(A_B, "cautious: nobody counts the starts"),
     },
     Entry {
         item: "cohash.clock",

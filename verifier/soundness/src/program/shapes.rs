@@ -147,6 +147,18 @@ fn node(d: &mut Dice) -> Node {
             source.rules.push("seen(k) <= pong(k);".into());
         }
     }
+    // What comes of no message: a start, and a client that goes.
+    if d.percent(25) {
+        let rules = [
+            "ping(k) @ p <~ start(_), seen(k), peer(p);",
+            "spent(k) <= start(_), seen(k);",
+            "last(k, 3) <+ start(_), seen(k);",
+            "seen(1) <= start(_);",
+            "held_a(r, k) <- a.gone(r, k);",
+            "spent(k) <= a.gone(_, k);",
+        ];
+        source.rules.push(d.pick(&rules).to_string());
+    }
     source.rules.sort();
     source.rules.dedup();
     source

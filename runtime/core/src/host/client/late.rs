@@ -1,6 +1,6 @@
 //! What does not come: broken connections, dead nodes, deadlines, retries.
 
-use super::{Alarm, CallError, Client, Pending, Phase, SILENT};
+use super::{Alarm, CallError, Client, LEFT, Pending, Phase, SILENT};
 use crate::host::conn::Sock;
 use crate::node::NodeIndex;
 use std::cmp::Reverse;
@@ -18,6 +18,9 @@ impl<S: Sock> Client<S> {
         if dead {
             // Nobody listens there any more: the incarnation is gone, or as good as gone.
             self.lost(node, now);
+        } else {
+            // The node takes their client for gone.
+            self.cut_off(node, now, |pending| pending.watched);
         }
     }
 
@@ -28,10 +31,15 @@ impl<S: Sock> Client<S> {
             return;
         }
         remote.stream.clear();
-        let name = remote.name.clone();
+        self.cut_off(node, now, |_| true);
+    }
+
+    /// No answer is to be expected to some of the requests that were sent to a node.
+    fn cut_off(&mut self, node: usize, now: Duration, which: impl Fn(&Pending) -> bool) {
+        let name = self.remote(node as u32).name.clone();
         for number in self.first..self.first + self.pending.len() as u64 {
             let Some(pending) = self.pending_mut(number) else { continue };
-            if pending.node != node as u32 || !pending.sent {
+            if pending.node != node as u32 || !pending.sent || !which(pending) {
                 continue;
             }
             if pending.resend {
@@ -144,6 +152,9 @@ impl<S: Sock> Client<S> {
             let others = (1..=instances).map(nth);
             let up = |&n: &u32| self.remotes[n as usize].as_ref().is_some_and(|r| r.phase == Phase::Up);
             let next = if kind.by { node } else { others.clone().find(up).unwrap_or(node) };
+            if next != node {
+                self.tell(number, LEFT);
+            }
             let pending = self.pending_mut(number).expect("seen above");
             pending.node = next;
             pending.tries += u32::from(was_sent);

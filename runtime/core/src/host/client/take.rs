@@ -1,6 +1,6 @@
 //! What nodes say to a client: handshakes, answers, redirects.
 
-use super::{ACK_BYTES, CallError, Client, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote};
+use super::{ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote};
 use crate::data::Bytes;
 use crate::host::conn::{Fill, Sock};
 use crate::node::NodeIndex;
@@ -229,6 +229,7 @@ impl<S: Sock> Client<S> {
     fn redirected(&mut self, mut number: u64, instance: u32, now: Duration) {
         let Some(pending) = self.pending_mut(number) else { return };
         let (tag, asked, resend) = (pending.tag, pending.node, pending.resend);
+        self.tell(number, HEARD);
         if !resend {
             let pending = self.take_out(number).expect("seen above");
             number = self.next_number();

@@ -1,0 +1,41 @@
+//! Ghost state that brings several keys together. No client sees it, so it does not prevent partitioning: it is left out, with the properties
+//! that read it, and the result says so.
+
+use super::near::{blank, holds, start};
+use crate::analysis::walk;
+use crate::verdict::{Assumption, Refusal};
+use anabranch_dsl::ir::{Invariant, Protocol, RelId};
+use std::collections::BTreeSet;
+
+/// A protocol without the rules of some ghosts. Rules and relations keep their numbers.
+pub(super) struct Shed {
+    pub protocol: Protocol,
+    /// What to say of it.
+    pub said: Assumption,
+}
+
+/// Leaves out the ghost that a refusal points at, and all that reads it. `None` if it points at none.
+pub(super) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
+    let at = refusal.diagnostic.primary.0;
+    let ghost = p.rules.iter().find_map(|rule| {
+        let rel = rule.head.relation().filter(|rel| p.relation(*rel).ghost)?;
+        (holds(rule, at) || start(p.relation(rel).place.0) == start(at)).then_some(rel)
+    })?;
+    let (mut gone, mut open) = (BTreeSet::new(), vec![ghost]);
+    while let Some(rel) = open.pop() {
+        if gone.insert(rel) {
+            open.extend(walk::readers(p, rel).iter().filter_map(|id| p.rules[id.index()].head.relation()));
+        }
+    }
+    let is_gone = |rel: Option<RelId>| rel.is_some_and(|rel| gone.contains(&rel));
+    // Arithmetic without a value would keep the other rules of its block from running.
+    let mut blocks = p.rules.iter().filter(|rule| is_gone(rule.head.relation())).filter_map(|rule| rule.on);
+    if blocks.any(|(block, _)| crate::obligations::all_or_nothing(p, block)) {
+        return None;
+    }
+    let mut protocol = p.clone();
+    protocol.rules.iter_mut().filter(|rule| is_gone(rule.head.relation())).for_each(blank);
+    let reads = |property: &mut Invariant| !anabranch_dsl::print::read_by(property).is_disjoint(&gone);
+    let properties = protocol.invariants.extract_if(.., reads).map(|property| property.name).collect();
+    Some(Shed { protocol, said: Assumption::Unchecked { ghost: p.relation(ghost).name.clone(), properties } })
+}
