@@ -91,7 +91,12 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         Effort::Long => LONG,
     };
     let wanted = Wanted { budget, seed: args.seed, ..Wanted::default() };
-    let items = if source::is_bare(text) { Items::default() } else { Items::of_file(text) };
+    let mut items = if source::is_bare(text) { Items::default() } else { Items::of_file(text) };
+    // The crate's root, and the modules beside it from which the protocol imports.
+    let mut modules = ["lib", "main"].map(String::from).into();
+    base.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
+    let files = modules.iter().map(|module| args.file.with_file_name(format!("{module}.rs")));
+    files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.learn_types(&text));
     let checked = of_sources(base, derived, &items, &wanted).map_err(|what| CommandError {
         exit: Exit::Vacuous,
         message: format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name),

@@ -205,7 +205,9 @@ fn numbers(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String,
     let mut all = BTreeMap::new();
     for given in given {
         let Some((role, n)) = number(given).filter(|&(_, n)| (1..=1000).contains(&n)) else {
-            return Err(CommandError::usage(format!("`{given}` is no number of nodes: write role=3")));
+            return Err(CommandError::usage(format!(
+                "`{given}` is no number of nodes: write role=3, for `--nodes` as for `--partitions`"
+            )));
         };
         if !protocol.roles().contains(&role) {
             let roles = protocol.roles().join(", ");

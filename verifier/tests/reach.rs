@@ -328,3 +328,31 @@ fn runs_with_answers_are_kept_in_files() {
     assert_eq!(again.clients, plan.clients);
     assert_eq!(tester.run(&again).hash, tester.run(&plan).hash);
 }
+
+mod lapse {
+    anabranch::protocol! {
+        protocol lapse;
+        role node;
+        request put(key: u64) -> () at node;
+        at node {
+            table open(key: u64);
+            timer over(key: u64) after 200ms while open(key);
+            open(key) <= put(_, key);
+            open(key) <- over(key);
+            reply put(req) <~ put(req, _);
+        }
+        eventually always idle() within 20s <= node(_), !open(_) at _;
+    }
+}
+
+/// A campaign looks at every fourth macro-step, and after the last one there may be none until the run ends.
+#[test]
+fn what_holds_in_time_counts_however_late_it_is_seen() {
+    let protocol = lapse::lapse::protocol();
+    let tester = Tester::new(protocol, Layout::of(&[1]), Default::default()).unwrap();
+    let workload = Workload::random(protocol, tester.layout.clone());
+    let shape = Shape { faults: Faults::none(), ..Shape::default() };
+    for seed in 0..20 {
+        assert_eq!(tester.run(&tester.plan(&shape, &workload, seed)).violation, None, "seed {seed}");
+    }
+}

@@ -72,6 +72,13 @@ impl Items {
         out
     }
 
+    /// Adds the types of another file: the order of their variants cannot be guessed.
+    pub fn learn_types(&mut self, text: &str) {
+        for (name, fields) in Items::of_file(text).types {
+            self.types.entry(name).or_insert(fields);
+        }
+    }
+
     fn take(&mut self, items: &[syn::Item]) {
         for item in items {
             match item {

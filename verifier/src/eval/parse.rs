@@ -748,7 +748,13 @@ impl Parser<'_> {
             if let Some(called) = self.run(&format!("{own}::{name}"), &arguments, frame) {
                 return called;
             }
-            if !matches!(Method::named(&name), Some(Method::Same | Method::Min | Method::Max | Method::Clamp))
+            let of_result =
+                own == "Result" && matches!(Method::named(&name), Some(Method::IsOk | Method::IsErr));
+            if !of_result
+                && !matches!(
+                    Method::named(&name),
+                    Some(Method::Same | Method::Min | Method::Max | Method::Clamp)
+                )
             {
                 return Err(unknown());
             }

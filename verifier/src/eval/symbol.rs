@@ -78,7 +78,12 @@ impl Reading {
         Value::Variant(SYMBOL - self.number as u32, name.into(), args.into())
     }
 
+    /// Two programs draw different ids for the same thing, so no function is taken to go by an id's name.
     fn hash(&self, term: &Value, salt: u64) -> u64 {
+        self.exact(&nameless(term, false), salt)
+    }
+
+    fn exact(&self, term: &Value, salt: u64) -> u64 {
         crate::draw::hash(std::slice::from_ref(term), self.number << 8 | salt)
     }
 
@@ -108,8 +113,10 @@ impl Reading {
             Ty::Str => Value::str(&format!("{term:?}")),
             Ty::Bytes => Value::Bytes(Bytes::from(format!("{term:?}").into_bytes())),
             Ty::Addr(role) => Value::Addr(*role, 0),
-            Ty::Id => Value::Id(Id { route: self.hash(term, 3) as u32, node: 0, serial: self.hash(term, 4) }),
-            Ty::Req => Value::Req(Req { session: u64::MAX, number: self.hash(term, 5) }),
+            Ty::Id => {
+                Value::Id(Id { route: self.exact(term, 3) as u32, node: 0, serial: self.exact(term, 4) })
+            }
+            Ty::Req => Value::Req(Req { session: u64::MAX, number: self.exact(term, 5) }),
             Ty::Tuple(items) => {
                 Value::tuple(items.iter().enumerate().map(|(i, ty)| self.draw(ty, &part(&format!(".{i}")))))
             }
@@ -152,5 +159,19 @@ impl Reading {
             }
             _ => value,
         }
+    }
+}
+
+/// A value without the names of ids, and perhaps of instances.
+pub(crate) fn nameless(value: &Value, instances: bool) -> Value {
+    let all = |items: &[Value]| items.iter().map(|item| nameless(item, instances)).collect();
+    match value {
+        Value::Id(_) => Value::str("id"),
+        Value::Addr(role, _) if instances => Value::Addr(*role, 0),
+        Value::Tuple(items) => Value::Tuple(all(items)),
+        Value::List(items) => Value::List(all(items)),
+        Value::Option(Some(item)) => Value::Option(Some(Box::new(nameless(item, instances)))),
+        Value::Variant(place, name, items) => Value::Variant(*place, name.clone(), all(items)),
+        plain => plain.clone(),
     }
 }

@@ -152,6 +152,9 @@ impl fmt::Display for Failure {
             let seconds = shrunk.took.as_secs_f64();
             write!(f, ", {messages} messages (shrunk in {runs} runs, {work} events, {seconds:.1} s)")?;
         }
+        if !plan.faults.is_empty() {
+            write!(f, "\nfaults (nodes count from 0, role by role; clients follow them):")?;
+        }
         plan.faults.iter().try_for_each(|fault| write!(f, "\n  {} us: {:?}", fault.at_us, fault.what))
     }
 }
@@ -277,7 +280,7 @@ impl fmt::Display for Report {
             self.compared,
             self.span_us as f64 / 1e6
         )?;
-        writeln!(f, "requests: {ok} answered, {fail} failed, {unknown} unknown")?;
+        writeln!(f, "requests: {ok} answered, {fail} refused or not done, {unknown} unknown")?;
         writeln!(f, "faults: {}", self.faults)?;
         if self.undone + self.cut_off > 0 {
             writeln!(

@@ -316,6 +316,16 @@ impl<'p> Checks<'p> {
         None
     }
 
+    /// Whether an `eventually` needs a look before a time in which nothing happens: it is long, or the property's own time ends in it.
+    pub fn is_timed(&self, still_us: std::ops::Range<u64>, rest_us: u64) -> bool {
+        let Some(properties) = self.properties else { return false };
+        (0..properties.len()).any(|i| {
+            let PropertyKind::Eventually { within_ms, .. } = properties.of(i).1 else { return false };
+            still_us.end > still_us.start + 100_000
+                || still_us.contains(&rest_us.saturating_add(within_ms * 1000))
+        })
+    }
+
     /// Rows that a property reads, as they are in the end.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
         let mut rows = Vec::new();

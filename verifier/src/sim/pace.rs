@@ -30,6 +30,9 @@ pub struct Span {
 /// So often at most does a timer fire in a run that fires whatever happens, and one that waits for something.
 const FIRINGS: [u64; 2] = [2_000, 20_000];
 
+/// What a duration is taken for that the text does not tell. With none, a run would have all its faults at its first moment.
+const UNTOLD_MS: u64 = 500;
+
 impl Pace {
     /// The times of a protocol's timers, with the parameters of a deployment.
     pub fn of(protocol: &Protocol, params: &BTreeMap<String, Value>) -> Pace {
@@ -41,13 +44,13 @@ impl Pace {
                     (Some(Value::Duration(d)), _) => d.as_millis() as u64,
                     (_, Some(param)) => match param.default {
                         Some(Constant::Millis(ms)) => ms,
-                        _ => 0,
+                        _ => UNTOLD_MS,
                     },
-                    _ => 0,
+                    _ => UNTOLD_MS,
                 }
             }
             // Only the rows tell.
-            Delay::Column(_) => 0,
+            Delay::Column(_) => UNTOLD_MS,
         };
         let (mut delays, mut most_us) = (Vec::new(), u64::MAX);
         for relation in &protocol.relations {

@@ -251,6 +251,10 @@ impl<'a> World<'a> {
         // Once clients are done and faults have stopped, so long is waited for what is still to come.
         let mut rest_until = u64::MAX;
         while let Some(Entry { at, event, .. }) = self.heap.pop() {
+            // What is now must not count as of a much later look.
+            if self.settled && self.checks.is_timed(self.now_us..at, self.rest_us) {
+                (0..self.nodes()).for_each(|node| self.sample(node, None, true));
+            }
             if at > last || at > rest_until {
                 break;
             }

@@ -90,6 +90,7 @@ impl<'a> Teller<'a> {
             }
             What::Return { client, op, answer } => {
                 let how = match answer {
+                    Answer::Ok { text, .. } if text.is_empty() => "is told that it is done".into(),
                     Answer::Ok { text, .. } => format!("is told {text}"),
                     Answer::Fail { error } => format!("is told that it failed: {error}"),
                     Answer::Unknown { error } => format!("gives up, outcome unknown: {error}"),

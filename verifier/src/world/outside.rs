@@ -7,6 +7,7 @@
 use super::System;
 use super::local::turned;
 use crate::engine::{Facts, Row};
+use crate::eval::symbol::nameless;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Call, RelId, RoleId};
 use std::sync::Arc;
@@ -40,23 +41,9 @@ impl System {
         let part = if way + 1 == WAYS { Call::Failed } else { Call::Done };
         let rel = self.protocol.of_call(made, part).expect("a call has both answers");
         let key = made.key.unwrap_or(made.columns.len());
-        let term = Value::tuple([Value::str(&made.name), nameless(&Value::tuple(row.iter().cloned()))]);
+        let term = Value::tuple([Value::str(&made.name), nameless(&Value::tuple(row.iter().cloned()), true)]);
         let results = (key..self.protocol.relation(rel).columns.len())
             .map(|column| (self.results)((rel, column), term.clone(), way));
         (rel, row[..key].iter().cloned().chain(results).collect())
-    }
-}
-
-/// A value without the names of ids and instances.
-fn nameless(value: &Value) -> Value {
-    let all = |items: &[Value]| items.iter().map(nameless).collect();
-    match value {
-        Value::Id(_) => Value::str("id"),
-        Value::Addr(role, _) => Value::Addr(*role, 0),
-        Value::Tuple(items) => Value::Tuple(all(items)),
-        Value::List(items) => Value::List(all(items)),
-        Value::Option(Some(item)) => Value::Option(Some(Box::new(nameless(item)))),
-        Value::Variant(place, name, items) => Value::Variant(*place, name.clone(), all(items)),
-        plain => plain.clone(),
     }
 }

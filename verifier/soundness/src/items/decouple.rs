@@ -66,7 +66,7 @@ pub(super) const ALL: &[Entry] = &[
         item: "functional.gone",
         rules: "reply a(r, 0) <~ a(r, _); event left(k) <= a.gone(_, k); ping(k) @ p <~ left(k), peer(p); reply b(r, 0) <~ b(r, _);",
         how: Split("functional", &["left", "ping"]),
-        at: "event left(k)",
+        at: "left(k) <=",
         forced: Unbuilt("only the role of a request can read that its client has gone"),
     },
     Entry {
