@@ -817,6 +817,14 @@ impl Protocol {
         let gone = (0..).zip(&self.relations).filter(|(_, r)| r.call == Some(Call::Gone));
         gone.map(|(i, _)| (RelId(i - 1), RelId(i)))
     }
+    /// For what comes to a node from outside because of something there, that cause: the call for its answers, the request for its `gone`.
+    pub fn cause(&self, rel: RelId) -> Option<RelId> {
+        match self.relation(rel).call? {
+            Call::Made => None,
+            Call::Done | Call::Failed => self.of_call(self.relation(rel), Call::Made),
+            Call::Gone => Some(RelId(rel.0 - 1)),
+        }
+    }
     /// The rules of one role, with their ids.
     pub fn rules_of(&self, role: RoleId) -> impl Iterator<Item = (RuleId, &Rule)> {
         self.rules.iter().enumerate().filter(move |(_, r)| r.role == role).map(|(i, r)| (RuleId(i as u32), r))

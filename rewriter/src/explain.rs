@@ -274,6 +274,8 @@ pub struct Outlook {
     pub ways: Vec<Way>,
     /// The key by which the role could be partitioned, were it not for the rules that the first obstacles name.
     pub nearly: Option<String>,
+    /// The key that these obstacles are about, unless they rule out all.
+    pub tried: Option<String>,
     /// What stands against the others, each reason once: first what keeps the role from being partitioned at all, then what
     /// prevents most.
     pub obstacles: Vec<Obstacle>,
@@ -297,8 +299,9 @@ pub struct Obstacle {
 impl Obstacle {
     /// What it prevents, in words. At most so many splits are named.
     pub fn prevents(&self, role: &Outlook, named: usize) -> Vec<String> {
+        let by = role.tried.as_ref().map_or(String::new(), |key| format!(" by `{key}`"));
         let mut out = match self.whole {
-            true => vec![format!("partitioning {}", role.role)],
+            true => vec![format!("partitioning {}{by}", role.role)],
             false => self.keys.clone(),
         };
         let all = role.ways.iter().filter(|way| !way.partitions()).count();
@@ -306,8 +309,11 @@ impl Obstacle {
         if n > 1 && n == all {
             out.push(format!("all {n} ways to split {}", role.role));
         } else {
-            out.extend(self.splits.iter().take(named).map(|heads| format!("splitting off {heads}")));
-            out.extend((n > named).then(|| format!("{} other splits", n - named)));
+            // Different rules of one head have the same name here.
+            let mut seen = BTreeSet::new();
+            let splits: Vec<&String> = self.splits.iter().filter(|heads| seen.insert(*heads)).collect();
+            out.extend(splits.iter().take(named).map(|heads| format!("splitting off {heads}")));
+            out.extend((splits.len() > named).then(|| format!("{} other splits", splits.len() - named)));
         }
         out
     }
@@ -316,23 +322,28 @@ impl Obstacle {
 /// Looks at a role from all sides.
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     let ways = ways(p, role);
-    let (mut obstacles, mut nearly) = (Vec::new(), None);
+    let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let partitioned = p.role(role).partitioned;
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
         let near = cohash::near(p, role);
-        nearly = near.key;
+        (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal).whole = true);
     }
+    let splits = |way: &Way, cut: &Cut| {
+        way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))
+    };
     for way in &ways {
         let Err(refusal) = &way.verdict else { continue };
         let obstacle = obstacle(&mut obstacles, refusal);
         match &way.rewrite {
+            Rewrite::Split(_, cut) if ways.iter().any(|way| splits(way, cut)) => {}
             Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
             _ => obstacle.keys.push(way.title.clone()),
         }
     }
+    obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
-    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, obstacles }
+    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, obstacles }
 }
 
 /// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so.

@@ -67,11 +67,14 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             }
         }
         if !atoms(&invariant.body).iter().any(|(a, _)| !a.negated) {
-            errors.push(Diagnostic::error(
-                "invariant",
-                invariant.place.0,
-                "an invariant needs an atom that is not negated",
-            ));
+            errors.push(
+                Diagnostic::error(
+                    "invariant",
+                    invariant.place.0,
+                    "an invariant needs an atom that is not negated",
+                )
+                .help("to say that no node has a row, name a role first: `server(_), !open(_) at _`"),
+            );
         }
     }
 }

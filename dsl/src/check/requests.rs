@@ -55,6 +55,20 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 }
             }
         }
+        // What is not there now was not there before: a rule with `!old t(k)` takes those cases, too.
+        for (rule, _) in &takers {
+            let mut now = (*rule).clone();
+            for literal in &mut now.body {
+                if let Literal::Atom(a) = literal
+                    && a.negated
+                    && a.version == Version::Old
+                    && p.relation(a.rel).is_table()
+                {
+                    a.version = Version::Now;
+                }
+            }
+            guards.extend(driver(&now, id).filter(|_| now != **rule).map(|request| guard(p, &now, request)));
+        }
         if !covers(&guards) {
             let mut warning = Diagnostic::warning(
                 "lost-request",

@@ -87,6 +87,19 @@ impl Leaves<'_> {
             Some(TokenTree::Group(g)) if g.delimiter() == delimiter => Some(g),
             _ => None,
         };
+        if let ("old" | "new", Some(TokenTree::Ident(table)), Some(_)) =
+            (&*text, tokens.get(1), group(2, Delimiter::Bracket))
+        {
+            let error = Diagnostic::error(
+                "lookup",
+                name.span(),
+                format!("a look-up reads what holds now: there is no `{text} {table}[..]`"),
+            );
+            self.errors.push(error.help(format!(
+                "write `{table}` with `<+`, which no look-up sees before the next tick; or look up in `event before(k => v) <= …, {text} {table}(k, v);`"
+            )));
+            return Some((None, 3));
+        }
         if let (true, Some(TokenTree::Ident(part)), Some(g)) =
             (is_punct(tokens.get(1), '.'), tokens.get(2), group(3, Delimiter::Bracket))
             && let Some(rel) = self.names.relation(self.role, &format!("{text}.{part}"))

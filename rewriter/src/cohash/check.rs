@@ -10,7 +10,7 @@ use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::check::walk::{is_fresh, vars};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    Expr, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId, Version,
+    Call, Expr, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,19 +171,21 @@ fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
 /// Every input says where it goes, by expressions that may be used.
 fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
-    for (request, gone) in p.watched() {
-        let [taken, heard] = [request, gone].map(|rel| routings.0.get(&rel).map(crate::routing::text));
-        if let (Some(taken), Some(heard)) = (taken, heard)
-            && taken != heard
+    // No sender routes these.
+    for (cause, rel) in uses.own().filter_map(|rel| Some((p.cause(rel)?, rel))) {
+        let [there, here] = [cause, rel].map(|rel| routings.0.get(&rel).map(crate::routing::text));
+        if let (Some(there), Some(here)) = (there, here)
+            && there != here
         {
-            let gone = p.relation(gone);
+            let (cause, relation) = (&p.relation(cause).name, p.relation(rel));
+            let item = if relation.call == Some(Call::Gone) { "gone" } else { "calls" };
             return Err(refuse(
-                "gone",
-                gone.place,
-                format!("`{}` would have to be routed {heard}", gone.name),
+                item,
+                relation.place,
+                format!("`{}` would have to be routed {here}", relation.name),
             )
-            .here(format!("it comes where the request was taken, which is routed {taken}"))
-            .help("let the rules that read it use the request's key"));
+            .here(format!("it comes to the node of `{cause}`, which is routed {there}"))
+            .help(format!("let the rules that read it use the key of `{cause}`")));
         }
     }
     for rel in uses.own() {
@@ -345,7 +347,9 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     }
     Err(refusing.help(if routable.is_empty() {
         "give it the key as a column; if it is state that all keys share, partial partitioning replicates it"
-    } else if relation.key.is_some_and(|key| key < relation.columns.len()) {
+    } else if relation.key.is_some_and(|key| key < relation.columns.len())
+        && relation.columns.iter().all(|c| c.lattice.is_none())
+    {
         "put the key into it, before `=>`, and into every atom that meets it"
     } else {
         "put the key into it, and into every atom that meets it"
@@ -456,7 +460,7 @@ fn two_keys(one: &Meeting, other: &Meeting) -> Option<(String, String)> {
     let message =
         format!("this rule touches two keys, `{one}` and `{other}`, which may lie in two partitions");
     let help = format!(
-        "let it do what concerns `{one}` and send the rest in a message, which another rule takes under `{other}`; others may then see the moment between"
+        "let it do what concerns `{one}` and send the rest in a message, which another rule takes under `{other}`; the module `transactions` hides the moment between"
     );
     (one != other).then_some((message, help))
 }
@@ -583,6 +587,11 @@ fn head(
             let message = format!("this may {verb} rows of `{name}` that belong to another partition");
             (message, "let the head carry the key that the body is routed by".into())
         });
+        if p.relation(rel).call.is_some() {
+            let message =
+                format!("the answer to `{name}` comes to this partition, and its key may belong to another");
+            return Err(refuse("calls", scope.place, message).here(found.text).help(help));
+        }
         return Err(refuse(if timer { "timer" } else { "head" }, scope.place, message)
             .here(found.text)
             .note(meeting.place, meeting.text)
@@ -663,6 +672,10 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
     crate::analysis::fate::lost(uses.p, uses.role, |rel| {
         let read = uses.scopes.iter().any(|s| s.closure.reads.iter().any(|x| x.rel == rel));
         uses.same.contains(&rel) || !read && uses.p.relation(rel).key.is_none()
+    })
+    .or_else(|| {
+        let call = uses.own().map(|rel| uses.p.relation(rel)).find(|r| r.call == Some(Call::Made))?;
+        Some(format!("a crash ends all calls of `{}`", call.name))
     })
 }
 

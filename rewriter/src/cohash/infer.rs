@@ -110,9 +110,8 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
         let only_forgotten =
             uses.scopes.iter().all(|s| s.forgets() || s.closure.reads.iter().all(|r| r.rel != rel));
         let read = uses.scopes.iter().any(|s| s.closure.reads.iter().any(|r| r.rel == rel));
-        let request =
-            p.watched().find(|(_, gone)| *gone == rel).and_then(|(request, _)| routings.0.get(&request));
-        let routing = match request.cloned().or_else(|| spread.by_name(p, rel)) {
+        let cause = p.cause(rel).and_then(|cause| routings.0.get(&cause));
+        let routing = match cause.cloned().or_else(|| spread.by_name(p, rel)) {
             Some(by) => by,
             None if only_forgotten && read && p.relation(rel).kind == RelationKind::Message => Routing::All,
             None => first_column(p, rel),

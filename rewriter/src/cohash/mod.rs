@@ -171,7 +171,7 @@ pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
         let relation = p.relation(rel);
         for column in routable(relation) {
             let name = &relation.columns[column].name;
-            if !names.contains(name) {
+            if !names.contains(name) && column < relation.named() {
                 names.push(name.clone());
             }
         }

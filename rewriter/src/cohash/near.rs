@@ -8,7 +8,7 @@ use super::uses::Uses;
 use super::{candidate, find_keys, known};
 use crate::analysis::walk;
 use crate::verdict::{Justification, Refusal};
-use anabranch_dsl::ir::{Head, Place, Protocol, RoleId, Rule, RuleId};
+use anabranch_dsl::ir::{Head, Place, Protocol, Relation, RelationKind, RoleId, Rule, RuleId};
 use proc_macro2::Span;
 use std::cmp::Reverse;
 
@@ -18,6 +18,8 @@ pub struct Near {
     /// The key by which the role can be partitioned once the rules that the refusals point at are gone; `None` if that is
     /// not known of any.
     pub key: Option<String>,
+    /// The key that the refusals are about, unless they rule out all.
+    pub tried: Option<String>,
     /// What stands against it.
     pub refusals: Vec<Refusal>,
 }
@@ -38,33 +40,48 @@ pub fn near(p: &Protocol, role: RoleId) -> Near {
         let found = check::owed(&Uses::of(&rest, role)).err();
         let Some(refusal) = found else { break };
         if !put(&mut refusals, &mut rest, role, *refusal) {
-            return Near { key: None, refusals };
+            return Near { key: None, tried: None, refusals };
         }
     }
     let found = find_keys(&rest, role);
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
-        return Near { key: Some(can.key.clone()), refusals };
+        return Near { key: Some(can.key.clone()), tried: None, refusals };
     }
-    let keys = found.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also)).take(KEYS);
-    let all = keys.map(|key| along(rest.clone(), role, key, refusals.clone()));
-    // Of equals the one that is known best.
-    let named = |near: &Near| near.key.as_ref().map(|key| known(p, role, key));
-    let nearest = all.min_by_key(|near| (near.key.is_none(), near.refusals.len(), Reverse(named(near))));
-    nearest.unwrap_or(Near { key: None, refusals })
+    // What stands against a key that nobody wants is of no use. Requests say by what they are spread, and each has a `req`.
+    let mut keys: Vec<String> =
+        found.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also)).collect();
+    let spreads = |r: &Relation, key: &str| {
+        r.role == Some(role)
+            && matches!(&r.kind, RelationKind::Request(q) if q.by.is_some_and(|by| r.columns[by].name == key))
+    };
+    keys.sort_by_cached_key(|key| {
+        Reverse((p.relations.iter().filter(|r| spreads(r, key)).count(), key != "req", known(p, role, key)))
+    });
+    let all: Vec<Near> =
+        keys.into_iter().take(KEYS).map(|key| along(rest.clone(), role, key, refusals.clone())).collect();
+    let wanted =
+        |near: &&Near| near.tried.as_ref().is_some_and(|key| p.relations.iter().any(|r| spreads(r, key)));
+    let nearest = all.iter().filter(|near| near.key.is_some()).min_by_key(|near| near.refusals.len());
+    all.first().filter(wanted).or(nearest).or(all.first()).cloned().unwrap_or(Near {
+        key: None,
+        tried: None,
+        refusals,
+    })
 }
 
 /// What stands against one key.
 fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>) -> Near {
-    loop {
-        let refusal = match judge(&p, role, &key) {
-            Some(Ok(_)) => return Near { key: Some(key), refusals },
-            Some(Err(refusal)) => refusal,
-            None => return Near { key: None, refusals },
-        };
-        if !put(&mut refusals, &mut p, role, *refusal) {
-            return Near { key: None, refusals };
+    let does = loop {
+        match judge(&p, role, &key) {
+            Some(Err(refusal)) => {
+                if !put(&mut refusals, &mut p, role, *refusal) {
+                    break false;
+                }
+            }
+            verdict => break verdict.is_some(),
         }
-    }
+    };
+    Near { key: does.then(|| key.clone()), tried: Some(key), refusals }
 }
 
 fn judge(p: &Protocol, role: RoleId, key: &str) -> Option<Result<Justification, Box<Refusal>>> {

@@ -579,11 +579,14 @@ fn absence_lies_nowhere() {
 }
 
 #[test]
-fn whoever_calls_stays_whole() {
+fn partitions_call_under_their_own_keys() {
     let rules = "table t(k: u64 => v: u64); on put(r, k, v) { t(k, v) <+; note(k) <~; reply put(r) <~; } \
         on note.done(_) {} on note.failed(..) {} reply get(r, t[k]) <~ get(r, k);";
     let program = node(&format!("{KV} call note(k: u64) -> () at node;"), rules);
-    check(&program, "node", "k", Refused("calls", "note(k)"));
+    check(&program, "node", "k", Holds(&["put by k", "get by k"]));
+    let other =
+        program.replace("note(k) <~", "note(v) <~").replace("on note.done(_) {}", "t(k, _) <- note.done(k);");
+    check(&other, "node", "k", Refused("calls", "note(v)"));
 }
 
 /// Behind `routed by`, Rust would read an `i32` here, and greater keys would be looked for in the wrong partition.
@@ -651,4 +654,15 @@ fn ghosts_over_several_keys_are_left_out() {
     assert!(!text.contains("total") && !text.contains("much") && text.contains("never odd"), "{text}");
     let said = done.justification.assumptions.last().expect("it says so").to_string();
     assert!(said.contains("`total`") && said.contains("(much)"), "{said}");
+}
+
+#[test]
+fn a_request_may_travel_if_it_is_answered_where_it_was_taken() {
+    let rules = "use module transactions(node, u64, (Req, u64), jobs, turn, Req, begin, asked, accept, settled);
+        jobs(k, (r, to)) <= go(r, k, to); begin(k, to, r) <= turn(k, (r, to)), if to > 0; accept(k) <= asked(k, ..);
+        reply go(r, false) <~ turn(_, (r, 0)); reply go(r, ok) <~ settled(_, r, ok);";
+    let program = node("request go(k: u64, to: u64) -> (ok: bool) at node by k;", rules);
+    cohash_by(&parse(&program), RoleId(0), "k").unwrap_or_else(|refusal| panic!("{}", refusal.diagnostic));
+    let elsewhere = program.replace("turn(_, (r, 0))", "asked(_, _, r)");
+    check(&elsewhere, "node", "k", Refused("answers", "reply go(r, false)"));
 }

@@ -3,7 +3,7 @@
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
 use crate::routing::is_input;
-use anabranch_dsl::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version};
+use anabranch_dsl::ir::{Call, Head, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
@@ -183,6 +183,8 @@ impl<'p> Uses<'p> {
                 .any(|s| s.writes == Some(rel) || s.closure.reads.iter().any(|r| r.rel == rel));
             if matches!(relation.kind, RelationKind::Timer(_)) {
                 need(rel, "is a timer", relation.place);
+            } else if relation.call == Some(Call::Made) && used {
+                need(rel, "is answered where it was called", relation.place);
             } else if relation.columns.iter().any(|c| c.lattice.is_some()) && used {
                 need(rel, "has a lattice column", relation.place);
             } else if relation.key.is_some() && used && !is_input(relation) {

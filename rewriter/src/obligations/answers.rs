@@ -20,7 +20,7 @@ use crate::analysis::{Against, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
 use anabranch_dsl::ir::{
-    AggregateFn, Atom, Expr, Head, Literal, Pattern, Protocol, RelId, Relation, RelationKind, Rule, RuleId,
+    AggregateFn, Atom, Call, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId,
     Version,
 };
 use anabranch_dsl::keys::{Keys, Span};
@@ -57,6 +57,15 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                 }
                 continue;
             }
+            if run.node == Node::Partition && c.runs.get(&other) == Some(&run) && !c.sequenced {
+                let message = format!(
+                    "`{name}` may be answered by two partitions, in either order: its `Req` travels in messages"
+                );
+                return Err(Against::new("answers", rule.place, message)
+                    .here("one answer")
+                    .label(rival.place, "the other")
+                    .help("keep the `Req` in a table where the request was taken, and send an id from `unique()` in its place"));
+            }
             return Err(Against::new(
                 "answers",
                 rule.place,
@@ -89,8 +98,15 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
         out.push(Assumption::Answers { rule: text });
     }
     let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(p, &p.rules[id.index()]);
-    if c.runs.keys().any(elsewhere) && closed(c) {
+    if c.runs.keys().any(|id| elsewhere(id) && is_local(c, *id)) {
         out.push(Assumption::Other("functions that rules call make up no `Req`".into()));
+        let asked = p
+            .relations
+            .iter()
+            .filter(|r| r.role == Some(c.role) && matches!(r.kind, RelationKind::Request(_)));
+        if asked.flat_map(|r| &r.columns[1..]).any(|column| holds(p, column.ty.0.clone()) == Holds::Unknown) {
+            out.push(Assumption::Other("the program's own types bring no `Req` along in requests".into()));
+        }
     }
     Ok(out)
 }
@@ -107,33 +123,106 @@ pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
 /// Whether the answers of two rules to one request leave in the order in which they left before.
 fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
     let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
-    let there = |id: RuleId| a.node != Node::Partition || at_home(c.p, &c.p.rules[id.index()]);
-    a == b && kept && (there(one) && there(other) || closed(c))
+    let there =
+        |id: RuleId| a.node != Node::Partition || at_home(c.p, &c.p.rules[id.index()]) || is_local(c, id);
+    a == b && kept && there(one) && there(other)
 }
 
-/// Whether each node that runs a role knows of no requests but those that it took itself: nothing that it takes can bring
-/// one along. Then it does not matter through which functions and lists a rule came by the request that it answers.
-fn closed(c: &Cutting<'_>) -> bool {
-    // What a sequencer copies to its partitions comes to them like a message.
-    let comes = |r: &&Relation| r.role == Some(c.role) && is_input(r) || r.replicated;
-    let harmless = |r: &Relation| {
-        let own = usize::from(matches!(r.kind, RelationKind::Request(_)));
-        r.columns[own..].iter().all(|column| plain(c.p, column.ty.0.clone()))
-    };
-    c.runs.values().all(|run| *run == Run { node: Node::Partition, ticks: Ticks::Own })
-        && c.p.relations.iter().filter(comes).all(harmless)
-}
-
-/// Whether a type is made of such alone as cannot hold a request's identity. A user's own may.
-fn plain(p: &Protocol, ty: TokenStream) -> bool {
-    ty.into_iter().all(|token| match token {
-        TokenTree::Ident(name) => {
-            let name = name.to_string();
-            name != "Req" && is_everybodys(p, &name) || p.roles.iter().any(|r| r.name == name)
+/// Whether a partition answers by this rule only requests that it took itself: no `Req` that came along in an input can get there, through
+/// whatever functions, tuples and lists.
+fn is_local(c: &Cutting<'_>, id: RuleId) -> bool {
+    let (p, rule) = (c.p, &c.p.rules[id.index()]);
+    if c.runs.values().any(|run| *run != Run { node: Node::Partition, ticks: Ticks::Own }) {
+        return false;
+    }
+    let may = |rel: RelId, i: usize| holds(p, p.relation(rel).columns[i].ty.0.clone());
+    let mut foreign = Seen::new();
+    for (rel, relation) in (0..).map(RelId).zip(&p.relations).filter(|(_, r)| is_input(r) || r.replicated) {
+        let asked = matches!(relation.kind, RelationKind::Request(_)) || relation.call == Some(Call::Gone);
+        let brings =
+            |i: &usize| if asked { *i > 0 && may(rel, *i) == Holds::Req } else { may(rel, *i) > Holds::None };
+        foreign.extend((0..relation.columns.len()).filter(brings).map(|i| (rel, i)));
+    }
+    loop {
+        let mut more = Vec::new();
+        for (_, rule) in p.rules_of(c.role) {
+            let (Head::Now { rel, args } | Head::Next { rel, args }) = &rule.head else { continue };
+            let vars = foreign_vars(&rule.body, &foreign);
+            more.extend(
+                (0..args.len()).filter(|i| is_foreign(&args[*i], &vars, &foreign)).map(|i| (*rel, i)),
+            );
         }
-        TokenTree::Group(inner) => plain(p, inner.stream()),
-        _ => true,
-    })
+        for (rel, relation) in (0..).map(RelId).zip(&p.relations) {
+            let RelationKind::Timer(timer) = &relation.kind else { continue };
+            let vars = foreign_vars(&timer.rows, &foreign);
+            more.extend(
+                (0..relation.columns.len())
+                    .filter(|i| vars.contains(&*relation.columns[*i].name))
+                    .map(|i| (rel, i)),
+            );
+        }
+        let before = foreign.len();
+        foreign.extend(more.into_iter().filter(|(rel, i)| may(*rel, *i) > Holds::None));
+        if foreign.len() == before {
+            return answer(rule)
+                .is_some_and(|(req, _)| !is_foreign(req, &foreign_vars(&rule.body, &foreign), &foreign));
+        }
+    }
+}
+
+/// The variables of a body that may hold something of these columns.
+fn foreign_vars<'b>(body: &'b [Literal], columns: &Seen) -> BTreeSet<&'b str> {
+    let mut vars = BTreeSet::new();
+    let flat = body
+        .iter()
+        .flat_map(|l| if let Literal::NewJoin(inner, _) = l { inner } else { std::slice::from_ref(l) });
+    for literal in flat {
+        match literal {
+            Literal::Atom(a) if !a.negated => {
+                let brought = a.args.iter().enumerate().filter(|(i, _)| columns.contains(&(a.rel, *i)));
+                vars.extend(brought.flat_map(|(_, pattern)| walk::pattern_vars(pattern)));
+            }
+            Literal::Let(pattern, e) | Literal::For(pattern, e) if is_foreign(e, &vars, columns) => {
+                vars.extend(walk::pattern_vars(pattern))
+            }
+            _ => {}
+        }
+    }
+    vars
+}
+
+fn is_foreign(e: &Expr, vars: &BTreeSet<&str>, columns: &Seen) -> bool {
+    e.vars.iter().any(|v| vars.contains(v.as_str()))
+        || e.holes.iter().any(|hole| match hole {
+            Hole::Lookup { rel, .. } => columns.iter().any(|(of, _)| of == rel),
+            Hole::Aggregate(a) => a.args.iter().any(|e| is_foreign(e, vars, columns)),
+            Hole::Unique | Hole::NowMs | Hole::Random => false,
+        })
+}
+
+/// Whether values of a type can hold a request's identity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Holds {
+    None,
+    /// It is the user's own.
+    Unknown,
+    Req,
+}
+
+fn holds(p: &Protocol, ty: TokenStream) -> Holds {
+    let of = |token| match token {
+        TokenTree::Ident(name) if name == "Req" => Holds::Req,
+        TokenTree::Ident(name) => match p.aliases.iter().find(|alias| name == alias.name) {
+            Some(alias) => holds(p, alias.ty.0.clone()),
+            None if is_everybodys(p, &name.to_string()) || p.roles.iter().any(|r| name == r.name) => {
+                Holds::None
+            }
+            None => Holds::Unknown,
+        },
+        TokenTree::Group(inner) => holds(p, inner.stream()),
+        _ => Holds::None,
+    };
+    ty.into_iter().map(of).max().unwrap_or(Holds::None)
 }
 
 /// Whether a rule knows of the request from the node that took it. What a partition derives stays in it, so such answers to

@@ -29,7 +29,7 @@
 //! | `draws` | what several rules draw together is drawn once: those of an `on` block stay together, and so do those that choose by one tick's seed |
 //! | `block` | an `on` block that does nothing where something in it has no value stays whole: each half would know of its own |
 //! | `answers` | the first answer to a request is one that could be the first before ([`answers`]) |
-//! | `calls` | what calls a function outside, and what takes its answers, stays where it was, in its own ticks: answers come to the node that called |
+//! | `calls` | what calls a function outside, and what takes its answers, stays where it was or in its key's partition, in its own ticks: answers come to the node that called |
 //! | `place` | nobody reads a partition's number, or how many there are, of a role that becomes partitioned |
 //!
 //! What a crash of one part means is [`crate::analysis::fate`]'s (`durable`). New names come from
@@ -434,7 +434,8 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
         let Some(rel) = deeds.writes.into_iter().chain(deeds.reads.iter().map(|m| m.rel)).find(called) else {
             continue;
         };
-        if run != (Run { node: Node::Stays, ticks: Ticks::Own }) {
+        // Partitions must call under their own keys, which co-hashing sees to.
+        if c.sequenced || run.node == Node::Moves || run.ticks != Ticks::Own {
             // It stays, and what it sends is held back.
             if run.node == Node::Stays && run.ticks == Ticks::Held {
                 let message =
@@ -447,7 +448,7 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
             return Err(Against::new("calls", c.place(id), message)
                 .here("this rule would move")
                 .label(c.p.relation(rel).place, "answers come to the node that called")
-                .help("leave the rules that call, and those that take the answers, where they are; a role that calls is not partitioned by a rewrite"));
+                .help("leave the rules that call, and those that take the answers, where they are; such a role can be partitioned by a key of its calls, without a sequencer"));
         }
     }
     Ok(())

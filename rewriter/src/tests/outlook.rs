@@ -113,3 +113,15 @@ fn what_can_be_done_comes_first() {
     assert!(rows[0].trim_start().starts_with("ROLE"), "{page}");
     assert!(rows[1].trim_start().starts_with("coordinator  partition by `txn`"), "{page}");
 }
+
+/// By `req` the first rule would be in the way, which has the key that is wanted.
+#[test]
+fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
+    let text = "protocol p; role node; request add(name: String) -> () at node by name; at node {
+        event batch(name => count(req)) <= add(req, name); table seen(name: String, n: u64); seen(name, n) <= batch(name, n);
+        event known(req) <= add(req, name), old seen(name, _); reply add(req) <~ add(req, _), !known(req);
+        timer round every 1s; seen(name, n) <- round(), seen(name, n); }";
+    let p = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let node = crate::explain::outlook(&p, anabranch_dsl::ir::RoleId(0));
+    assert_eq!(node.tried.as_deref(), Some("name"), "{node:#?}");
+}
