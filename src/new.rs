@@ -45,6 +45,7 @@ pub fn run(args: &New) -> Result {
             .replace("{crate}", &name.replace('-', "_"))
             .replace("{anabranch}", &dependency("runtime"))
             .replace("{anabranch_cli}", &dependency(""))
+            .replace("{anabranch_verifier}", &dependency("verifier"))
             .replace("{workspace}", workspace)
     };
     for (file, text) in FILES {

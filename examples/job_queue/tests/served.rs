@@ -46,7 +46,7 @@ fn who_is_too_slow_loses_the_job() {
             _ = patient.lease(mail(), hold) => panic!("there is no job"),
             () = workers(1) => {}
         }
-        none_waits().await;
+        assert_eq!(client.stats(mail()).await.expect("an answer").workers, 0, "before its next request");
 
         let hasty = Client(client.0.clone().with_timeout(Duration::from_millis(20)));
         assert!(matches!(hasty.lease(mail(), hold).await, Err(CallError::Unknown(_))));

@@ -307,6 +307,10 @@ impl Task {
         }
     }
 
+    fn abandon(&mut self) {
+        self.core.client.abandon(|token| self.waiting.get(&token).is_some_and(|answer| answer.is_closed()));
+    }
+
     /// Takes calls and lets sockets work; ready if anything happened.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = self.core.now();
@@ -327,6 +331,9 @@ impl Task {
                     busy = true;
                 }
                 Poll::Ready(Some(Ask::Call(call))) => {
+                    if std::mem::take(&mut dropped) {
+                        self.abandon();
+                    }
                     self.token += 1;
                     self.waiting.insert(self.token, call.answer);
                     self.core.client.submit(call.tag, &call.args, call.route, self.token, call.timeout, now);
@@ -341,9 +348,7 @@ impl Task {
             }
         }
         if dropped {
-            self.core
-                .client
-                .abandon(|token| self.waiting.get(&token).is_some_and(|answer| answer.is_closed()));
+            self.abandon();
         }
         for node in 0..self.core.client.nodes() {
             let wants_write = self.core.client.wants_write(node);

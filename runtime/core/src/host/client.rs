@@ -631,6 +631,10 @@ impl<S: Sock> Client<S> {
             // It rests on nothing, and is not traced.
             self.remote(node).stream.headed(&[], false);
             self.write(number, word, node, &[]);
+            // A node takes a frame whole, and is to hear this before what follows.
+            if word == LEFT {
+                self.remote(node).stream.close(false);
+            }
         }
     }
 

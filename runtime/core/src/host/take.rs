@@ -401,7 +401,10 @@ impl<O: Outside> Host<O> {
                 return Ok(true);
             }
             // Smaller ticks have nodes work at the same time: others begin on the first requests while this one takes the next.
-            if matches!(link.with, With::Client(_)) && self.inputs >= REQUESTS_AT_ONCE {
+            // And rules hear that a client has given up before they get its next request.
+            if matches!(link.with, With::Client(_))
+                && (self.inputs >= REQUESTS_AT_ONCE || self.watched.any_gone())
+            {
                 return Ok(true);
             }
         }
