@@ -120,6 +120,10 @@ pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Opt
     let starts = !walk::readers(p, p.role(role).start).is_empty();
     taken
         .or_else(|| Some(format!("machine `{}` is lost in a crash", machine?.name)))
+        .or_else(|| {
+            let (request, _) = p.watched().find(|(request, _)| p.relation(*request).role == Some(role))?;
+            Some(format!("a crash forgets which clients of `{}` wait", p.relation(request).name))
+        })
         .or_else(|| starts.then(|| "a rule reads `start`".to_owned()))
         .or_else(|| {
             let name = &p.relation(*own.iter().find(once)?).name;

@@ -618,6 +618,13 @@ fn a_start_may_act_on_each_key() {
     assert!(by_k("", "out(c) @ p <~ start(_), t(_, c), peer(p);").protocol.roles[0].shares_fate);
     let refused =
         |rules: &str, item, at| check(&node(ASK, &format!("{KEPT} {rules}")), "node", "k", Refused(item, at));
+    // Each was accepted and wrong: all keys have this tick in common.
+    let u = "table u(k: u64 => x: u64);";
+    refused(&format!("{u} u(k, index(k)) <= start(_), t(k, _);"), "start", "start(_)");
+    refused(&format!("{u} on start(_), let x = random() {{ u(k, x) <= t(k, _); }}"), "start", "start(_)");
+    let once = node(ASK, &format!("{KEPT} out(1) @ p <~ start(_), t(..), peer(p);"))
+        .replace("to peer;", "to peer, once;");
+    check(&once, "node", "k", Refused("start", "start(_)"));
     refused("out(n) @ p <~ start(n), peer(p);", "same", "out(n)");
     refused("event e(n) <= start(n); out(n) @ p <~ e(n), peer(p);", "same", "out(n)");
     refused("event e(k: u64); e(k) <+ start(_), t(k, _); t(k, _) <- e(k);", "start", "start(_)");
@@ -625,7 +632,7 @@ fn a_start_may_act_on_each_key() {
 
 #[test]
 fn a_client_is_missed_where_its_request_went() {
-    by_k("", "t(k, _) <- ask.gone(_, k, _);");
+    assert!(by_k("", "t(k, _) <- ask.gone(_, k, _);").protocol.roles[0].shares_fate);
     let other = node(ASK, &format!("{KEPT} t(c, _) <- ask.gone(_, _, c);"));
     assert!(cohash_by(&parse(&other), RoleId(0), "k").is_err());
 }

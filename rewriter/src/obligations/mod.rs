@@ -388,10 +388,19 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
                 || relation.delivery.ordered
                 || relation.kind.machine().is_some()
         };
+        let deeds = &c.deeds[id.index()];
+        let of_tick = deeds.draws.is_some()
+            || !deeds.lots.is_empty()
+            || deeds.sends.is_some_and(|rel| c.p.relation(rel).delivery.once);
         let (message, there) = if c.p.rules[id.index()].head.relation().is_some_and(lasts) {
             (
                 "a start leaves something durable behind, and one node may crash before it has done its share",
                 "this lasts",
+            )
+        } else if of_tick && c.runs[&id].node == Node::Partition {
+            (
+                "a start is one tick for all keys, and would be one in each partition",
+                "this draws, numbers or sends `once` for the whole tick",
             )
         } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
             (
