@@ -142,7 +142,6 @@ fn multi_paxos() {
         "lasts",
         "latest",
         "leading",
-        "losses",
         "open",
         "past",
         "promise",
