@@ -818,8 +818,8 @@ pub struct Verify {
     /// Under speculative durability: messages between nodes leave before logs are stable
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
     pub speculative: bool,
-    /// How many nodes and which params; if absent one node for each role that takes requests and three for
-    /// each other role
+    /// How many nodes and which params; if absent three of each role, but one of a role that takes requests unless its
+    /// instances talk to each other or are chosen `by` a key
     #[arg(long, value_name = "FILE")]
     pub deployment: Option<PathBuf>,
     /// How many nodes of a role, such as participant=3

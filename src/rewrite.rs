@@ -181,6 +181,11 @@ fn write(
     }
     put(&rules, &plan::emit::rust(derivation, Some(checked)))?;
     put(&deployment, &plan::emit::deployment(derivation, plan))?;
+    println!(
+        "wrote {}: add `pub mod {name};` to the crate, and its `protocol()` to `main!`",
+        rules.display()
+    );
+    println!("wrote {}: see to its `instances` and `data_dir`", deployment.display());
     if steps {
         for (n, step) in derivation.steps.iter().enumerate() {
             put(&out.join(name).join(plan::diff::file_name(n, step)), &plan::diff::unified(step))?;

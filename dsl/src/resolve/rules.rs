@@ -261,7 +261,7 @@ impl<'a> Rules<'a> {
                             a.span,
                             "inside `new (..)` only plain atoms over state can stand",
                         )
-                        .help("move `!`, `old` and `new` outside of the parentheses"),
+                        .help("make a view of the join, and write `new` of that view; outside of the parentheses it would only be tested when the rest becomes true"),
                     );
                     fine = false;
                 }

@@ -42,7 +42,7 @@ pub(crate) mod uses;
 pub use near::{Near, near};
 
 use crate::obligations::Cutting;
-use crate::routing::{Key, Routings, is_input, routable};
+use crate::routing::{Key, Routings, is_input, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
 use anabranch_dsl::ir::{Protocol, RelId, Relation, RoleId, Routing};
 use infer::Start;
@@ -93,8 +93,21 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
         found = Some(check::check(uses, &cutting, routings)?);
         Ok(())
     };
-    let (routings, verdict) = infer::search(uses, start, judge);
+    let (mut routings, verdict) = infer::search(uses, start, judge);
     verdict.map_err(|e: Box<Refusal>| e)?;
+    // A durable table that no rule reads needs no routing, until its rows are to move.
+    let lasting: Vec<RelId> =
+        uses.own().filter(|rel| p.relation(*rel).is_table() && p.relation(*rel).durable).collect();
+    for rel in lasting {
+        let relation = p.relation(rel);
+        for column in routable(relation) {
+            let mut more = routings.clone();
+            let Some(by) = over_columns(relation, &relation.columns[column].name) else { continue };
+            if more.0.insert(rel, Routing::By(by)).is_none() && check::meet(uses, &more).is_ok() {
+                routings = more;
+            }
+        }
+    }
     let shares_fate = check::lost(uses).is_some();
     let protocol = apply(p, uses.role, &routings, shares_fate);
     Ok(Rewritten { protocol, justification: found.expect("the verdict was favourable") })

@@ -673,3 +673,10 @@ fn a_request_may_travel_if_it_is_answered_where_it_was_taken() {
     let elsewhere = program.replace("turn(_, (r, 0))", "asked(_, _, r)");
     check(&elsewhere, "node", "k", Refused("answers", "reply go(r, false)"));
 }
+
+#[test]
+fn durable_rows_that_nobody_reads_can_be_moved() {
+    let done = by_k("", "durable table sold(c: u64, k: u64); sold(c, k) <= ask(_, k, c);");
+    let text = anabranch_dsl::print::print(&done.protocol);
+    assert!(text.contains("sold(c: u64, k: u64) routed by k;"), "{text}");
+}

@@ -415,7 +415,12 @@ impl Search<'_> {
 /// The variable whose value an expression is, or among whose values it chooses.
 fn one_of(e: &Expr) -> Option<&String> {
     match walk::aggregate(e) {
-        Some(a) if a.function == AggregateFn::Choose => a.args[0].var.as_ref(),
+        Some(a)
+            if matches!(a.function, AggregateFn::Choose | AggregateFn::Min | AggregateFn::Max)
+                && e.tokens.0.to_string() == "__hole0" =>
+        {
+            a.args[0].var.as_ref()
+        }
         _ => e.var.as_ref(),
     }
 }

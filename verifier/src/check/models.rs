@@ -32,7 +32,8 @@ pub enum Builtin {
     Register,
     /// A register with `cas(old, new) -> bool`, which writes if the value is `old`.
     CasRegister,
-    /// `put(k, v) -> ()`, `get(k) -> Option`, `delete(k) -> ()`, `cas(k, old, new) -> bool`. Splits by key.
+    /// `put(k, v) -> ()`, `get(k) -> Option`, `delete(k) -> ()`, `cas(k, old, new) -> bool`. If `old` is an `Option`, `None`
+    /// means that the key is absent. Splits by key.
     Map,
     /// `acquire(lock, owner) -> ()` and `release(lock, owner) -> ()`, which wait until they can happen;
     /// `try_acquire(lock, owner) -> bool`. Splits by lock.
@@ -105,7 +106,7 @@ impl Model for Builtin {
             (Builtin::Map, "get", []) => stay(state.clone()),
             (Builtin::Map, "delete", []) => done(NONE),
             (Builtin::CasRegister | Builtin::Map, "cas", [old, new]) => {
-                let same = *state == some(old);
+                let same = *state == some(old) || matches!(old, Value::Option(_)) && state == old;
                 Some((if same { some(new) } else { state.clone() }, Value::Bool(same)))
             }
             (Builtin::Lock, "acquire", [owner]) if *state == NONE => done(some(owner)),
@@ -150,5 +151,21 @@ impl<M: Model<State = Value>> Model for Whole<M> {
         let mut state = state.clone();
         state.insert(key, part);
         Some((state, reply))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_swap_may_ask_for_an_absent_key() {
+        let swap = |state: &Value, old: Value| {
+            Builtin::Map.apply(state, "cas", &Value::tuple([Value::Int(0), old, Value::Int(7)]))
+        };
+        let seven = Value::Option(Some(Box::new(Value::Int(7))));
+        assert_eq!(swap(&NONE, NONE), Some((seven.clone(), Value::Bool(true))));
+        assert_eq!(swap(&seven, NONE), Some((seven.clone(), Value::Bool(false))));
+        assert_eq!(swap(&seven, seven.clone()), Some((seven.clone(), Value::Bool(true))));
     }
 }

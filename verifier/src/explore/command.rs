@@ -89,14 +89,18 @@ impl Wanted {
         Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
     }
 
-    /// The clients' scripts: requests of all kinds in turn, with small arguments.
-    pub fn scope(&self, descriptor: &dyn Protocol, instances: impl Fn(usize) -> u32) -> Scope {
+    /// The clients' scripts: requests of all kinds in turn, with small arguments that are equal or differ.
+    fn scope(&self, descriptor: &dyn Protocol, equal: bool, instances: impl Fn(usize) -> u32) -> Scope {
         let requests = descriptor.requests();
         let mut clients = vec![Vec::new(); self.clients.clamp(1, self.requests.max(1))];
         let places = clients.len();
         for number in 0..self.requests {
             let Some(request) = requests.get(number % requests.len().max(1)) else { break };
-            let args = request.args.iter().map(|(_, schema)| sample(schema, number)).collect();
+            let args = request
+                .args
+                .iter()
+                .map(|(_, schema)| sample(schema, if equal { 0 } else { number }))
+                .collect();
             let at = number as u32 % instances(usize::from(request.role)).max(1);
             clients[number % places].push(Call { request: request.name.into(), at, args });
         }
@@ -111,11 +115,34 @@ impl Wanted {
         }
     }
 
-    /// Searches a protocol exhaustively.
+    /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet.
     pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
-        let system = self.system(descriptor)?;
-        let layout = system.layout.clone();
-        let scope = self.scope(descriptor, |role| layout.roles[role].instances);
+        let layout = self.system(descriptor)?.layout;
+        let [apart, equal] =
+            [false, true].map(|equal| self.scope(descriptor, equal, |role| layout.roles[role].instances));
+        let same = apart.clients == equal.clients;
+        let first = self.search(descriptor, apart)?;
+        if same || first.code == 1 {
+            return Ok(first);
+        }
+        let second = self.search(descriptor, equal)?;
+        let text = format!("{}\n{}", first.text, second.text);
+        // One search that is vacuous takes nothing from the other.
+        let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
+        Ok(Told { text, ..std::cmp::max_by_key(second, first, weight) })
+    }
+
+    fn search(&self, descriptor: &'static dyn Protocol, scope: Scope) -> Result<Told, String> {
+        let mut system = self.system(descriptor)?;
+        system.places = (0..).map_while(|rule| descriptor.rule_place(rule)).map(String::from).collect();
+        let call = |call: &Call| {
+            let args: Vec<String> = call.args.iter().map(|arg| format!("{arg:?}")).collect();
+            format!("{}({})", call.request, args.join(", "))
+        };
+        let asks = |(i, calls): (usize, &Vec<Call>)| {
+            format!("client.{i} asks {}\n", calls.iter().map(call).collect::<Vec<_>>().join(", "))
+        };
+        let asked: String = scope.clients.iter().enumerate().map(asks).collect();
         let mut world = World::new(system, scope)?;
         let options = Options {
             keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),
@@ -124,7 +151,7 @@ impl Wanted {
             ..Options::default()
         };
         let report = search(&mut world, &options);
-        let mut text = report.to_string();
+        let mut text = asked + &report.to_string();
         for found in report.violations.iter().chain(&report.not_reached) {
             text += &world.story(&found.moves);
         }

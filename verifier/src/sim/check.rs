@@ -296,7 +296,7 @@ impl<'p> Checks<'p> {
                 return wrong(
                     "answered",
                     format!(
-                        "`{name}` of client.{} got no answer, though no fault stood in its way for {} s",
+                        "`{name}` of client.{} got no answer, though no fault stood in its way for {} s (`--unanswered` lets requests wait)",
                         call.client,
                         plan.patience_us as f64 / 1e6
                     ),

@@ -4,8 +4,9 @@ use super::local::{Given2, Step};
 use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
+use anabranch_core::node::instance_of;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Call, Relation, RelationKind, RoleId};
+use anabranch_dsl::ir::{Call, Head, Relation, RelationKind, Request, RoleId, Rule};
 use std::rc::Rc;
 
 /// Something that may happen.
@@ -161,11 +162,16 @@ impl World {
                 let fact = asking.fact;
                 let rel = self.facts.get(fact).rel;
                 let relation = self.system.protocol.relation(rel);
-                if matches!(&relation.kind, RelationKind::Request(r) if r.resend) {
+                if let RelationKind::Request(Request { resend: true, by, .. }) = &relation.kind {
                     let size = relation.role.map_or(0, |r| self.system.layout.roles[r.index()].instances);
                     let row = &self.facts.get(fact).row;
+                    // A request `by` a key stays with that key's instance, unless it is sent elsewhere.
+                    let redirects =
+                        |rule: &Rule| matches!(rule.head, Head::Redirect { rel: of, .. } if of == rel);
+                    let by = by.filter(|_| !self.system.protocol.rules.iter().any(redirects));
+                    let asked = |i: &u32| by.is_none_or(|by| *i == instance_of(row[by].route(), size));
                     let receivers: Vec<u32> =
-                        (0..size).flat_map(|i| self.system.receivers(rel, i, row)).collect();
+                        (0..size).filter(asked).flat_map(|i| self.system.receivers(rel, i, row)).collect();
                     for to in receivers {
                         let mine = |f: &Flight| {
                             let m = self.messages.get(f.message);

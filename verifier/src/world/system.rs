@@ -41,6 +41,8 @@ pub struct System {
     /// All parameters.
     pub params: BTreeMap<String, Value>,
     maker: Maker,
+    /// Where the rules stand in the user's file, if they were compiled.
+    pub places: Vec<String>,
     /// What functions outside give.
     pub(super) results: Results,
     /// Which rules gave something so far, where that is noted.
@@ -255,7 +257,18 @@ impl System {
             Arc::new(move |s| Box::new(Interp::new(rules.clone(), thunks.clone(), s, &defaults)))
         };
         let repeated = Arc::default();
-        System { protocol, leaves, layout, params, maker, results, fired: None, repeated, parting: 0 }
+        System {
+            protocol,
+            leaves,
+            layout,
+            params,
+            maker,
+            results,
+            places: Vec::new(),
+            fired: None,
+            repeated,
+            parting: 0,
+        }
     }
 
     /// Compiled nodes. `params` are those that have no default, or another value.
@@ -297,6 +310,7 @@ impl System {
             params: all,
             maker,
             results,
+            places: Vec::new(),
             fired: None,
             repeated,
             parting: 0,
@@ -351,6 +365,7 @@ impl System {
     /// The protocol's properties.
     pub fn properties(&self) -> Properties {
         Properties::new(self.protocol.clone(), self.leaves.clone(), self.layout.clone(), self.params.clone())
+            .with_places(self.places.clone())
     }
 
     /// No property at all.
