@@ -6,6 +6,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, RoleId};
 use anabranch_rewriter::explain::{Gain, Obstacle, Outlook, Way, outlook, table};
+use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -23,7 +24,11 @@ pub fn run(args: &Explain) -> Result {
                 roles.iter().for_each(|role| details(&args.file, &text, role));
             } else {
                 println!("\nWhy, and how to write it into a plan: anabranch explain {file} ROLE");
-                if roles.iter().flat_map(|role| &role.ways).any(|way| way.verdict.is_ok() && way.relieves()) {
+                if roles
+                    .iter()
+                    .flat_map(|role| &role.ways)
+                    .any(|way| way.verdict.as_ref().is_ok_and(auto::accepts) && way.relieves())
+                {
                     println!("To do it: anabranch rewrite {file} --auto --out DIR");
                 }
             }

@@ -11,20 +11,55 @@ impl Protocol {
     }
 }
 
-/// What compares anything but a role's length with a number says nothing here.
+/// What depends on anything but this role's length says nothing here.
 fn permits(require: &Expr, role: &str, n: u32) -> bool {
-    let Ok(E::Binary(test)) = syn::parse2(require.tokens.0.clone()) else { return true };
-    let (E::MethodCall(len), E::Lit(number)) = (&*test.left, &*test.right) else { return true };
-    let Lit::Int(number) = &number.lit else { return true };
-    let of = matches!(&*len.receiver, E::Path(path) if path.path.is_ident(role));
-    let number = number.base10_parse::<u32>().ok().filter(|_| of && len.method == "len");
-    let Some(number) = number else { return true };
-    match test.op {
-        BinOp::Eq(_) => n == number,
-        BinOp::Ge(_) => n >= number,
-        BinOp::Gt(_) => n > number,
-        BinOp::Le(_) => n <= number,
-        BinOp::Lt(_) => n < number,
-        _ => true,
+    syn::parse2(require.tokens.0.clone()).ok().and_then(|e| value(&e, role, n.into())) != Some(0)
+}
+
+/// The value of an expression if a role has `n` instances, where that decides it. False is 0.
+fn value(e: &E, role: &str, n: i64) -> Option<i64> {
+    let of = |e: &E| value(e, role, n);
+    match e {
+        E::Paren(inner) => of(&inner.expr),
+        E::Lit(syn::ExprLit { lit: Lit::Int(number), .. }) => number.base10_parse().ok(),
+        E::Unary(syn::ExprUnary { op: syn::UnOp::Not(_), expr, .. }) => Some((of(expr)? == 0).into()),
+        E::MethodCall(call) if call.method == "len" => {
+            matches!(&*call.receiver, E::Path(path) if path.path.is_ident(role)).then_some(n)
+        }
+        E::Binary(both) => {
+            let (a, b) = (of(&both.left), of(&both.right));
+            Some(match both.op {
+                BinOp::And(_) if a == Some(0) || b == Some(0) => 0,
+                BinOp::And(_) => a? & b?,
+                BinOp::Or(_) => a? | b?,
+                BinOp::Eq(_) => (a? == b?).into(),
+                BinOp::Ne(_) => (a? != b?).into(),
+                BinOp::Ge(_) => (a? >= b?).into(),
+                BinOp::Gt(_) => (a? > b?).into(),
+                BinOp::Le(_) => (a? <= b?).into(),
+                BinOp::Lt(_) => (a? < b?).into(),
+                BinOp::Rem(_) => a?.checked_rem(b?)?,
+                _ => return None,
+            })
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_role_takes_its_share_of_a_requirement() {
+        for (require, permitted) in [
+            ("a.len() == 1 && b.len() == 2", [1, 2]),
+            ("4 <= a.len() && (a.len() % 2 == 1)", [5, 3]),
+            ("a.len() == 1 || b.len() == 1", [3, 3]),
+            ("!(b.len() > 2)", [3, 1]),
+        ] {
+            let p = crate::parse_str(&format!("protocol p; role a; role b; require {require};"))
+                .protocol
+                .unwrap();
+            assert_eq!(["a", "b"].map(|role| p.permitted_instances(role, 3)), permitted, "{require}");
+        }
     }
 }

@@ -110,6 +110,7 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
         }
         out.push((rules.len(), name, graph.moved(&rules)));
     }
+    out.retain(|(.., heads)| !heads.is_empty());
     out.sort();
     let mut names = Names::of(p);
     let mut cuts = Vec::new();

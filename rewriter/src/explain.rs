@@ -237,8 +237,8 @@ fn key_ways(p: &Protocol, role: RoleId, candidate: cohash::Candidate) -> Vec<Way
                 let rules = all.saturating_sub(led(p, &done.justification));
                 (Ok(done.justification), Some(Gain::Keys { rules, of: all }))
             }
-            // One refusal of a kind is enough.
-            Err(refusal) if refused.contains(&refusal.item) => continue,
+            // One refusal of a kind is enough, and that a sequencer would not help says nothing new.
+            Err(refusal) if refused.contains(&refusal.item) || refusal.item.name == "needless" => continue,
             Err(refusal) => {
                 refused.push(refusal.item);
                 (Err(refusal), None)

@@ -1,7 +1,7 @@
 //! What becomes of the parts when one of them crashes.
 //!
 //! Parts may restart apart if nothing volatile is lost that the other half would still remember: no volatile table, no
-//! machine without durable state, no rule that reads `start`, and no `after` timer whose rows stay when they have fired (they fire once more after a restart of the whole). Otherwise
+//! machine without durable state, no call, no rule that reads `start` or `gone`, and no `after` timer whose rows stay when they have fired (they fire once more after a restart of the whole). Otherwise
 //! they share fate, and so they do if a rule notes that a disk is lost. Facts that end in a durable table are logged until they are durable there. Where durable and
 //! volatile tables mix, what is logged must not meet emptied tables.
 //!
@@ -11,7 +11,7 @@ use super::against::Against;
 use super::sides::{Crossing, Sides, Way};
 use super::walk;
 use anabranch_dsl::ir::{
-    Atom, Column, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
+    Atom, Call, Column, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
     Schedule, Timer, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +103,7 @@ fn tables<'a>(s: &'a Sides<'_>) -> impl Iterator<Item = RelId> + 'a {
 }
 
 /// Something that a crash of one node of a role takes, and that the other nodes would remember: what is in volatile tables
-/// and machines, and which rows of `after` timers have fired.
+/// and machines, calls and clients that wait, and which rows of `after` timers have fired.
 pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Option<String> {
     let own = (0..p.relations.len() as u32).map(RelId).filter(|r| p.relation(*r).role == Some(role));
     let own: Vec<RelId> = own.filter(|r| !harmless(*r)).collect();
@@ -128,6 +128,10 @@ pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Opt
         .or_else(|| {
             let name = &p.relation(*own.iter().find(once)?).name;
             Some(format!("timer `{name}` fires once more after a crash (one that says `every` would anyway)"))
+        })
+        .or_else(|| {
+            let call = p.relations.iter().find(|r| r.role == Some(role) && r.call == Some(Call::Made))?;
+            Some(format!("a crash ends all calls of `{}`", call.name))
         })
 }
 

@@ -673,10 +673,6 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
         let read = uses.scopes.iter().any(|s| s.closure.reads.iter().any(|x| x.rel == rel));
         uses.same.contains(&rel) || !read && uses.p.relation(rel).key.is_none()
     })
-    .or_else(|| {
-        let call = uses.own().map(|rel| uses.p.relation(rel)).find(|r| r.call == Some(Call::Made))?;
-        Some(format!("a crash ends all calls of `{}`", call.name))
-    })
 }
 
 fn fate(uses: &Uses<'_>) -> String {

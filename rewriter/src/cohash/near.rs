@@ -45,7 +45,11 @@ pub fn near(p: &Protocol, role: RoleId) -> Near {
     }
     let found = find_keys(&rest, role);
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
-        return Near { key: Some(can.key.clone()), tried: None, refusals };
+        // Without the rules that were left out nothing may be left to meet. With them, `req` will not do.
+        let before = if can.key == "req" { find_keys(p, role) } else { Vec::new() };
+        let mut keys = before.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also));
+        let key = keys.find(|key| matches!(judge(&rest, role, key), Some(Ok(_))));
+        return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
     }
     // What stands against a key that nobody wants is of no use. Requests say by what they are spread, and each has a `req`.
     let mut keys: Vec<String> =

@@ -181,12 +181,7 @@ impl Closure<'_> {
 
     /// Functions of the user that the rule's terms are made of.
     pub fn assumed(&self) -> BTreeSet<Assumption> {
-        // A closure is written in the rule.
-        self.functions
-            .iter()
-            .filter(|f| !f.starts_with('|') || f.contains('('))
-            .map(|f| Assumption::Pure { function: f.clone() })
-            .collect()
+        self.functions.iter().map(|f| Assumption::Pure { function: f.clone() }).collect()
     }
 
     fn write(&self, node: &SymbolLang, known: &BTreeMap<egg::Id, String>) -> Option<String> {

@@ -255,7 +255,7 @@ impl Closure<'_> {
     fn opaque(&mut self, e: &syn::Expr, names: &Names) -> Term {
         let free = anabranch_dsl::resolve::vars::free(e);
         let found: Vec<Term> = free.iter().filter_map(|f| names.get(&f.ident.to_string()).copied()).collect();
-        self.functions.insert(text(e));
+        self.functions.extend(crate::obligations::functions_in(e));
         self.node(&format!("opaque {}", text(e)), &found)
     }
 

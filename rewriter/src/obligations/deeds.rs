@@ -268,6 +268,13 @@ fn partitions(tokens: proc_macro2::TokenStream, role: &str, own: bool) -> Option
 
 /// The functions of the user that an expression calls: they must be pure, which only their author knows.
 pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    each(e, &mut |e| all.extend(syn::parse2(e.tokens.0.clone()).iter().flat_map(functions_in)));
+    all
+}
+
+/// The same of plain Rust.
+pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
     struct Calls(BTreeSet<String>);
     impl<'a> syn::visit::Visit<'a> for Calls {
         fn visit_expr_call(&mut self, call: &'a syn::ExprCall) {
@@ -303,10 +310,6 @@ pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
         }
     }
     let mut calls = Calls(BTreeSet::new());
-    each(e, &mut |e| {
-        if let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-            syn::visit::Visit::visit_expr(&mut calls, &parsed);
-        }
-    });
+    syn::visit::Visit::visit_expr(&mut calls, e);
     calls.0
 }

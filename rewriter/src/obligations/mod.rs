@@ -40,7 +40,7 @@ mod answers;
 mod deeds;
 
 pub(crate) use answers::commute;
-pub(crate) use deeds::{Deeds, all_or_nothing, functions};
+pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::verdict::{Assumption, Evidence, Item};
@@ -492,7 +492,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             _ => continue,
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(
-            "let a rule read the clock where the message is sent from, and send the time along in a column",
+            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`); if times are compared within one key only, say `partitioned` and `routed by` yourself, and `verify`",
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };

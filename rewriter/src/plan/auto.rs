@@ -16,7 +16,7 @@
 use super::traffic::{Traffic, asked, broadcasts};
 use super::{Plan, Rewrite, Size, Step, carry_out};
 use crate::cuts::{self, Costs, DECOUPLINGS};
-use crate::{Assumption, Cut, Moved, cohash, explain};
+use crate::{Assumption, Cut, Justification, Moved, cohash, explain};
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{Head, Literal, Protocol, RelationKind, RoleId, Rule};
 use std::collections::BTreeMap;
@@ -42,11 +42,17 @@ pub fn choose(base: &Protocol) -> Plan {
     plan
 }
 
+/// Whether a step may be taken unasked. That a key comes once, or that no lease hangs on a timer, is for a person to say, who writes a plan.
+pub fn accepts(step: &Justification) -> bool {
+    !step
+        .assumptions
+        .iter()
+        .any(|on_trust| matches!(on_trust, Assumption::Key { .. } | Assumption::Timer { .. }))
+}
+
 fn take(p: &mut Protocol, plan: &mut Plan, rewrite: Rewrite) -> bool {
     let Ok(rewritten) = carry_out(p, &rewrite) else { return false };
-    // That a key comes once, or that no lease hangs on a timer, is for a person to say, who writes a plan.
-    let trust = |on_trust: &Assumption| matches!(on_trust, Assumption::Key { .. } | Assumption::Timer { .. });
-    if rewritten.justification.assumptions.iter().any(trust) {
+    if !accepts(&rewritten.justification) {
         return false;
     }
     *p = rewritten.protocol;
@@ -174,6 +180,7 @@ fn partition(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
 fn sizes(p: &Protocol, plan: &mut Plan) {
     for (n, role) in p.roles.iter().enumerate().filter(|(_, r)| r.part_of.is_none()) {
         let size: &mut Size = plan.roles.entry(role.name.clone()).or_default();
-        size.instances = Some(if asked(p, RoleId(n as u32)) { 1 } else { INSTANCES });
+        let wanted = if asked(p, RoleId(n as u32)) { 1 } else { INSTANCES };
+        size.instances = Some(p.permitted_instances(&role.name, wanted));
     }
 }

@@ -126,7 +126,9 @@ impl<'p> Traffic<'p> {
             return 0;
         }
         let sent = match &rule.head {
-            Head::Send { .. } if broadcasts(self.p, rule) => i64::from(INSTANCES),
+            Head::Send { rel, .. } if broadcasts(self.p, rule) => {
+                self.p.relation(*rel).role.map_or(1, |to| self.instances(to))
+            }
             Head::Send { .. } => 1,
             _ => 0,
         };
@@ -135,11 +137,15 @@ impl<'p> Traffic<'p> {
 
     /// How often a message arrives, if every instance that may send it does.
     fn arriving(&self, rel: RelId, by: &Asked) -> i64 {
-        let several = |id: &RuleId| {
-            let rule = &self.p.rules[id.index()];
-            by.fires(self.p, rule) && !asked(self.p, self.p.family(rule.role))
-        };
-        if walk::writers(self.p, rel).iter().any(several) { i64::from(INSTANCES) } else { 1 }
+        let writers = walk::writers(self.p, rel).into_iter().map(|id| &self.p.rules[id.index()]);
+        let several =
+            writers.filter(|rule| by.fires(self.p, rule) && !asked(self.p, self.p.family(rule.role)));
+        several.map(|rule| self.instances(rule.role)).max().unwrap_or(1)
+    }
+
+    /// How many instances of a role to reckon with.
+    fn instances(&self, role: RoleId) -> i64 {
+        self.p.permitted_instances(&self.p.role(self.p.family(role)).name, INSTANCES).into()
     }
 }
 

@@ -120,3 +120,13 @@ fn unread_tables_are_split_by_writer() {
     assert!(block(&out, "part").contains("durable table journal(k: u64);"));
     assert!(block(&out, "server").contains("durable table journal(k: u64);"));
 }
+
+/// A call would outlive the other part's crash, which ends it in the base.
+#[test]
+fn parts_of_a_role_that_calls_share_fate() {
+    let text = "protocol p; role server; request a() -> () at server; request b() -> (n: u64) at server;
+        call f(k: u64) -> () at server;
+        at server { durable var u(n: u64) = 0; f(0) <~ b(_); u(1) <+ f.done(_); reply b(r, n) <~ b(r), u(n); reply a(r) <~ a(r); }";
+    let out = fires(independent(&parse(text), &Cut::new("server", "part", &["a"])));
+    assert!(print(&out.protocol).contains("shares fate"));
+}
