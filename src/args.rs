@@ -849,6 +849,9 @@ pub struct Verify {
     /// Requests that nothing stands in the way of may stay unanswered
     #[arg(long)]
     pub unanswered: bool,
+    /// This request may stay unanswered; the others may not
+    #[arg(long, value_name = "REQUEST")]
+    pub may_wait: Vec<String>,
     /// Search every order of events of a small scope, instead of many seeds of a large one
     #[arg(long)]
     pub exhaustive: bool,

@@ -254,13 +254,13 @@ impl Report {
                     let with = if with.is_empty() {
                         String::new()
                     } else {
-                        format!(" together with {}, whose fate it shares", with.join(", "))
+                        format!(", together with {}, whose fate it shares", with.join(", "))
                     };
                     let when = match after.as_secs() {
                         0 => "now".to_string(),
                         seconds => format!("in {seconds} s"),
                     };
-                    format!("{} ended: {}; it is started again{with} {when}", ended.name, ended.how)
+                    format!("{} ended: {}; it is started again {when}{with}", ended.name, ended.how)
                 });
                 self.running.down.insert(ended.name, ended.how);
             }

@@ -33,7 +33,15 @@ pub fn run(args: &Rewrite) -> Result {
     };
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let base = source::one(&args.file, &text, wanted)?;
-    let plan = plan.unwrap_or_else(|| plan::auto::choose(&base));
+    let mut plan = plan.unwrap_or_else(|| plan::auto::choose(&base));
+    if let Some(deployment) = deployment_of(&args.file, &base) {
+        for role in base.roles.iter().filter(|role| role.part_of.is_none()) {
+            let deployed =
+                || deployment.get("roles")?.get(&role.name)?.get("instances")?.as_integer()?.try_into().ok();
+            let instances = &mut plan.roles.entry(role.name.clone()).or_default().instances;
+            *instances = if chosen { deployed().or(*instances) } else { instances.or_else(deployed) };
+        }
+    }
     if chosen && plan.steps.is_empty() {
         return Err(CommandError {
             exit: Exit::Violation,
@@ -81,6 +89,13 @@ pub fn run(args: &Rewrite) -> Result {
     Ok(Exit::Ok)
 }
 
+/// The `deployment.toml` of a file's crate, if it is one of this protocol: what is replicated shall stay so when it is scaled.
+fn deployment_of(file: &Path, base: &Protocol) -> Option<toml::Table> {
+    let root = file.ancestors().find(|folder| folder.join("Cargo.toml").exists())?;
+    let table: toml::Table = std::fs::read_to_string(root.join("deployment.toml")).ok()?.parse().ok()?;
+    (table.get("protocol")?.as_str()? == base.name).then_some(table)
+}
+
 /// Compares the result with its base; a sentence for the emitted header. An error if they differ, or if nothing could be
 /// compared: then nothing is written.
 fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -> Result<String> {
@@ -106,7 +121,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
     let answers = trusted.find(|on_trust| matches!(on_trust, Assumption::Answers { .. }));
     let (exit, message) = match (checked.judgement(), answers) {
         // It was seen that it is not so.
-        (Judgement::Matched, Some(on_trust)) if checked.contradicts => {
+        (Judgement::Matched, Some(on_trust)) if checked.contradicts.is_some() => {
             let message = format!(
                 "the result rests on this: {on_trust}; but `{}` answers one twice, and differently: nothing is written\n  help: let what \
                  remembers the request be gone once it is answered",
@@ -121,7 +136,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
             } else {
                 format!("; `{unanswered}` was never answered")
             };
-            let order = match checked.contradicts {
+            let order = match checked.contradicts.is_some() {
                 true => {
                     "; it answers some request twice, and differently, and which answer comes first was not compared"
                 }

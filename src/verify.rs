@@ -34,9 +34,17 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     let (layout, params) = scope(args, protocol)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
+    if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
+    {
+        return Err(CommandError::usage(format!(
+            "--may-wait: `{}` has no request `{name}`",
+            protocol.name()
+        )));
+    }
     let tester = || {
         let mut tester = Tester::new(protocol, layout.clone(), params.clone())?;
         tester.answers = !args.unanswered;
+        tester.may_wait = args.may_wait.clone();
         Ok(usual_checks(protocol).into_iter().fold(tester, Tester::with_check))
     };
     let first = tester().map_err(|problems: Vec<String>| CommandError::usage(problems.join("\n")))?;

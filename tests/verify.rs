@@ -56,11 +56,25 @@ anabranch::protocol! {
     }
 }
 
+anabranch::protocol! {
+    /// Lets most clients of `wait` wait for ever.
+    protocol waiting;
+    role server;
+    request wait(n: u64) -> () at server;
+    request look() -> () at server;
+    at server {
+        table waits(req: Req, n: u64);
+        waits(req, n) <= wait(req, n);
+        reply wait(req) <~ new waits(req, 0);
+        reply look(req) <~ look(req);
+    }
+}
+
 #[test]
 fn as_command() {
     let Some(line) = std::env::var_os("ANABRANCH_LINE") else { return };
     let line = line.into_string().expect("the tests write text");
-    let protocols = [leaky::protocol(), sound::protocol(), skipping::protocol()];
+    let protocols = [leaky::protocol(), sound::protocol(), skipping::protocol(), waiting::protocol()];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));
     // An `ExitCode` does not say what it is.
@@ -179,6 +193,16 @@ fn what_tests_nothing_is_vacuous() {
     let line = [&["verify", "sound", "--least-answered", "9"], &few[..]].concat();
     assert!(check(&line, 4).contains("fewer than 9 answers"));
     check(&["verify", "sound", "--exhaustive", "--requests", "1"], 4);
+}
+
+#[test]
+fn one_kind_of_request_may_wait() {
+    let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/may-wait");
+    let line =
+        |name| ["verify", "waiting", "--seeds", "9", "--faults", "none", "--out", out, "--may-wait", name];
+    check(&line("wait"), 0);
+    assert!(check(&line("look"), 1).contains("--may-wait wait"));
+    assert!(check(&line("nothing"), 2).contains("no request `nothing`"));
 }
 
 #[test]

@@ -55,7 +55,7 @@ use tokio::sync::{Notify, Semaphore};
 /// What a call may take, unless its function says otherwise.
 const BOUNDS: CallBounds = CallBounds { within: Duration::from_secs(30), at_once: 64, early: false };
 
-/// Equal for calls of one name and key in one deployment, whichever node makes them and however often, and different for all
+/// Equal for calls of one name and key in deployments of one `name`, whichever node makes them and however often, and different for all
 /// others: what services call an idempotency key. Printed, it is 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u128);

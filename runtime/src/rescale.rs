@@ -90,7 +90,8 @@ impl fmt::Display for RescaleError {
                  `before-rescaling` holds what was before, `rescaling` what was to come; move them away",
                 path.display()
             ),
-            RescaleError::Open(node, error) if matches!(**error, StoreError::Open(_)) => {
+            RescaleError::Open(node, error) if matches!(&**error, StoreError::Open(why) if matches!(**why, anabranch_core::log::OpenError::Disk(_))) =>
+            {
                 write!(f, "{node}: {error}\n  help: all nodes must be stopped")
             }
             RescaleError::Open(node, error) => write!(f, "{node}: {error}"),

@@ -121,7 +121,8 @@ impl fmt::Display for StoreError {
                 f,
                 "`{role}` ran as {before}, and the deployment has {now}: what is stored would be looked for elsewhere, and majorities would not \
                  be the same\n  help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` then changes the partitions. Where \
-                 the protocol bears other instances, remove the lines of `{role}` from {}",
+                 the protocol bears other instances, remove the lines of `{role}` from {}\n  help: if that was another protocol, such as the base of \
+                 this one, give each a `data_dir` of its own",
                 list.display()
             ),
             StoreError::Superseded { node, by, folder } if by == anabranch_core::host::DEPLOYMENT => write!(

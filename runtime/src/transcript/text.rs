@@ -79,10 +79,42 @@ impl Names {
 
     /// A value from text, where `id1` stands for the id of that name.
     pub fn parse(&self, schema: &Schema, text: &str) -> Result<Value, String> {
-        let named = self.ids.iter().find(|(_, n)| text == format!("id{n}"));
-        match (schema, named) {
-            (Schema::Id, Some((id, _))) => Ok(Value::Id(*id)),
-            _ => schema.parse(text, self.roles).map_err(|e| format!("`{text}` is no {schema}: {e}")),
+        let mut spelled = text.to_owned();
+        loop {
+            // The parser stops at each name; what only looks like one, in a string, it passes.
+            let error = match schema.parse(&spelled, self.roles) {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let word = spelled
+                .get(error.at..)
+                .and_then(|rest| rest.split(|c: char| !c.is_alphanumeric()).next())
+                .unwrap_or("");
+            let Some((id, _)) = self.ids.iter().find(|(_, n)| word == format!("id{n}")) else {
+                return Err(format!("`{text}` is no {schema}: {error}"));
+            };
+            spelled.replace_range(
+                error.at..error.at + word.len(),
+                &Schema::Id.print(&Value::Id(*id), self.roles),
+            );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anabranch_core::data::Data;
+
+    #[test]
+    fn what_is_printed_is_read_again() {
+        type Row = (String, Option<Id>, Vec<Id>);
+        let id = |serial| Id { route: 3, node: 1, serial };
+        let row: Row = ("id1".into(), Some(id(7)), vec![id(8), id(7)]);
+        let mut names = Names::new(&[]);
+        let text = names.value(&Row::schema(), &row.to_value());
+        assert_eq!(text, r#"("id1", Some(id1), [id2, id1])"#);
+        assert_eq!(names.parse(&Row::schema(), &text), Ok(row.to_value()));
+        assert!(names.parse(&Schema::Id, "id3").is_err() && names.parse(&Schema::Bool, "id1").is_err());
     }
 }

@@ -87,7 +87,7 @@ impl World {
         }
         match verb {
             "request" => self.request(rest),
-            "gone" => self.gone(rest),
+            "gone" => self.request(&format!("gone {rest}")),
             "deliver" => self.deliver(rest, false),
             "together" => self.deliver(rest, true),
             "drop" => {
@@ -363,7 +363,10 @@ impl World {
         while !rest.is_empty() {
             let one;
             (one, rest) = before_and(rest);
-            let node = self.one_request(one)?;
+            let node = match one.strip_prefix("gone ") {
+                Some(which) => self.gone(which)?,
+                None => self.one_request(one)?,
+            };
             if !nodes.contains(&node) {
                 nodes.push(node);
             }
@@ -371,7 +374,8 @@ impl World {
         Ok(nodes.into_iter().map(|node| self.macro_step(node)).collect::<Step<Vec<_>>>()?.concat())
     }
 
-    fn gone(&mut self, rest: &str) -> Step {
+    /// Tells a node that a request's client has gone, and says which node.
+    fn gone(&mut self, rest: &str) -> Step<usize> {
         let number: u64 = rest.strip_prefix('r').and_then(|n| n.parse().ok()).ok_or("expected `gone r1`")?;
         let (tag, args, at) =
             self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
@@ -379,7 +383,7 @@ impl World {
         let tag = info.gone.ok_or_else(|| format!("no rule reads `{}.gone`", info.name))?;
         let message = anabranch_core::node::gone(tag, request(number), &args);
         self.live(at)?.deliver(&mut Reader::new(&message)).map_err(|e| e.to_string())?;
-        self.macro_step(at)
+        Ok(at)
     }
 
     /// Puts a request into the inbox of a node, and says of which.

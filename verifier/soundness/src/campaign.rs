@@ -158,7 +158,7 @@ fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
         Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
         Assumption::Key { .. } => true,
         // Which of two answers comes first.
-        Assumption::Answers { .. } => compared.contradicts,
+        Assumption::Answers { .. } => compared.contradicts.is_some(),
         Assumption::Other(text) => !text.contains("`general`"),
     })
 }

@@ -134,8 +134,8 @@ pub struct Checked {
     pub symbols: Vec<String>,
     /// Expressions that would panic in some run, and were given a value instead.
     pub panics: Vec<String>,
-    /// Whether the base answers some request twice, and differently.
-    pub contradicts: bool,
+    /// A request that the base answers twice, and differently.
+    pub contradicts: Option<String>,
     /// Moves that were made.
     pub looked: usize,
     /// What stops a node of the base in some run, if anything.
@@ -230,7 +230,7 @@ impl Checked {
         self.states.1 += compared.states.1;
         self.histories.0 += compared.histories.0;
         self.histories.1 += compared.histories.1;
-        self.contradicts |= compared.contradicts;
+        self.contradicts = self.contradicts.take().or(compared.contradicts.clone());
         self.answerable.extend(compared.answerable);
         self.breaks = match compared.breaks {
             Some(why) if why == endless() => Some(why),
@@ -310,10 +310,10 @@ impl fmt::Display for Checked {
                 "  the base itself stops in some runs ({why}): mend that first, since its parts stop apart"
             )?;
         }
-        if self.contradicts {
+        if let Some(request) = &self.contradicts {
             writeln!(
                 f,
-                "  the base answers some request twice, and differently: which answer comes first is taken on trust"
+                "  the base answers a `{request}` twice, and differently: which answer comes first is taken on trust"
             )?;
         }
         Ok(())

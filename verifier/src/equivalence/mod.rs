@@ -135,8 +135,8 @@ pub struct Compared {
     pub states: (usize, usize),
     /// Different histories that were compared: finite and complete ones of the derived system.
     pub histories: (usize, usize),
-    /// Whether the base answers some request twice, and differently: which answer comes first may then be told.
-    pub contradicts: bool,
+    /// A request that the base answers twice, and differently: which answer comes first may then be told.
+    pub contradicts: Option<String>,
     /// Requests that were answered in a complete history of the derived system.
     pub answered: BTreeSet<String>,
     /// Those that were in one of the base, if all of the derived system was seen.
@@ -426,7 +426,7 @@ fn held_against(permitted: &Shows, base: &World, derived: &mut World, seed: u64,
     let mut compared = Compared {
         verdict: Verdict::NotMatched { why: "random runs were compared".into() },
         states: (permitted.report.states, 0),
-        contradicts: base.contradicted,
+        contradicts: base.contradicted.clone(),
         open: [false, true],
         breaks: permitted.breaks(),
         ..Compared::default()
@@ -477,7 +477,7 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
         verdict: Verdict::Matched,
         states: (theirs.states, ours.states),
         histories: (ours.histories.len(), ours.complete.len()),
-        contradicts: base.contradicted,
+        contradicts: base.contradicted.clone(),
         answered: BTreeSet::new(),
         answerable: BTreeSet::new(),
         open: [theirs.stopped.is_some(), ours.stopped.is_some()],

@@ -192,7 +192,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
             }
         }
     }
-    compared.contradicts = base.contradicted;
+    compared.contradicts = base.contradicted.clone();
     compared.looked += STEP * (worlds.steps() - before);
     compared
 }

@@ -142,9 +142,10 @@ pub fn script(
                 let parts = &requests.all[after.request].parts;
                 for (arg, part) in &after.takes {
                     let part = &parts[*part];
-                    args[*arg] = match part.asked {
+                    let Some(place) = part.place(&mut args[*arg]) else { continue };
+                    *place = match part.asked {
                         true => call.args[part.path()[0] as usize].clone(),
-                        false => told(operation, &part.path(), args[*arg].clone()),
+                        false => told(operation, &part.path(), place.clone()),
                     };
                 }
             }

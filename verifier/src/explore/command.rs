@@ -134,7 +134,10 @@ impl Wanted {
 
     fn search(&self, descriptor: &'static dyn Protocol, scope: Scope) -> Result<Told, String> {
         let mut system = self.system(descriptor)?;
-        system.places = (0..).map_while(|rule| descriptor.rule_place(rule)).map(String::from).collect();
+        system.places = (0..system.protocol.rules.len() as u32)
+            .map_while(|rule| descriptor.rule_place(rule))
+            .map(String::from)
+            .collect();
         let call = |call: &Call| {
             let args: Vec<String> = call.args.iter().map(|arg| format!("{arg:?}")).collect();
             format!("{}({})", call.request, args.join(", "))

@@ -109,7 +109,8 @@ pub(super) struct Checks<'p> {
     /// By node, its rows at the last look: a list for each of `reads`.
     seen: Vec<Vec<Vec<Value>>>,
     own: Vec<Box<dyn Check>>,
-    answers: bool,
+    /// The requests that must be answered.
+    answers: Vec<&'static str>,
     /// When nodes ended that were cut off: crashes that no plan has.
     pub cut_off_us: Vec<u64>,
     patience_us: u64,
@@ -126,7 +127,7 @@ impl<'p> Checks<'p> {
         layout: &Layout,
         own: Vec<Box<dyn Check>>,
         every: u32,
-        answers: bool,
+        answers: Vec<&'static str>,
     ) -> Checks<'p> {
         let seats = (0..layout.nodes()).filter_map(|n| layout.seat(NodeIndex(n))).collect();
         let mut reads = vec![Vec::new(); layout.roles.len()];
@@ -283,20 +284,21 @@ impl<'p> Checks<'p> {
                 return wrong(check.name(), text);
             }
         }
-        if self.answers {
+        if !self.answers.is_empty() {
             // Nothing was in the way for as long as a client waits at all.
             let late = calls.iter().find(|call| {
                 let waited = call.ended_us - call.invoked_us.max(plan.calm_us).min(call.ended_us);
                 let hit = |at: &u64| (call.invoked_us..call.invoked_us + UNDER_WAY_US).contains(at);
                 let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
-                ended && waited >= plan.patience_us && !self.cut_off_us.iter().any(hit)
+                let owed = self.answers.contains(&self.shapes.request(call.tag).name);
+                owed && ended && waited >= plan.patience_us && !self.cut_off_us.iter().any(hit)
             });
             if let Some(call) = late {
                 let name = self.shapes.request(call.tag).name;
                 return wrong(
                     "answered",
                     format!(
-                        "`{name}` of client.{} got no answer, though no fault stood in its way for {} s (`--unanswered` lets requests wait)",
+                        "`{name}` of client.{} got no answer, though no fault stood in its way for {} s (`--may-wait {name}` allows that)",
                         call.client,
                         plan.patience_us as f64 / 1e6
                     ),

@@ -96,7 +96,7 @@ impl Answer {
             let Some((to, from)) = to.zip(all[request].parts.iter().position(|p| p.text == *part)) else {
                 return wrong(format!("`{}` cannot take `{part}` of `{}` as `{arg}`", info.name, self.to));
             };
-            if all[request].parts[from].schema != info.args[to].1 {
+            if !all[request].parts[from].goes_into(&info.args[to].1) {
                 return wrong(format!("`{part}` of `{}` is no `{arg}` of `{}`", self.to, info.name));
             }
             takes.push((to, from));

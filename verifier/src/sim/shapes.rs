@@ -13,7 +13,7 @@ pub struct Shapes {
     pub asked: Vec<Request>,
     /// Their tags.
     tags: Vec<u16>,
-    requests: Vec<Option<RequestInfo>>,
+    pub(super) requests: Vec<Option<RequestInfo>>,
     messages: Vec<Option<MessageInfo>>,
     events: Vec<Option<MessageInfo>>,
     /// By role: whether clients connect to it.

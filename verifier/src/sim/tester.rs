@@ -66,6 +66,8 @@ pub struct Tester {
     pub every: u32,
     /// Whether a request that nothing stands in the way of must be answered.
     pub answers: bool,
+    /// Requests that may stay open all the same, such as long polls.
+    pub may_wait: Vec<String>,
 }
 
 /// The expressions of a compiled protocol, shared.
@@ -141,6 +143,7 @@ impl Tester {
             fired: RefCell::default(),
             every: 4,
             answers: true,
+            may_wait: Vec::new(),
         })
     }
 
@@ -231,7 +234,10 @@ impl Tester {
     ) -> (Outcome, Option<Trace>) {
         let own = self.checks.iter().map(|make| make()).collect();
         let properties = self.properties_for(&plan.layout);
-        let checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, self.answers);
+        let names = self.shapes.requests.iter().flatten().map(|request| request.name);
+        let owed =
+            names.filter(|name| self.answers && !self.may_wait.iter().any(|waits| waits == name)).collect();
+        let checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, owed);
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
         world.shadow = shadow;
         // Nodes tell all their rows at every tick for this, which in a run of minutes takes as long as hundreds of others.

@@ -178,13 +178,36 @@ impl Part {
         self.way.iter().map(number).collect()
     }
 
+    /// Whether an argument can take it: as a whole, or an id at any depth.
+    pub fn goes_into(&self, arg: &Schema) -> bool {
+        let mut inside = Vec::new();
+        if self.schema == Schema::Id {
+            all_parts("", String::new(), arg, Vec::new(), &mut inside);
+        }
+        self.schema == *arg || inside.iter().any(|part| part.schema == Schema::Id)
+    }
+
+    /// Its place in an argument that can take it. `None` has no place for an id, and stays as it is.
+    pub fn place<'v>(&self, arg: &'v mut Value) -> Option<&'v mut Value> {
+        if self.schema != Schema::Id || matches!(arg, Value::Id(_)) {
+            return Some(arg);
+        }
+        match arg {
+            Value::Option(Some(item)) => self.place(item),
+            Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
+                Arc::make_mut(items).iter_mut().find_map(|item| self.place(item))
+            }
+            _ => None,
+        }
+    }
+
     /// How well it fits an argument: nobody makes up an id; else by name, by a type that says what it is, by its shape
     /// alone, or not.
     fn fits(&self, name: &str, schema: &Schema) -> usize {
-        if self.schema != *schema || matches!(schema, Schema::Bool | Schema::Unit) {
+        if !self.goes_into(schema) || matches!(schema, Schema::Bool | Schema::Unit) {
             return 0;
         }
-        match schema {
+        match self.schema {
             Schema::Id | Schema::Req => 4,
             _ if self.name == name => 3,
             _ if self.asked => 0,
@@ -209,8 +232,10 @@ impl After {
         };
         let found: Vec<Vec<Value>> = answers.filter_map(all).take(self.back as usize + 1).collect();
         let Some(last) = found.len().checked_sub(1) else { return false };
-        for ((arg, _), value) in self.takes.iter().zip(&found[last]) {
-            args[*arg] = value.clone();
+        for ((arg, part), value) in self.takes.iter().zip(&found[last]) {
+            if let Some(place) = parts[*part].place(&mut args[*arg]) {
+                *place = value.clone();
+            }
         }
         true
     }
@@ -350,6 +375,24 @@ mod tests {
         request lease(queue: String) -> (jobs: Vec<(u64, Id)>) at shard by queue;
         request ack(queue: String, job: u64, token: Id) -> () at shard by queue;
         at shard { reply enqueue(r, 1) <~ enqueue(r, ..); reply lease(r, Vec::new()) <~ lease(r, _); reply ack(r) <~ ack(r, ..); }";
+
+    #[test]
+    fn an_id_goes_into_an_option() {
+        let request = Request::new(
+            "post",
+            vec![("parent".into(), Schema::Option(Box::new(Schema::Id)))],
+            vec![("id".into(), Schema::Id)],
+        );
+        let requests = Requests::new(vec![request], &Constants::default(), Arc::new(Layout::of(&[1])));
+        let id = Value::Id(anabranch_core::id::Id { route: 0, node: 7, serial: 9 });
+        let parent = |number| {
+            let mut ask = requests.draw(&mut Dice::part(1, number), 0);
+            ask.after?.fill(&requests.all, &mut ask.args, [(vec![], vec![id.clone()])].into_iter());
+            ask.args.pop()
+        };
+        let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
+        assert_eq!(parents, [Value::Option(None), Value::Option(Some(Box::new(id)))].into());
+    }
 
     /// `ack` needs the token that `lease` gave, for the job of the same lease, in the queue that it was asked of.
     #[test]

@@ -97,8 +97,8 @@ pub struct World {
     frail: Vec<bool>,
     /// Moves are offered without the ways in which a tick may answer, or crash in its midst: nothing is run to know them.
     pub(crate) brief: bool,
-    /// Whether some run answered an operation that had been answered otherwise.
-    pub contradicted: bool,
+    /// A request that some run answered when it had been answered otherwise.
+    pub contradicted: Option<String>,
     /// A search here stops after so many moves, a macro-step that an engine has to run counting as [`STEP`].
     pub patience: usize,
     checked: FxHashMap<Vec<u32>, Option<usize>>,
@@ -144,7 +144,7 @@ impl World {
             fates,
             frail: Vec::new(),
             brief: false,
-            contradicted: false,
+            contradicted: None,
             patience: usize::MAX,
             checked: FxHashMap::default(),
             violations: Vec::new(),
@@ -177,7 +177,7 @@ impl World {
             .map(|s| scope.frail.as_ref().is_none_or(|name| name == whole(s.role)))
             .collect();
         self.histories = Histories::new(total);
-        (self.scope, self.calls, self.offsets, self.contradicted) = (scope, calls, offsets, false);
+        (self.scope, self.calls, self.offsets, self.contradicted) = (scope, calls, offsets, None);
         Ok(())
     }
 

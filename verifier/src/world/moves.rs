@@ -476,7 +476,9 @@ impl World {
                     let once = |r: &Relation| {
                         r.name == *request && matches!(&r.kind, RelationKind::Request(r) if !r.resend)
                     };
-                    self.contradicted |= told && self.system.protocol.relations.iter().any(once);
+                    if told && self.system.protocol.relations.iter().any(once) {
+                        self.contradicted.get_or_insert_with(|| request.clone());
+                    }
                     continue;
                 }
                 asking.repeats = asking.repeats.saturating_sub(1);
@@ -507,7 +509,10 @@ impl World {
         if state.clients[client].op != op {
             let number = self.offsets[client] + op as usize;
             let told = self.histories.get(state.history).0[number].told;
-            self.contradicted |= told.is_some_and(|(first, _)| first != answer);
+            if told.is_some_and(|(first, _)| first != answer) {
+                self.contradicted
+                    .get_or_insert_with(|| self.scope.clients[client][op as usize].request.clone());
+            }
             return;
         }
         if self.scope.histories {
