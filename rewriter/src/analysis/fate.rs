@@ -288,6 +288,15 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
         }
     }
     let written = relations.iter().find(|r| **r != crossing.rel && s.relation(**r).is_table() && lost(**r));
+    // A row that volatile ones have derived before the crash would be new once more after it.
+    let view = relations.iter().find(|r| s.relation(**r).kind == RelationKind::View && lost(**r));
+    if let (None, Some(view)) = (written, view) {
+        let message =
+            format!("`{name}` may come only after a crash, which empties a part of `{}`", s.name(*view));
+        return Err(Against::new("durable", s.relation(*view).place, message)
+            .here("follows from durable and volatile rows")
+            .help("derive it from durable tables alone, or from volatile ones alone"));
+    }
     match written {
         None => Ok(()),
         Some(table) => {

@@ -379,3 +379,17 @@ fn durable_and_volatile() {
         "seen(t) <=",
     );
 }
+
+/// `u` overtakes `d`, a crash takes it, and `d` comes: `v` was new twice.
+#[test]
+fn what_is_logged_meets_nothing_volatile_in_a_view() {
+    let text =
+        "protocol p; role s; role o; request put() -> () at s; request poke() -> () at s; message m() to o;
+        at s { durable table d(k: u64); table u(k: u64); view v(k: u64);
+            d(0) <= put(_); u(0) <= poke(_); reply put(r) <~ put(r); reply poke(r) <~ poke(r);
+            v(k) <= d(k); v(k) <= u(k); m() @ o.at(0) <~ new v(_); }
+        at o { var n(n: u64) = 0; n(n + 1) <+ m(), n(n); }";
+    let split = |text: &str| monotone(&parse(text), &Cut::new("s", "part", &["v", "m"]));
+    assert_eq!(split(text).unwrap_err().item.to_string(), "monotone.durable");
+    fires(split(&text.replace("table u", "durable table u")));
+}
