@@ -111,7 +111,7 @@ pub enum Tool {
     ///
     /// The compiled nodes run in a simulated world: time, network, disks and crashes follow from a seed. What
     /// fails is made small, saved, and shown by `anabranch replay`.
-    Verify(Verify),
+    Verify(Box<Verify>),
     /// Run a saved counterexample again and tell it step by step
     Replay(Replay),
     /// Deploy on loopback, drive with closed-loop clients, print throughput, latency and CPU time
@@ -820,7 +820,7 @@ pub struct Verify {
     pub speculative: bool,
     /// How many nodes and which params; if absent three of each role, but one of a role that takes requests unless its
     /// instances talk to each other or are chosen `by` a key
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["exhaustive", "against"])]
     pub deployment: Option<PathBuf>,
     /// How many nodes of a role, such as participant=3
     #[arg(long, value_name = "ROLE=N,…", value_delimiter = ',', conflicts_with = "deployment")]
@@ -852,9 +852,15 @@ pub struct Verify {
     /// This request may stay unanswered; the others may not
     #[arg(long, value_name = "REQUEST")]
     pub may_wait: Vec<String>,
+    /// A value for all arguments of this name, in place of drawn ones; repeat it for several
+    #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["exhaustive", "against"])]
+    pub arg: Vec<String>,
     /// Search every order of events of a small scope, instead of many seeds of a large one
     #[arg(long)]
     pub exhaustive: bool,
+    /// A request of the search, such as 'put("a", 1)'; repeat it for several, which go to the clients in turn
+    #[arg(long, value_name = "REQUEST", requires = "exhaustive", conflicts_with_all = ["requests", "against"])]
+    pub ask: Vec<String>,
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show
     #[arg(long, value_name = "BASE")]
     pub against: Option<String>,

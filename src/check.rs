@@ -6,6 +6,7 @@ use crate::source;
 use anabranch_dsl::diag::{Diagnostic, Severity};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::plan::cost::Costly;
+use anabranch_dsl::{codegen, plan};
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 use proc_macro2::Span;
@@ -33,7 +34,7 @@ pub fn run(args: &Check) -> Result {
                 Format::Json => println!("{}", to_json(file, &text, report)),
             }
         }
-        for costly in found.checked.iter().flat_map(anabranch_dsl::plan::cost::costly) {
+        for costly in found.checked.iter().flat_map(plan::cost::costly) {
             notes += 1;
             note(file, &text, &costly, args.format);
         }
@@ -92,7 +93,12 @@ pub(crate) struct Report {
 
 /// Checks all protocols of a file's text.
 pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
-    let outcomes = source::protocols(file, text);
+    let mut outcomes = source::protocols(file, text);
+    // Some mistakes show only when code is generated.
+    for outcome in &mut outcomes {
+        let Some(p) = &outcome.protocol else { continue };
+        outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
+    }
     let reports = outcomes.iter().flat_map(|o| &o.diagnostics).map(|d| report(text, d)).collect();
     Found {
         protocols: outcomes.len(),

@@ -197,7 +197,7 @@ fn write(
     put(&rules, &plan::emit::rust(derivation, Some(checked)))?;
     put(&deployment, &plan::emit::deployment(derivation, plan))?;
     println!(
-        "wrote {}: add `pub mod {name};` to the crate, and its `protocol()` to `main!`",
+        "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`",
         rules.display()
     );
     println!("wrote {}: see to its `instances` and `data_dir`", deployment.display());

@@ -48,7 +48,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         Ok(usual_checks(protocol).into_iter().fold(tester, Tester::with_check))
     };
     let first = tester().map_err(|problems: Vec<String>| CommandError::usage(problems.join("\n")))?;
-    let workload = usual_workload(protocol, first.layout.clone(), &params);
+    let mut workload = usual_workload(protocol, first.layout.clone(), &params);
+    for given in &args.arg {
+        workload.give(protocol, given).map_err(|e| CommandError::usage(format!("--arg: {e}")))?;
+    }
     if workload.is_empty() {
         return Err(CommandError::usage(format!(
             "`{}` takes no requests: nothing would happen",
@@ -182,7 +185,8 @@ fn usual_layout(protocol: &dyn Protocol) -> Layout {
     let size = |role: usize| {
         let mut taken = requests.iter().filter(|r| usize::from(r.role) == role).peekable();
         let alone = taken.peek().is_some() && !together(RoleId(role as u32)) && taken.all(|r| r.by.is_none());
-        if alone { 1 } else { 3 }
+        let wanted = if alone { 1 } else { 3 };
+        ir.as_ref().map_or(wanted, |ir| ir.permitted_instances(protocol.roles()[role], wanted))
     };
     let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
     // A protocol may insist on one of some role, or of those that take requests.
@@ -247,6 +251,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         instances: numbers(protocol, &args.nodes)?,
         partitions: numbers(protocol, &args.partitions)?,
         requests: args.requests.unwrap_or(2) as usize,
+        asks: args.ask.clone(),
         clients: args.clients.unwrap_or(2) as usize,
         crashes: args.crashes.unwrap_or(0),
         timers: args.timers.unwrap_or(0),
@@ -344,7 +349,7 @@ fn save(dir: &Path, tester: &Tester, failure: &Failure) -> Result<PathBuf> {
 
 fn tell(report: &Report, saved: Option<&Path>) {
     println!("{report}");
-    for name in &report.held {
+    for name in report.held.intersection(&report.sometimes) {
         println!("held in some run: {name}");
     }
     for left in &report.left_out {

@@ -203,6 +203,20 @@ fn one_kind_of_request_may_wait() {
     check(&line("wait"), 0);
     assert!(check(&line("look"), 1).contains("--may-wait wait"));
     assert!(check(&line("nothing"), 2).contains("no request `nothing`"));
+    // Nobody waits who asks for this.
+    let given = |arg| [&line("look")[..], &["--arg", arg]].concat();
+    check(&given("n=0"), 0);
+    assert!(check(&given("n=x"), 2).contains("is no u64"));
+    assert!(check(&given("m=0"), 2).contains("no request has an argument `m`"));
+}
+
+#[test]
+fn a_search_asks_what_it_is_told_to() {
+    let said = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
+    assert!(said.contains("client.0 asks wait(0)\nclient.1 asks look()\n"), "{said}");
+    assert!(
+        check(&["verify", "waiting", "--exhaustive", "--ask", "wait()"], 2).contains("arguments of `wait()`")
+    );
 }
 
 #[test]

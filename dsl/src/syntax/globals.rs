@@ -158,6 +158,11 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
         }
         let at = c.ident("a role")?;
         let by = if c.eat_word("by").is_some() { Some(c.ident("a column of the request")?) } else { None };
+        if by.is_some() && c.at_group(proc_macro2::Delimiter::Parenthesis) {
+            return Err(c
+                .expected("`;`")
+                .help("`by` names a column: let the client compute the key, and send it along"));
+        }
         one_per(c)?;
         routes = routing(c)?;
         let (mut resend, mut early) = (false, false);

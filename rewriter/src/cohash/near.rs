@@ -7,6 +7,7 @@ use super::check::{self, KEYLESS};
 use super::uses::Uses;
 use super::{candidate, find_keys, known};
 use crate::analysis::walk;
+use crate::routing::is_input;
 use crate::verdict::{Justification, Refusal};
 use anabranch_dsl::ir::{Head, Place, Protocol, Relation, RelationKind, RoleId, Rule, RuleId};
 use proc_macro2::Span;
@@ -51,15 +52,22 @@ pub fn near(p: &Protocol, role: RoleId) -> Near {
         let key = keys.find(|key| matches!(judge(&rest, role, key), Some(Ok(_))));
         return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
     }
-    // What stands against a key that nobody wants is of no use. Requests say by what they are spread, and each has a `req`.
+    // What stands against a key that nobody wants is of no use. Wanted is what all inputs have, then what requests are spread by; not `req`.
     let mut keys: Vec<String> =
         found.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also)).collect();
     let spreads = |r: &Relation, key: &str| {
         r.role == Some(role)
             && matches!(&r.kind, RelationKind::Request(q) if q.by.is_some_and(|by| r.columns[by].name == key))
     };
+    let inputs = p.relations.iter().filter(|r| r.role == Some(role) && is_input(r)).count();
+    let everywhere = |key: &str| key != "req" && known(p, role, key).0 == inputs;
     keys.sort_by_cached_key(|key| {
-        Reverse((p.relations.iter().filter(|r| spreads(r, key)).count(), key != "req", known(p, role, key)))
+        Reverse((
+            everywhere(key),
+            p.relations.iter().filter(|r| spreads(r, key)).count(),
+            key != "req",
+            known(p, role, key),
+        ))
     });
     let all: Vec<Near> =
         keys.into_iter().take(KEYS).map(|key| along(rest.clone(), role, key, refusals.clone())).collect();

@@ -23,6 +23,8 @@ pub struct Wanted {
     pub params: BTreeMap<String, Value>,
     /// How many requests there are, dealt out to the clients.
     pub requests: usize,
+    /// If there are any, the requests themselves, as `put("a", 1)`.
+    pub asks: Vec<String>,
     /// How many clients.
     pub clients: usize,
     /// At most so many crashes.
@@ -50,6 +52,7 @@ impl Default for Wanted {
             partitions: BTreeMap::new(),
             params: BTreeMap::new(),
             requests: 2,
+            asks: Vec::new(),
             clients: 2,
             crashes: 0,
             timers: 0,
@@ -89,22 +92,41 @@ impl Wanted {
         Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
     }
 
-    /// The clients' scripts: requests of all kinds in turn, with small arguments that are equal or differ.
-    fn scope(&self, descriptor: &dyn Protocol, equal: bool, instances: impl Fn(usize) -> u32) -> Scope {
+    /// The clients' scripts: what is asked for, or requests of all kinds in turn, with small arguments that are equal or differ.
+    fn scope(
+        &self,
+        descriptor: &dyn Protocol,
+        equal: bool,
+        instances: impl Fn(usize) -> u32,
+    ) -> Result<Scope, String> {
         let requests = descriptor.requests();
-        let mut clients = vec![Vec::new(); self.clients.clamp(1, self.requests.max(1))];
-        let places = clients.len();
-        for number in 0..self.requests {
-            let Some(request) = requests.get(number % requests.len().max(1)) else { break };
-            let args = request
-                .args
+        let mut all = Vec::new();
+        for ask in &self.asks {
+            let (name, args) = ask.split_at(ask.find('(').unwrap_or(ask.len()));
+            let request = requests
                 .iter()
-                .map(|(_, schema)| sample(schema, if equal { 0 } else { number }))
-                .collect();
+                .find(|r| r.name == name)
+                .ok_or_else(|| format!("there is no request `{name}`"))?;
+            let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
+            let args = schema
+                .parse(args, descriptor.roles())
+                .map_err(|e| format!("the arguments of `{ask}` are no {schema}: {e}"))?;
+            all.push((request, if let Value::Tuple(args) = args { args.to_vec() } else { Vec::new() }));
+        }
+        if all.is_empty() {
+            for (number, request) in requests.iter().cycle().take(self.requests).enumerate() {
+                let args =
+                    request.args.iter().map(|(_, schema)| sample(schema, if equal { 0 } else { number }));
+                all.push((request, args.collect()));
+            }
+        }
+        let mut clients = vec![Vec::new(); self.clients.clamp(1, all.len().max(1))];
+        let places = clients.len();
+        for (number, (request, args)) in all.into_iter().enumerate() {
             let at = number as u32 % instances(usize::from(request.role)).max(1);
             clients[number % places].push(Call { request: request.name.into(), at, args });
         }
-        Scope {
+        Ok(Scope {
             clients,
             crashes: self.crashes,
             timers: self.timers,
@@ -112,7 +134,7 @@ impl Wanted {
             repeats: self.repeats,
             together: self.together,
             ..Scope::default()
-        }
+        })
     }
 
     /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet.
@@ -120,6 +142,7 @@ impl Wanted {
         let layout = self.system(descriptor)?.layout;
         let [apart, equal] =
             [false, true].map(|equal| self.scope(descriptor, equal, |role| layout.roles[role].instances));
+        let (apart, equal) = (apart?, equal?);
         let same = apart.clients == equal.clients;
         let first = self.search(descriptor, apart)?;
         if same || first.code == 1 {

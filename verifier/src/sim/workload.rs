@@ -17,6 +17,8 @@ pub struct Workload {
     requests: Vec<RequestInfo>,
     drawn: Requests,
     generator: Option<Arc<Generator>>,
+    /// By a request's tag and an argument's place, the values that the user wants there.
+    given: BTreeMap<(u16, usize), Vec<Value>>,
 }
 
 impl Workload {
@@ -34,11 +36,26 @@ impl Workload {
         let mut constants = parsed.map(|p| Constants::of(&p)).unwrap_or_default();
         params.values().for_each(|value| constants.add(value));
         let drawn = Requests::new(Request::all(protocol), &constants, layout);
-        Workload { requests: protocol.requests(), drawn, generator: None }
+        Workload { requests: protocol.requests(), drawn, generator: None, given: BTreeMap::new() }
     }
     /// What a generator gives.
     pub fn of(protocol: &dyn Protocol, layout: Arc<Layout>, generator: Arc<Generator>) -> Workload {
         Workload { generator: Some(generator), ..Workload::random(protocol, layout) }
+    }
+    /// Adds to the values that all arguments of a name have, in place of drawn ones: `name=value`.
+    pub fn give(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
+        let (name, text) =
+            given.split_once('=').ok_or_else(|| format!("`{given}` has no value: write NAME=VALUE"))?;
+        let mut found = Err(format!("no request has an argument `{name}`"));
+        for request in &self.requests {
+            let Some(place) = request.args.iter().position(|(arg, _)| *arg == name) else { continue };
+            let schema = &request.args[place].1;
+            let value =
+                schema.parse(text, protocol.roles()).map_err(|e| format!("`{text}` is no {schema}: {e}"))?;
+            self.given.entry((request.tag, place)).or_default().push(value);
+            found = Ok(());
+        }
+        found
     }
     /// Whether the protocol takes requests at all.
     pub fn is_empty(&self) -> bool {
@@ -58,7 +75,7 @@ impl Workload {
     /// # Panics
     /// If the user's generator names a request that there is not, or gives arguments that do not fit.
     pub fn draw(&self, protocol: &dyn Protocol, dice: &mut Dice, number: u32) -> Ask {
-        let (request, values, after) = match &self.generator {
+        let (request, mut values, mut after) = match &self.generator {
             None => {
                 let asked = self.drawn.draw(dice, number);
                 (&self.requests[asked.request], asked.args, asked.after)
@@ -72,6 +89,10 @@ impl Workload {
                 (request, values, None)
             }
         };
+        for ((_, place), given) in self.given.iter().filter(|((tag, _), _)| *tag == request.tag) {
+            values[*place] = dice.pick(given).clone();
+            after.iter_mut().for_each(|after| after.takes.retain(|(arg, _)| arg != place));
+        }
         Ask { tag: request.tag, args: encoded(request, &values), after, think_us: 0 }
     }
 }
