@@ -202,7 +202,7 @@ impl Node for Actor {
     fn fire(&mut self, _timer: u16, _row: &Value) -> bool {
         false
     }
-    fn snapshot(&self, _out: &mut Vec<u8>) {}
+    fn snapshot(&self, _put: &mut dyn FnMut(&[u8])) {}
     fn restore(&mut self, _snapshot: &mut Reader<'_>) -> Result<(), WireError> {
         Ok(())
     }

@@ -183,7 +183,7 @@ impl Outside for World {
     fn contested(&self) -> bool {
         self.store.as_ref().is_some_and(Store::contested)
     }
-    fn append(&mut self, record: &[u8]) -> u64 {
+    fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.store.as_mut().map_or(0, |store| store.append(record))
     }
     fn sync(&mut self) {

@@ -195,8 +195,7 @@ pub fn rescale(
             let instance = format!("{role}.{}", seat.instance);
             return Err(RescaleError::Disagree { table: table.to_string(), instance });
         }
-        let mut image = Vec::new();
-        fresh.snapshot(&mut image);
+        let image = fresh.image();
         let failed = |e: &dyn fmt::Display| RescaleError::Write(name.clone(), e.to_string());
         let mut disk = FsDisk::open(&staging.join(&name)).map_err(|e| failed(&e))?;
         let identity = store::identity(protocol, &after, *seat);

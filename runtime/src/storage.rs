@@ -110,8 +110,8 @@ pub enum End {
     At(u64),
 }
 
-/// Makes a snapshot's bytes, on its thread.
-type Image = Box<dyn FnOnce() -> Vec<u8> + Send>;
+/// Makes a snapshot's bytes piece by piece, on its thread.
+type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
 
 enum News {
     Group { batch: Batch, stable: Result<u64, LogError>, took: Duration },
@@ -157,10 +157,10 @@ impl Wal {
         Ok((recovered, wal))
     }
 
-    /// Appends a tick's durable changes and gives the record's number. It is not stable yet.
-    pub fn append(&mut self, tick: u64, body: &[u8]) -> u64 {
+    /// Moves a tick's durable changes into a record, and gives its number. It is not stable yet.
+    pub fn append(&mut self, tick: u64, body: &mut Vec<u8>) -> u64 {
         let before = self.batch.bytes().len();
-        let record = self.batch.push(tick, body, self.stable);
+        let record = self.batch.push_from(tick, body, self.stable);
         let bytes = (self.batch.bytes().len() - before) as u64;
         self.stats.records += 1;
         self.stats.bytes += bytes;
@@ -262,10 +262,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Whether the log has grown enough since the last snapshot to be worth another: at least as much as
-    /// what a snapshot costs.
+    /// Whether the log has grown enough since the last snapshot to be worth another: by that one's length. A start takes
+    /// longer over a log than over an image, and has both in memory.
     pub fn wants_snapshot(&self) -> bool {
-        !self.snapshotting && self.since_snapshot > self.snapshot_bytes.max(2 * self.last_image)
+        !self.snapshotting && self.since_snapshot > self.snapshot_bytes.max(self.last_image)
     }
 
     /// Why the last snapshot was not written, if it was not.
@@ -430,8 +430,7 @@ fn write_beside(
     jobs: Sender<Job>,
 ) -> Result<JoinHandle<()>, DiskError> {
     let write = move || {
-        let image = image();
-        let written = snapshot.write(&mut disk, &image).map(|()| image.len() as u64);
+        let written = snapshot.write(&mut disk, image);
         // The folder's lock goes with the handle.
         drop(disk);
         let _ = jobs.send(Job::Written(snapshot, written));

@@ -561,7 +561,7 @@ impl Store {
     }
 
     /// Appends a round's record, and gives its number.
-    pub fn append(&mut self, record: &[u8]) -> u64 {
+    pub fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.rounds += 1;
         self.wal.append(self.rounds, record)
     }
@@ -597,13 +597,8 @@ impl Store {
 
     /// Replaces the records up to this one by an image of the node, made on a thread of its own.
     pub fn snapshot(&mut self, fork: Box<dyn Node>, record: u64) {
-        let image = move || {
-            let mut image = Vec::new();
-            fork.snapshot(&mut image);
-            image
-        };
         let round = self.rounds - (self.wal.last() - record);
-        self.wal.snapshot(record, round, Box::new(image));
+        self.wal.snapshot(record, round, Box::new(move |put| fork.snapshot(put)));
     }
 
     pub fn writes_and_syncs(&self) -> (u64, u64) {

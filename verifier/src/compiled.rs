@@ -223,8 +223,7 @@ impl Engine for Compiled {
         match own.next() {
             None => Some(Vec::new()),
             Some(first) if first.durable && own.all(|m| m.durable) => {
-                let mut image = Vec::new();
-                self.node.snapshot(&mut image);
+                let image = self.node.image();
                 Some(vec![Value::Bytes(image.into())])
             }
             Some(_) => None,
@@ -240,8 +239,7 @@ impl Engine for Compiled {
         for record in &self.log[..half] {
             first.replay(&mut Reader::new(record)).expect("own records can be read");
         }
-        let mut image = Vec::new();
-        first.snapshot(&mut image);
+        let image = first.image();
         let mut input = Reader::new(&image);
         node.restore(&mut input).expect("own snapshots can be read");
         assert!(input.is_empty(), "all of the snapshot was read");

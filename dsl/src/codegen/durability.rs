@@ -161,6 +161,7 @@ impl Cx<'_> {
                         let __row: #row_ty = #row;
                         __core::code::log(__out, #tag, __core::code::PUT);
                         #(#fields)*
+                        __core::code::pass_on(__out, __put);
                     }
                 })
                 .expect("tables have storage");
@@ -188,12 +189,12 @@ impl Cx<'_> {
             save.extend(blamed(
                 quote! {
                     __core::code::log(__out, #jump, __core::code::PUT);
-                    __core::data::Data::encode(&self.#runner.next(), __out);
-                    __core::data::Data::encode(&self.#runner.save(), __out);
+                    self.#runner.snapshot(__out, __put);
                     for (__slot, __command) in self.#runner.early() {
                         __core::code::log(__out, #feed, __core::code::PUT);
                         __core::data::Data::encode(&__slot, __out);
                         __core::data::Data::encode(__command, __out);
+                        __core::code::pass_on(__out, __put);
                     }
                 },
                 place,
@@ -208,8 +209,7 @@ impl Cx<'_> {
                     }
                     (#jump, _) => {
                         let __n = <u64 as __core::data::Data>::decode(__input)?;
-                        let __image = <__core::prelude::Bytes as __core::data::Data>::decode(__input)?;
-                        if !self.#runner.load(__n, &__image) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
+                        if !self.#runner.load(__n, __input.bytes()?) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
                         self.#runner.run(|_, _| {});
                     }
                 },
@@ -230,9 +230,10 @@ impl Cx<'_> {
             });
         }
         quote! {
-            fn snapshot(&self, __out: &mut ::std::vec::Vec<u8>) {
-                let _ = &__out;
+            fn snapshot(&self, __put: &mut dyn ::core::ops::FnMut(&[u8])) {
+                let __out = &mut ::std::vec::Vec::<u8>::new();
                 #save
+                __put(__out);
             }
             fn replay(&mut self, __input: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
                 while !__input.is_empty() {

@@ -161,8 +161,7 @@ impl Cx<'_> {
                     __out.lost.join(&self.__lost);
                     #tell
                     if !self.__log.is_empty() {
-                        __out.log.extend_from_slice(&self.__log);
-                        self.__log.clear();
+                        __core::wire::hand_over(&mut self.__log, &mut __out.log);
                     }
                     self.__minter.end();
                     Ok(())

@@ -215,9 +215,7 @@ impl Cx<'_> {
                 true => {
                     let tag = u64::from(machine.load.0);
                     quote!(if self.__logging {
-                        __core::code::log(&mut self.__log, #tag, __core::code::PUT);
-                        __core::data::Data::encode(&__n, &mut self.__log);
-                        __core::data::Data::encode(&__image, &mut self.__log);
+                        __core::code::log_image(&mut self.__log, #tag, __n, &__image);
                     })
                 }
                 false => quote!(),

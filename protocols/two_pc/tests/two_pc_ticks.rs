@@ -154,8 +154,7 @@ fn what_was_logged_comes_back() {
     fresh.begin();
     assert_eq!(fresh.rows("prepared"), world.nodes[1].rows("prepared"));
     assert_eq!(fresh.rows("prepared").unwrap().len(), 4);
-    let mut image = Vec::new();
-    world.nodes[1].snapshot(&mut image);
+    let image = world.nodes[1].image();
     let mut copy = node(&layout, 1, 2);
     let mut input = Reader::new(&image);
     copy.restore(&mut input).unwrap();
@@ -259,10 +258,9 @@ fn a_later_version_goes_on_from_what_was_logged() {
         world.tick(*to);
     }
     let before = world.nodes[1].rows("prepared").unwrap();
-    let mut image = Vec::new();
-    world.nodes[1].snapshot(&mut image);
+    let image = world.nodes[1].image();
     let mut record = Vec::new();
-    world.logs[1].iter().for_each(|changes| push_tick(&mut record, changes));
+    world.logs[1].iter().for_each(|changes| push_tick(&mut record, &mut changes.clone()));
     let catalog = Catalog::of(two_pc::protocol(), 1).encode();
     for (snapshot, records) in [(None, vec![(1, record)]), (Some(image), Vec::new())] {
         let recovered = Recovered {

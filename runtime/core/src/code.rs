@@ -342,6 +342,24 @@ pub fn redirect(out: &mut Outbox, req: Req, request: u16, instance: u32) {
     out.replies.push(Reply { req, request, answer: Answer::Redirect(instance) });
 }
 
+/// Gives a snapshot the rows that have come together, if they are enough for a piece.
+#[inline]
+pub fn pass_on(rows: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
+    if rows.len() >= crate::machine::PIECE {
+        put(rows);
+        rows.clear();
+    }
+}
+
+/// Logs that a machine has jumped to an image.
+pub fn log_image(record: &mut Vec<u8>, tag: u64, next: u64, image: &Bytes) {
+    // With room for what joins it on its way to the disk, so that it is not copied again. What is not written to takes no memory.
+    record.reserve(image.len() + image.len() / 2);
+    log(record, tag, PUT);
+    next.encode(record);
+    image.encode(record);
+}
+
 /// Each row once, in their order.
 pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
     let mut all: Vec<&R> = rows.iter().collect();

@@ -18,8 +18,24 @@ pub trait Machine: Clone + Default + Send + 'static {
     }
     /// The whole state.
     fn save(&self) -> Bytes;
+    /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, so that
+    /// a snapshot takes no memory for a whole image; its `save` is then [`whole`].
+    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
+        let image = self.save();
+        (image.len(), std::iter::once(image))
+    }
     /// The inverse of `save`; `None` if the bytes are not an image.
     fn load(image: &[u8]) -> Option<Self>;
+}
+
+/// A good length for a piece of an image: it stays in the processor's cache until it is written.
+pub const PIECE: usize = 256 << 10;
+
+/// The image that [`Machine::pieces`] are.
+pub fn whole((length, pieces): (usize, impl Iterator<Item = Bytes>)) -> Bytes {
+    let mut image = Vec::with_capacity(length);
+    pieces.for_each(|piece| image.extend_from_slice(&piece));
+    image.into()
 }
 
 /// A [`Machine`] over erased values.

@@ -251,8 +251,14 @@ pub trait Node: Send {
     /// Puts one waiting row into the inbox, due or not; false if it does not wait.
     fn fire(&mut self, timer: u16, row: &Value) -> bool;
 
-    /// Appends the durable state: a log record that makes it from nothing.
-    fn snapshot(&self, out: &mut Vec<u8>);
+    /// Gives the durable state, piece by piece: a log record that makes it from nothing.
+    fn snapshot(&self, put: &mut dyn FnMut(&[u8]));
+    /// The same, whole.
+    fn image(&self) -> Vec<u8> {
+        let mut image = Vec::new();
+        self.snapshot(&mut |piece| image.extend_from_slice(piece));
+        image
+    }
     /// Takes over a snapshot.
     fn restore(&mut self, snapshot: &mut Reader<'_>) -> Result<(), WireError> {
         self.replay(snapshot)

@@ -2,10 +2,11 @@
 
 use crate::data::{Bytes, Data};
 use crate::id::Req;
-use crate::machine::Machine;
-use crate::wire::Reader;
+use crate::machine::{Machine, whole};
+use crate::wire::{Reader, put_varint};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::iter::once;
 use std::time::Duration;
 
 /// How many outcomes of a session are remembered: more than a client ever has outstanding. A request that far
@@ -178,6 +179,10 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn save(&self) -> Bytes {
+        whole(self.pieces())
+    }
+
+    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
         let mut rest = Vec::new();
         self.latest.encode(&mut rest);
         let horizon = self.horizon();
@@ -194,17 +199,14 @@ impl<M: Machine> Machine for Sessions<M> {
         if !self.long.is_empty() {
             (Vec::from(self.long.clone()), dropped).encode(&mut rest);
         }
-        // It may be most of the node's memory: growing would take twice as much once more.
-        let state = self.machine.save();
-        let mut image = Vec::with_capacity(state.len() + rest.len() + 16);
-        state.encode(&mut image);
-        image.extend(rest);
-        image.into()
+        let ((length, state), mut head) = (self.machine.pieces(), Vec::new());
+        put_varint(length as u64, &mut head);
+        (head.len() + length + rest.len(), once(head.into()).chain(state).chain(once(rest.into())))
     }
 
     fn load(image: &[u8]) -> Option<Self> {
         let mut input = Reader::new(image);
-        let machine = M::load(&Bytes::decode(&mut input).ok()?)?;
+        let machine = M::load(input.bytes().ok()?)?;
         let latest = u64::decode(&mut input).ok()?;
         let record = Vec::<Record<M::Output>>::decode(&mut input).ok()?;
         let (long, dropped): (Vec<(Req, u64)>, Vec<Req>) = match input.rest() {

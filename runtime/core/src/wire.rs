@@ -49,6 +49,12 @@ impl<'a> Reader<'a> {
             _ => Bytes::copy_from_slice(part),
         })
     }
+    /// Takes a byte string with its length, without a copy.
+    #[inline]
+    pub fn bytes(&mut self) -> Result<&'a [u8], WireError> {
+        let len = self.length()?;
+        self.take(len)
+    }
     /// A reader of the next n bytes alone.
     pub fn part(&mut self, n: usize) -> Result<Reader<'a>, WireError> {
         Ok(Reader { rest: self.take(n)?, shared: self.shared })
@@ -129,6 +135,30 @@ fn put_long(n: u64, out: &mut Vec<u8>) {
         out.push(0xff);
         out.extend_from_slice(&n.to_le_bytes());
     }
+}
+
+/// A record that is longer has an image in it, or as good as.
+const LONG: usize = 32 << 20;
+
+/// Empties a buffer that is used again and again. The room for one long record is not kept for ever.
+#[inline]
+pub(crate) fn empty(buffer: &mut Vec<u8>) {
+    match buffer.capacity() > LONG {
+        true => *buffer = Vec::new(),
+        false => buffer.clear(),
+    }
+}
+
+/// Moves bytes to the end of a buffer. Long ones stay in their own memory, if that has room for what comes before them.
+#[inline]
+pub fn hand_over(from: &mut Vec<u8>, to: &mut Vec<u8>) {
+    if from.len() > LONG && from.capacity() - from.len() >= to.len() {
+        from.splice(..0, to.drain(..));
+        std::mem::swap(from, to);
+    } else {
+        to.extend_from_slice(from);
+    }
+    empty(from);
 }
 
 /// How many bytes [`put_varint`] appends.

@@ -119,7 +119,7 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
                 beside = Some((log.begin_snapshot(log.stable(), tick), image(covered)));
             }
             Some((snapshot, image)) if dice.below(3) == 0 => {
-                if snapshot.write(&mut disk.clone(), &image).is_err() {
+                if snapshot.write(&mut disk.clone(), |put| image.chunks(50).for_each(put)).is_err() {
                     model.abandoned += 1;
                 } else {
                     log.end_snapshot(snapshot);
@@ -515,6 +515,27 @@ fn most_groups_do_not_change_the_files_length() {
         (100, None),
         "room that was not used is no torn tail"
     );
+}
+
+/// As long as an image that a machine jumps to.
+#[test]
+fn a_long_record_is_not_copied_and_lies_among_the_others() {
+    let disk = SimDisk::new();
+    let (_, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("a new log");
+    let long: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(140_000);
+    let mut body = Vec::with_capacity(long.len() + 1000);
+    body.extend_from_slice(&long);
+    let (mut batch, place) = (log.batch(), body.as_ptr());
+    batch.push(1, b"before", 0);
+    batch.push_from(2, &mut body, 0);
+    batch.push(3, b"behind", 0);
+    assert!(body.is_empty() && body.capacity() < long.len() && batch.bytes().as_ptr() == place);
+    let syncs = disk.syncs();
+    log.commit(&batch).expect("commit");
+    assert!(disk.syncs() - syncs >= 5, "it is synced part by part");
+    drop(log);
+    let (found, _) = Log::open(disk, &identity(), SMALL).expect("the log");
+    assert!(found.records == [(1, b"before".to_vec()), (2, long), (3, b"behind".to_vec())]);
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn records_return() {
         assert_eq!(found, expected);
         for _ in 0..100 {
             let tick = expected.len() as u64;
-            wal.append(tick, &[life as u8; 40]);
+            wal.append(tick, &mut vec![life as u8; 40]);
             expected.push(tick);
             if tick.is_multiple_of(7) {
                 wal.sync();
@@ -56,7 +56,7 @@ fn records_return() {
             assert!(wal.poll().expect("polls") <= wal.last());
             if wal.wants_snapshot() {
                 let image: Vec<u8> = expected.iter().flat_map(|n| n.to_le_bytes()).collect();
-                wal.snapshot(wal.last(), tick, Box::new(|| image));
+                wal.snapshot(wal.last(), tick, Box::new(move |put| put(&image)));
             }
         }
         wal.flush().expect("flushes");
@@ -78,7 +78,7 @@ fn ticks_share_syncs() {
     let (_, mut wal) = open(Box::new(disk.clone())).expect("opens");
     let before = disk.syncs();
     for tick in 0..5 {
-        wal.append(tick, b"vote");
+        wal.append(tick, &mut b"vote".to_vec());
     }
     wal.flush().expect("flushes");
     assert_eq!((wal.poll(), disk.syncs() - before), (Ok(5), 1));
@@ -88,16 +88,16 @@ fn ticks_share_syncs() {
 fn groups_do_not_wait_for_a_snapshot() {
     let disk = SimDisk::new();
     let (_, mut wal) = open(Box::new(disk.clone())).expect("opens");
-    wal.append(1, b"before");
+    wal.append(1, &mut b"before".to_vec());
     let (go, wait) = channel();
-    let image = move || {
+    let image = move |put: &mut dyn FnMut(&[u8])| {
         // The state is large, and this takes long.
         wait.recv().expect("the test goes on");
-        b"before".to_vec()
+        put(b"before");
     };
     wal.snapshot(1, 1, Box::new(image));
     for tick in 2..50 {
-        wal.append(tick, b"during");
+        wal.append(tick, &mut b"during".to_vec());
         wal.flush().expect("stable while the snapshot is made");
     }
     assert!(!wal.wants_snapshot(), "one at a time");
@@ -122,11 +122,11 @@ fn a_full_disk_is_reported_and_stays() {
     let disk = SimDisk::new();
     let (_, mut wal) = open(Box::new(disk.clone())).expect("opens");
     disk.limit(Some(150));
-    wal.append(1, &[0; 1000]);
+    wal.append(1, &mut vec![0; 1000]);
     let error = wal.flush().expect_err("full");
     assert!(matches!(&error, LogError::Disk(error) if error.kind == DiskErrorKind::Full), "{error}");
     assert_eq!(wal.poll(), Err(error));
-    wal.append(2, b"more");
+    wal.append(2, &mut b"more".to_vec());
     wal.sync();
     assert!(wal.poll().is_err());
 }

@@ -224,8 +224,8 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn fire(&mut self, _: u16, _: &Value) -> bool {
         false
     }
-    fn snapshot(&self, out: &mut Vec<u8>) {
-        out.extend(self.behaviour.snapshot());
+    fn snapshot(&self, put: &mut dyn FnMut(&[u8])) {
+        put(&self.behaviour.snapshot());
     }
     fn restore(&mut self, snapshot: &mut Reader<'_>) -> Result<(), WireError> {
         let all = snapshot.take(snapshot.rest().len())?;

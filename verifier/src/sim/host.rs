@@ -71,7 +71,7 @@ impl Outside for Shell {
     fn forgets(&self) -> bool {
         false
     }
-    fn append(&mut self, record: &[u8]) -> u64 {
+    fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.rounds += 1;
         self.records.push(self.rounds, record, self.stable)
     }
@@ -88,8 +88,7 @@ impl Outside for Shell {
             && !self.waiting.iter().chain(&self.flushing).any(image)
     }
     fn snapshot(&mut self, fork: Box<dyn Node>, record: u64) {
-        let mut image = Vec::new();
-        fork.snapshot(&mut image);
+        let image = fork.image();
         let round = self.rounds - (self.records.next() - 1 - record);
         let image = Some((record, round, image));
         self.waiting.push_back(Group { records: self.records.take(None), image });

@@ -56,6 +56,12 @@ impl Bytes {
         }
     }
 
+    /// Whether one is a copy of the other. Rows are compared whenever they are written over, and a column may hold a gigabyte.
+    #[inline]
+    fn shares(&self, other: &Bytes) -> bool {
+        matches!((&self.0, &other.0), (Repr::Long(a), Repr::Long(b)) if std::ptr::eq::<[u8]>(&**a, &**b))
+    }
+
     #[inline]
     fn short(bytes: &[u8]) -> Option<Bytes> {
         let mut place = [0; Bytes::IN_PLACE];
@@ -101,7 +107,7 @@ impl Borrow<[u8]> for Bytes {
 impl PartialEq for Bytes {
     #[inline]
     fn eq(&self, other: &Bytes) -> bool {
-        **self == **other
+        self.shares(other) || **self == **other
     }
 }
 impl Eq for Bytes {}
@@ -114,7 +120,7 @@ impl PartialOrd for Bytes {
 impl Ord for Bytes {
     #[inline]
     fn cmp(&self, other: &Bytes) -> Ordering {
-        (**self).cmp(&**other)
+        if self.shares(other) { Ordering::Equal } else { (**self).cmp(&**other) }
     }
 }
 impl Hash for Bytes {

@@ -6,7 +6,7 @@ use crate::log::push_tick;
 use crate::node::{Answer, Batch};
 use crate::session::frame::{Cause, Kind};
 use crate::session::points::Points;
-use crate::wire::Reader;
+use crate::wire::{Reader, empty};
 use std::io;
 use std::time::Duration;
 
@@ -96,9 +96,9 @@ impl<O: Outside> Host<O> {
         if !self.out.log.is_empty() {
             if !self.outside.forgets() {
                 // Several ticks share a record: outputs wait for all of them together anyway.
-                push_tick(&mut self.record, &self.out.log);
+                push_tick(&mut self.record, &mut self.out.log);
             }
-            self.out.log.clear();
+            empty(&mut self.out.log);
         }
         if !self.out.events.ends.is_empty() {
             if self.outside.listens() {
@@ -197,8 +197,8 @@ impl<O: Outside> Host<O> {
             self.note_points();
             self.counters.log_records += 1;
             self.counters.log_bytes += self.record.len() as u64;
-            self.appended = self.outside.append(&self.record);
-            self.record.clear();
+            self.appended = self.outside.append(&mut self.record);
+            empty(&mut self.record);
         }
         self.call_early();
         // Only now is it known on which record they rest.

@@ -101,8 +101,8 @@ pub trait Outside {
     fn contested(&self) -> bool {
         false
     }
-    /// Appends a round's record to the log, and gives its number, from 1.
-    fn append(&mut self, record: &[u8]) -> u64;
+    /// Appends a round's record to the log, and gives its number, from 1. It may take the bytes out of it.
+    fn append(&mut self, record: &mut Vec<u8>) -> u64;
     /// Begins to make stable what was appended so far. Worlds whose disks do that by themselves need not say how.
     fn sync(&mut self) {}
     /// The last record that is stable.

@@ -607,7 +607,7 @@ impl<O: Outside> Host<O> {
             if speculation.unsure {
                 push_note(&mut record, &Note::On(speculation.on.clone()));
             }
-            self.appended = self.outside.append(&record);
+            self.appended = self.outside.append(&mut record);
             state.record = self.appended;
         }
         let known = std::mem::take(&mut speculation.known);
@@ -680,7 +680,7 @@ impl<O: Outside> Host<O> {
         {
             speculation.settled = speculation.arbiter.other().map(|_| self.appended);
             if std::mem::take(&mut speculation.unsure) {
-                self.appended = self.outside.append(&[]);
+                self.appended = self.outside.append(&mut Vec::new());
             }
         }
     }

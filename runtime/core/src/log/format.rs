@@ -1,7 +1,7 @@
 //! The bytes of records, segment headers, snapshots and the `node` file.
 
 use super::OpenError;
-use crate::wire::{Reader, WireError, put_varint};
+use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
 
 /// The version of all files here.
 pub(super) const VERSION: u32 = 3;
@@ -67,8 +67,13 @@ impl Batch {
     }
     /// Appends a tick's record; `stable` is the last record known to be stable. Gives the record's number.
     pub fn push(&mut self, tick: u64, body: &[u8], stable: u64) -> u64 {
+        self.push_from(tick, &mut body.to_vec(), stable)
+    }
+    /// The same, and empties the body: a long one is not copied.
+    pub fn push_from(&mut self, tick: u64, body: &mut Vec<u8>, stable: u64) -> u64 {
         let index = self.next;
-        self.put(Kind::Tick, tick, body, stable);
+        self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, stable));
+        hand_over(body, &mut self.bytes);
         self.next += 1;
         self.records += 1;
         index
@@ -95,7 +100,7 @@ impl Batch {
     }
     /// Empties it; numbering goes on.
     pub fn clear(&mut self) {
-        self.bytes.clear();
+        empty(&mut self.bytes);
         self.records = 0;
     }
     /// Takes what it holds, leaving it with another one's (empty) buffer, so that two buffers go to and
@@ -199,13 +204,27 @@ pub(super) fn segment(identity: &Identity, bytes: &[u8], first: u64) -> Option<u
     (*head == segment_header(identity, nonce, u64_at(head, 20), first)).then_some(nonce)
 }
 
+/// Length and checksum of an image, as far as it has come.
+#[derive(Default)]
+pub(super) struct Sum {
+    pub length: u64,
+    crc: crc32fast::Hasher,
+}
+
+impl Sum {
+    pub fn add(&mut self, piece: &[u8]) {
+        self.length += piece.len() as u64;
+        self.crc.update(piece);
+    }
+}
+
 /// A snapshot file up to its image: magic, version, last record, its tick, lengths, checksum, catalog.
 pub(super) fn snapshot_header(
     identity: &Identity,
     last: u64,
     tick: u64,
     catalog: &[u8],
-    image: &[u8],
+    image: &Sum,
 ) -> Vec<u8> {
     let mut head = Vec::with_capacity(SNAPSHOT + catalog.len());
     head.extend_from_slice(b"anabsnap");
@@ -213,11 +232,11 @@ pub(super) fn snapshot_header(
     head.extend_from_slice(&last.to_le_bytes());
     head.extend_from_slice(&tick.to_le_bytes());
     head.extend_from_slice(&(catalog.len() as u32).to_le_bytes());
-    head.extend_from_slice(&(image.len() as u64).to_le_bytes());
+    head.extend_from_slice(&image.length.to_le_bytes());
     let mut hasher = crc32fast::Hasher::new_with_initial(identity.salt());
     hasher.update(&head);
     hasher.update(catalog);
-    hasher.update(image);
+    hasher.combine(&image.crc);
     head.extend_from_slice(&hasher.finalize().to_le_bytes());
     head.extend_from_slice(catalog);
     head
@@ -237,10 +256,12 @@ pub(super) fn snapshot(identity: &Identity, mut file: Vec<u8>, last: u64) -> Res
     if begin > file.len() {
         return Err(28);
     }
-    let (image, tick) = (file.split_off(begin), u64_at(&head, 20));
-    let catalog = file.split_off(SNAPSHOT);
-    match snapshot_header(identity, last, tick, &catalog, &image).starts_with(&head) {
-        true => Ok(Snapshot { tick, catalog, image }),
+    // In place: the image may be as long as the node's memory.
+    let catalog: Vec<u8> = file.drain(..begin).skip(SNAPSHOT).collect();
+    let (tick, mut sum) = (u64_at(&head, 20), Sum::default());
+    sum.add(&file);
+    match snapshot_header(identity, last, tick, &catalog, &sum).starts_with(&head) {
+        true => Ok(Snapshot { tick, catalog, image: file }),
         false => Err(0),
     }
 }

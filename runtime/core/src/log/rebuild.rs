@@ -5,14 +5,15 @@ use super::catalog::{Catalog, Translation};
 use crate::code::items;
 use crate::node::{Node, Protocol};
 use crate::session::points::Points;
-use crate::wire::{Reader, WireError, put_varint};
+use crate::wire::{Reader, WireError, hand_over, put_varint};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Adds a tick's durable changes to the record of a round: a macro-step is recovered whole or not at all.
-pub fn push_tick(record: &mut Vec<u8>, changes: &[u8]) {
-    record.extend_from_slice(&(changes.len() as u32).to_le_bytes());
-    record.extend_from_slice(changes);
+/// Moves a tick's durable changes to the record of a round: a macro-step is recovered whole or not at all.
+pub fn push_tick(record: &mut Vec<u8>, changes: &mut Vec<u8>) {
+    let len = u32::try_from(changes.len()).expect("a tick's durable changes are less than 4 GB");
+    record.extend_from_slice(&len.to_le_bytes());
+    hand_over(changes, record);
 }
 
 /// What a record says beside the changes of ticks, under speculative durability.
@@ -47,7 +48,7 @@ pub fn push_note(record: &mut Vec<u8>, note: &Note) {
         }
     }
     record.extend_from_slice(&NOTE.to_le_bytes());
-    push_tick(record, &bytes);
+    push_tick(record, &mut bytes);
 }
 
 enum Part<'a> {

@@ -25,6 +25,8 @@ const FIRST_RESERVE: u64 = 64 << 10;
 /// Segments that are needed no more and are kept to be written over: about as many as come between two snapshots. Writing over them
 /// takes half the writes, and does not wait for the file system's journal.
 pub(super) const SPARES: usize = 8;
+/// What is longer, as an image is, is synced part by part: other logs on the same disk wait for all that it was given before.
+pub(super) const SYNC_BYTES: usize = 8 << 20;
 /// A new segment, until it is durable with what it begins with.
 const NEW: &str = "segment.tmp";
 
@@ -173,7 +175,12 @@ impl<D: Disk> Log<D> {
         if self.size >= self.options.segment_bytes && self.next > self.first {
             self.rotate(self.batch())?;
         }
-        self.append(batch.bytes())?;
+        for (at, part) in batch.bytes().chunks(SYNC_BYTES).enumerate() {
+            if at > 0 {
+                self.disk.sync(&self.segment)?;
+            }
+            self.append(part)?;
+        }
         self.reserve()?;
         self.disk.sync(&self.segment)?;
         self.since_snapshot += batch.bytes().len() as u64;
@@ -228,7 +235,7 @@ impl<D: Disk> Log<D> {
     /// The same for the state after an earlier record: later ones stay.
     pub fn snapshot_at(&mut self, last: u64, tick: u64, image: &[u8]) -> Result<(), LogError> {
         let snapshot = self.begin_snapshot(last, tick);
-        self.guard(|log| snapshot.write(&mut log.disk, image))?;
+        self.guard(|log| snapshot.write(&mut log.disk, |put| put(image)).map(drop))?;
         self.end_snapshot(snapshot);
         Ok(())
     }

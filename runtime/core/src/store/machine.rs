@@ -1,7 +1,8 @@
 //! Runs a machine: slots in order, each once, early ones kept.
 
-use crate::data::Bytes;
+use crate::data::{Bytes, Data};
 use crate::machine::Machine;
+use crate::wire::put_varint;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -89,6 +90,17 @@ impl<M: Machine> Runner<M> {
     /// The machine's image, to go with [`Runner::next`].
     pub fn save(&self) -> Bytes {
         self.machine.save()
+    }
+    /// Gives a snapshot what `out` holds, and then the next slot and the image, as a log record has them.
+    pub fn snapshot(&self, out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
+        let (length, pieces) = self.machine.pieces();
+        self.next.encode(out);
+        put_varint(length as u64, out);
+        put(out);
+        out.clear();
+        let given: usize = pieces.inspect(|piece| put(piece)).map(|piece| piece.len()).sum();
+        // Or the log would be replaced by what nobody can read.
+        assert_eq!(given, length, "the pieces of a machine's image have the length that it says");
     }
     /// Jumps forward to an image; ignored if it is no progress. False if it is not an image.
     pub fn load(&mut self, next: u64, image: &[u8]) -> bool {

@@ -106,7 +106,7 @@ impl Outside for Desk {
     fn contested(&self) -> bool {
         self.contested
     }
-    fn append(&mut self, record: &[u8]) -> u64 {
+    fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         let log = self.log.as_mut().expect("only logs are written");
         log.push(record.to_vec());
         log.len() as u64
