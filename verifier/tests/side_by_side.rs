@@ -169,6 +169,7 @@ fn multi_paxos() {
     // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
     let rare = [
         "changed",
+        "changes",
         "crowded",
         "discord",
         "patience",

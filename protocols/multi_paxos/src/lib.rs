@@ -132,7 +132,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;                       // slots a replica keeps for laggards
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
-    param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
+    param piece_bytes: u64 = 2_000_000;             // an image is sent in pieces of this length
     param acceptors: u64 = u64::MAX;                // how many of the seats are members at the beginning
     param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;                          // members of each role that must stay: one lets none in that was replaced
@@ -509,11 +509,14 @@ anabranch::protocol! {
     at replica {
         durable machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
-        durable table log(slot: u64 => value: Value);   // two values for one slot stop the node
+        // For those that are behind. The machine has each command on the disk already: after a restart they get an image.
+        table log(slot: u64 => value: Value);           // two values for one slot stop the node
+        durable table changes(slot: u64 => to: Members); // until they are executed
         timer gossip every 100ms;
 
         on chosen(slot, v), old kv.next(n), if slot >= n {
             log(slot, v) <=;
+            changes(slot, to) <= let Err(Some(to)) = v;
             kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <=;
         }
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
@@ -532,8 +535,9 @@ anabranch::protocol! {
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect())
             }) <= latest(m);
         event changed(of: u64 => to: Members);
-        changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), log(slot, Err(Some((of, a, r)))),
+        changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to), let (of, a, r) = to,
             old members(m), if of >= m.0;
+        changes(slot, _) <- kv.done(slot, None);
         latest(m) <= changed(_, m);
 
         event told(n) <= gossip(), kv.next(n), !lost(_);
@@ -619,6 +623,7 @@ anabranch::protocol! {
         on jump(n) {
             pieces(at, _) <- pieces(at, _);
             log(slot, _) <- log(slot, _), if slot < n;
+            changes(slot, _) <- changes(slot, _), if slot < n;
         }
 
         // Reads. One question is under way at a time, for all that had come when it left.

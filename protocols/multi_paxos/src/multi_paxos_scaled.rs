@@ -45,6 +45,10 @@
 //!
 //! - `propose` has one row for each (b, slot), ever: what the part does for it begins once, at any instance and
 //!   in any incarnation
+//!
+//! Compared with `multi_paxos` when it was written: 215 histories of 42 lists of requests (39 of them in all
+//! orders of events), with crashes, each timer firing a few times at most; of its rules 133 never gave anything;
+//! it answers some request twice, and differently, and which answer comes first was not compared.
 
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
@@ -62,7 +66,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;
     param keep_bytes: u64 = 64_000_000;
     param window: u64 = 100_000;
-    param piece_bytes: u64 = 500_000;
+    param piece_bytes: u64 = 2_000_000;
     param acceptors: u64 = u64::MAX;
     param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;
@@ -439,9 +443,11 @@ anabranch::protocol! {
     at replica {
         durable machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
-        durable table log(slot: u64 => value: Value);
+        table log(slot: u64 => value: Value);
+        durable table changes(slot: u64 => to: Members);
         on chosen(slot, v), old kv.next(n), if slot >= n {
             log(slot, v) <=;
+            changes(slot, to) <= let Err(Some(to)) = v;
             kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <=;
         }
 
@@ -461,8 +467,9 @@ anabranch::protocol! {
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect()) }) <= latest(m);
 
         event changed(of: u64 => to: Members);
-        changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), log(slot, Err(Some((of, a, r)))),
+        changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to), let (of, a, r) = to,
             old members(m), if of >= m.0;
+        changes(slot, _) <- kv.done(slot, None);
         latest(m) <= changed(_, m);
 
         durable table lost(life: Id);
@@ -548,6 +555,7 @@ anabranch::protocol! {
         on jump(n) {
             pieces(at, _) <- pieces(at, _);
             log(slot, _) <- log(slot, _), if slot < n;
+            changes(slot, _) <- changes(slot, _), if slot < n;
         }
 
         table reads(req: Req => command: Command);
