@@ -1,6 +1,6 @@
 //! Commands that go through the log, by name and as bytes.
 
-use crate::resp::integer;
+use crate::resp::{Replies, integer};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::wire::{Reader, WireError, put_varint};
@@ -42,9 +42,26 @@ impl Op {
             |(_, own, arity): &&(Op, &str, i8)| *arity != 0 && own.as_bytes().eq_ignore_ascii_case(name);
         ALL.iter().find(known).map(|known| known.0)
     }
-    /// How many commands clients can name.
-    pub fn count() -> usize {
-        ALL.iter().filter(|known| known.2 != 0).count()
+    /// All that clients can name.
+    pub fn all() -> impl Iterator<Item = Op> {
+        ALL.iter().filter(|known| known.2 != 0).map(|known| known.0)
+    }
+    /// What `COMMAND` says of it. Clients and proxies find the keys of a request by that.
+    pub fn describe(self, out: &mut Replies) {
+        use Op::*;
+        let reads = self.reads() || matches!(self, Ttl | PTtl | SRandMember | RandomKey | Time);
+        let flags = [if reads { "readonly" } else { "write" }, "movablekeys"];
+        let keys = match self.key_places() {
+            (0, _) => [0, 0, 0],
+            (most, step) => [1, i64::try_from(most).unwrap_or(-1), step as i64],
+        };
+        describe(
+            &self.name(),
+            ALL[self as usize].2,
+            &flags[..1 + usize::from(self == SInterCard)],
+            keys,
+            out,
+        );
     }
     /// Whether it changes nothing, whatever its arguments are, and speaks neither of time nor of chance.
     pub fn reads(self) -> bool {
@@ -93,22 +110,27 @@ impl Op {
     }
     /// Those of its arguments that are keys. Commands without any are about all keys that there are.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
-        use Op::*;
-        let mut first = 0;
-        let (most, step) = match self {
-            SInterCard => {
-                first = 1;
+        let (first, (most, step)) = match self {
+            Op::SInterCard => {
                 let count = args.first().and_then(|count| integer(count));
-                (count.and_then(|n| usize::try_from(n).ok()).unwrap_or(0), 1)
+                (1, (count.and_then(|n| usize::try_from(n).ok()).unwrap_or(0), 1))
             }
-            Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | Time => (0, 1),
+            _ => (0, self.key_places()),
+        };
+        args.iter().skip(first).take(most).step_by(step).copied()
+    }
+    /// Among how many of its first arguments keys are, and how far apart, where that does not depend on the arguments.
+    fn key_places(self) -> (usize, usize) {
+        use Op::*;
+        match self {
+            Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | Time
+            | SInterCard => (0, 1),
             Versions | MGet | Del | Unlink | Exists | Touch | SUnion | SInter | SDiff | SUnionStore
             | SInterStore | SDiffStore => (usize::MAX, 1),
             MSet | MSetNx => (usize::MAX, 2),
             Rename | RenameNx | SMove => (2, 1),
             _ => (1, 1),
-        };
-        args.iter().skip(first).take(most).step_by(step).copied()
+        }
     }
     /// Its name in messages.
     pub fn name(self) -> String {
@@ -119,6 +141,18 @@ impl Op {
         let (arity, words) = (ALL[self as usize].2, args + 1);
         if arity < 0 { words >= usize::from(arity.unsigned_abs()) } else { words == usize::from(arity as u8) }
     }
+}
+
+/// An entry of the reply to `COMMAND`, as Redis 7 has it. `keys` are the places of the first and the last one, and how far apart they are.
+pub fn describe(name: &str, arity: i8, flags: &[&str], keys: [i64; 3], out: &mut Replies) {
+    out.array(10);
+    out.bulk(name.as_bytes());
+    out.int(arity.into());
+    out.set(flags.len());
+    flags.iter().for_each(|flag| out.simple(flag));
+    keys.into_iter().for_each(|place| out.int(place));
+    // Categories, tips, specifications of keys, subcommands.
+    (0..4).for_each(|_| out.array(0));
 }
 
 /// Appends a command.

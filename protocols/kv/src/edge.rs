@@ -1,6 +1,6 @@
 //! The edge: sockets of Redis clients on one side, the log on the other.
 //!
-//! What all clients have sent since a *lane* was free last goes as one command of the log. A client has one unit under way at a
+//! What clients have sent goes to a free *lane*, as one command of the log. A client has one unit under way at a
 //! time, since two could change places on their way; so its pipeline keeps its order.
 //!
 //! A lane is a client of the deployment, with one request open at a time: replicas remember outcomes for as long as a session's
@@ -26,11 +26,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 /// Batches under way at once: while one is put in order, the next is carried out.
 const LANES: usize = 4;
 /// A batch that is longer takes no further unit: replicas keep many of them.
-const BATCH_BYTES: usize = 128 << 10;
+const BATCH_BYTES: usize = 256 << 10;
+/// Units wait for others for so long at most: a lane may be held up by a node that has died.
+const GATHER: Duration = Duration::from_millis(5);
 /// Room for what a socket has, at least.
 const READ_BYTES: usize = 64 << 10;
 /// What a client may send ahead while it takes no replies.
@@ -228,8 +231,19 @@ impl Store {
 /// Units that wait for a lane.
 #[derive(Default)]
 struct Queue {
-    jobs: Mutex<Vec<Job>>,
+    waiting: Mutex<Waiting>,
     news: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    jobs: Vec<Job>,
+    /// Of their commands.
+    bytes: usize,
+    /// When they go, however few they are.
+    until: Option<Instant>,
+    /// Units that lanes have taken, and have no answer for.
+    under_way: usize,
 }
 
 struct Job {
@@ -237,50 +251,76 @@ struct Job {
     answer: oneshot::Sender<Result<Bytes, CallError<Bytes>>>,
 }
 
+impl Waiting {
+    /// A batch costs a dozen messages and three syncs, however short it is. So beside others that are under way it is worth them
+    /// only if it is as large; alone it goes at once.
+    fn are_enough(&self) -> bool {
+        self.jobs.len() >= self.under_way || self.bytes >= BATCH_BYTES
+    }
+
+    fn take(&mut self) -> Vec<Job> {
+        let mut bytes = 0;
+        let fits = |job: &&Job| {
+            let fits = bytes < BATCH_BYTES;
+            bytes += if fits { job.unit.commands.len() } else { 0 };
+            fits
+        };
+        let count = self.jobs.iter().take_while(fits).count();
+        self.bytes -= bytes;
+        self.under_way += count;
+        self.until = self.until.filter(|_| count < self.jobs.len());
+        self.jobs.drain(..count).collect()
+    }
+}
+
 impl Queue {
-    fn jobs(&self) -> MutexGuard<'_, Vec<Job>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn submit(&self, unit: Unit) -> Result<Bytes, CallError<Bytes>> {
         let (answer, answered) = oneshot::channel();
-        self.jobs().push(Job { unit, answer });
-        self.news.notify_one();
+        {
+            let mut waiting = self.waiting();
+            waiting.bytes += unit.commands.len();
+            waiting.jobs.push(Job { unit, answer });
+            if waiting.until.is_none() || waiting.are_enough() {
+                waiting.until.get_or_insert_with(|| Instant::now() + GATHER);
+                self.news.notify_one();
+            }
+        }
         answered.await.unwrap_or_else(|_| Err(CallError::Unknown("no answer came".into())))
     }
 
-    /// The next batch's units, as soon as there is one.
-    async fn next(&self) -> Vec<Job> {
+    /// The next batch's units, for a lane that has ended so many.
+    async fn next(&self, ended: usize) -> Vec<Job> {
+        self.waiting().under_way -= ended;
         loop {
-            let next = self.take();
-            if !next.is_empty() {
-                return next;
+            let until = {
+                let mut waiting = self.waiting();
+                if waiting.until.is_some_and(|until| waiting.are_enough() || until <= Instant::now()) {
+                    let jobs = waiting.take();
+                    if waiting.until.is_some() {
+                        self.news.notify_one();
+                    }
+                    return jobs;
+                }
+                waiting.until
+            };
+            match until {
+                Some(until) => drop(timeout_at(until, self.news.notified()).await),
+                None => self.news.notified().await,
             }
-            self.news.notified().await;
         }
-    }
-
-    fn take(&self) -> Vec<Job> {
-        let mut jobs = self.jobs();
-        let mut bytes = 0;
-        let fits = |job: &&Job| {
-            let fits = bytes < BATCH_BYTES;
-            bytes += job.unit.commands.len();
-            fits
-        };
-        let count = jobs.iter().take_while(fits).count();
-        let next = jobs.drain(..count).collect();
-        if !jobs.is_empty() {
-            self.news.notify_one();
-        }
-        next
     }
 }
 
 /// What a lane does all its life.
 async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
+    let mut taken = 0;
     loop {
-        let jobs = queue.next().await;
+        let jobs = queue.next(taken).await;
+        taken = jobs.len();
         let mut batch = Vec::with_capacity(jobs.iter().map(|job| job.unit.commands.len() + 16).sum());
         jobs.iter().for_each(|job| job.unit.write(&mut batch));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;

@@ -14,11 +14,12 @@ use crate::resp::{REPLIES_BYTES, Replies, integer};
 use crate::sorted::Sorted;
 use anabranch::Bytes;
 use anabranch::Data;
-use anabranch::core::machine::Machine;
-use anabranch::core::wire::{Reader, WireError, put_varint};
+use anabranch::core::machine::{Machine, PIECE, whole};
+use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
+use std::iter::{from_fn, once};
 
 /// A batch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Data)]
@@ -192,37 +193,107 @@ impl Machine for KvStore {
     }
 
     fn save(&self) -> Bytes {
-        let mut image = Vec::new();
-        self.now.encode(&mut image);
-        self.changes.encode(&mut image);
-        for ((_, key), entry) in self.keys.iter() {
-            let value = Saved::of(&entry.value);
-            Row { key: key.clone(), value, due: entry.due, version: entry.version }.encode(&mut image);
-        }
-        image.into()
+        whole(self.pieces())
+    }
+
+    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
+        let mut head = Vec::new();
+        (self.now, self.changes).encode(&mut head);
+        let mut length = Length(head.len());
+        self.keys.iter().for_each(|((_, key), entry)| entry.write(key, &mut length));
+        let mut rows = self.keys.iter();
+        let piece = move || {
+            let mut piece = Vec::with_capacity(PIECE.min(length.0));
+            // A row that fits no more has the piece copied.
+            while piece.len() < PIECE - PIECE / 8
+                && let Some(((_, key), entry)) = rows.next()
+            {
+                entry.write(key, &mut piece);
+            }
+            (!piece.is_empty()).then(|| piece.into())
+        };
+        (length.0, once(head.into()).chain(from_fn(piece)))
     }
 
     fn load(image: &[u8]) -> Option<KvStore> {
         let mut input = Reader::new(image);
-        let (now, changes) = (u64::decode(&mut input).ok()?, u64::decode(&mut input).ok()?);
-        let mut store = KvStore { now, changes, ..KvStore::default() };
-        for row in rows(input) {
+        let (now, changes) = Data::decode(&mut input).ok()?;
+        let mut going = Vec::new();
+        let keys = rows(input).map(|row| {
             let Row { key, value, due, version } = row.ok()?;
             if due != 0 {
-                store.due.insert((due, key.clone()), ());
+                going.push(((due, key.clone()), ()));
             }
-            store.keys.insert(place(&key), Entry { value: value.into_value(), due, version });
+            Some(((key.route(), key), Entry { value: value.into_value(), due, version }))
+        });
+        let keys = keys.collect::<Option<_>>()?;
+        going.sort_unstable();
+        Some(KvStore { now, changes, keys, due: going.into_iter().collect(), dice: 0 })
+    }
+}
+
+/// What a row of an image is written to.
+trait Out {
+    fn number(&mut self, n: u64);
+    fn bytes(&mut self, bytes: &Bytes);
+}
+
+impl Out for Vec<u8> {
+    fn number(&mut self, n: u64) {
+        put_varint(n, self);
+    }
+    fn bytes(&mut self, bytes: &Bytes) {
+        bytes.encode(self);
+    }
+}
+
+/// How long it would be.
+#[derive(Clone, Copy)]
+struct Length(usize);
+
+impl Out for Length {
+    fn number(&mut self, n: u64) {
+        self.0 += varint_len(n);
+    }
+    fn bytes(&mut self, bytes: &Bytes) {
+        self.0 += varint_len(bytes.len() as u64) + bytes.len();
+    }
+}
+
+impl Entry {
+    /// As a [`Row`] is encoded, without making one.
+    fn write(&self, key: &Bytes, out: &mut impl Out) {
+        out.bytes(key);
+        match &self.value {
+            Value::Text(text) => {
+                out.number(0);
+                out.bytes(text);
+            }
+            Value::Hash(fields) => {
+                out.number(1);
+                out.number(fields.len() as u64);
+                for ((_, field), value) in fields.iter() {
+                    out.bytes(field);
+                    out.bytes(value);
+                }
+            }
+            Value::Set(members) => {
+                out.number(2);
+                out.number(members.len() as u64);
+                members.iter().for_each(|((_, member), ())| out.bytes(member));
+            }
         }
-        Some(store)
+        out.number(self.due);
+        out.number(self.version);
     }
 }
 
 /// The keys of an image, behind its first two numbers. An error is the last.
 pub(crate) fn rows(mut input: Reader<'_>) -> impl Iterator<Item = Result<Row, WireError>> {
-    let mut whole = true;
-    std::iter::from_fn(move || {
-        let row = (whole && !input.is_empty()).then(|| Row::decode(&mut input))?;
-        whole = row.is_ok();
+    let mut sound = true;
+    from_fn(move || {
+        let row = (sound && !input.is_empty()).then(|| Row::decode(&mut input))?;
+        sound = row.is_ok();
         Some(row)
     })
 }
@@ -244,33 +315,14 @@ pub(crate) enum Saved {
 }
 
 impl Saved {
-    fn of(value: &Value) -> Saved {
-        match value {
-            Value::Text(text) => Saved::Text(text.clone()),
-            Value::Hash(fields) => {
-                Saved::Hash(fields.iter().map(|((_, field), value)| (field.clone(), value.clone())).collect())
-            }
-            Value::Set(members) => {
-                Saved::Set(members.iter().map(|((_, member), ())| member.clone()).collect())
-            }
-        }
-    }
     fn into_value(self) -> Value {
         match self {
             Saved::Text(text) => Value::Text(text),
             Saved::Hash(rows) => {
-                let mut fields = Dict::new();
-                for (field, value) in rows {
-                    fields.insert(place(&field), value);
-                }
-                Value::Hash(fields)
+                Value::Hash(rows.into_iter().map(|(field, value)| ((field.route(), field), value)).collect())
             }
             Saved::Set(rows) => {
-                let mut members = Dict::new();
-                for member in rows {
-                    members.insert(place(&member), ());
-                }
-                Value::Set(members)
+                Value::Set(rows.into_iter().map(|member| ((member.route(), member), ())).collect())
             }
         }
     }
@@ -462,13 +514,7 @@ impl KvStore {
     fn put(&mut self, key: &Bytes, value: Value, due: u64) {
         self.changes += 1;
         let entry = Entry { value, due, version: self.changes };
-        let old = match self.keys.get_mut(&place(key)) {
-            Some(old) => std::mem::replace(old, entry).due,
-            None => {
-                self.keys.insert(lasting(key), entry);
-                0
-            }
-        };
+        let old = self.keys.insert(lasting(key), entry).map_or(0, |old| old.due);
         self.reschedule(key, old, due);
     }
     fn put_text(&mut self, key: &Bytes, text: &Bytes, due: u64) {

@@ -30,9 +30,9 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use std::path::Path;
 
-/// Batches that replicas keep for those that are behind. Each may be as long as [`edge`] makes them, so that they are fewer
-/// than of single commands; whoever is further behind gets an image.
-const KEPT: i128 = 2000;
+/// Batches that replicas keep for those that are behind, as far as `keep_bytes` permits: enough for one that starts with a
+/// gigabyte. Whoever is further behind gets an image.
+const KEPT: i128 = 100_000;
 
 /// So many proposers, acceptors and replicas each, on this machine, with a name of their own, and room for `spare` more of each that join later.
 /// Without a folder they keep nothing: none of them may start again then, since an acceptor that forgets what it accepted loses what was

@@ -134,6 +134,10 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
         [b'0', ..] if text.len() > 1 => None,
+        // Most are the lengths of words.
+        [b'0'..=b'9', ..] if text.len() < 10 && text.iter().all(u8::is_ascii_digit) => {
+            Some(text.iter().fold(0, |n, digit| 10 * n + i64::from(digit - b'0')))
+        }
         [b'0'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
     }
@@ -178,6 +182,7 @@ impl Replies {
     }
     /// A byte string.
     pub fn bulk(&mut self, bytes: &[u8]) {
+        self.bytes.reserve(bytes.len() + 16);
         self.head('$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");

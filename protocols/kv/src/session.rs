@@ -4,6 +4,7 @@
 //! here, in its turn: after the replies to what came before it.
 
 use crate::commands::{self, Op};
+use crate::glob::fits;
 use crate::kv::{Unit, wrong_number};
 use crate::resp::{Parser, REQUEST_BYTES, Replies, integer};
 use crate::slot::{shard, slot};
@@ -22,10 +23,11 @@ const REPLY_BYTES: usize = 1 << 20;
 const STRANGER_BYTES: usize = 16 << 10;
 /// What a key or command that is kept takes beside its own bytes.
 const KEPT_BYTES: usize = 40;
-/// What is answered without the store.
-const OWN: [&str; 17] = [
-    "AUTH", "CLIENT", "COMMAND", "CONFIG", "DISCARD", "ECHO", "EXEC", "HELLO", "INFO", "MULTI", "PING",
-    "QUIT", "RESET", "SELECT", "SHARD", "UNWATCH", "WATCH",
+/// What is answered without the store, each with its number of words as Redis counts them.
+#[rustfmt::skip]
+const OWN: [(&str, i8); 17] = [
+    ("auth", -2), ("client", -2), ("command", -1), ("config", -2), ("discard", 1), ("echo", 2), ("exec", 1), ("hello", -1), ("info", -1),
+    ("multi", 1), ("ping", -1), ("quit", -1), ("reset", 1), ("select", 2), ("shard", -1), ("unwatch", 1), ("watch", -2),
 ];
 
 /// What is to be done next.
@@ -168,6 +170,10 @@ impl Session {
                     match shard {
                         Ok(shard) => {
                             self.unit.shard = shard;
+                            if self.unit.count == 0 {
+                                // Commands are shorter than their requests.
+                                self.unit.commands.reserve((input.len() - at).min(UNIT_BYTES));
+                            }
                             self.unit.push(op, args);
                             (self.unit.commands.len() >= UNIT_BYTES).then_some(Next::Submit)
                         }
@@ -394,12 +400,21 @@ impl Session {
                 (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => out.ok(),
                 _ => out.error(&unknown_part(name, what)),
             },
-            (b"COMMAND", []) => out.array(0),
-            (b"COMMAND", [what]) if what.eq_ignore_ascii_case(b"COUNT") => out.count(Op::count() + OWN.len()),
+            (b"COMMAND", []) => describe(&names(), out),
+            (b"COMMAND", [what, rest @ ..]) => match (what.to_ascii_uppercase().as_slice(), rest) {
+                (b"COUNT", []) => out.count(names().len()),
+                (b"LIST", []) => {
+                    out.array(names().len());
+                    names().iter().for_each(|name| out.bulk(name.as_bytes()));
+                }
+                (b"INFO", []) => describe(&names(), out),
+                (b"INFO", names) if names.len() <= 1000 => describe(names, out),
+                _ => out.error(&unknown_part(name, what)),
+            },
             (b"CONFIG", [what, params @ ..]) if what.eq_ignore_ascii_case(b"GET") && !params.is_empty() => {
                 let durable: &[u8] = if self.durable { b"yes" } else { b"no" };
                 let known: [(&[u8], &[u8]); 2] = [(b"save", b""), (b"appendonly", durable)];
-                let asked = |known: &(&[u8], &[u8])| params.iter().any(|p| p.eq_ignore_ascii_case(known.0));
+                let asked = |known: &(&[u8], &[u8])| params.iter().any(|p| fits(&p.to_ascii_lowercase(), known.0));
                 let found: Vec<_> = known.into_iter().filter(asked).collect();
                 out.map(found.len());
                 for (name, value) in found {
@@ -407,10 +422,10 @@ impl Session {
                     out.bulk(value);
                 }
             }
-            (b"COMMAND" | b"CONFIG", [what, ..]) => out.error(&unknown_part(name, what)),
+            (b"CONFIG", [what, ..]) => out.error(&unknown_part(name, what)),
             (b"INFO", _) => out.bulk(
                 format!("# Server\r\nredis_version:{VERSION}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
-                     # Replication\r\nrole:master\r\n# Cluster\r\ncluster_enabled:0\r\n")
+                     # Persistence\r\nloading:0\r\n# Replication\r\nrole:master\r\n# Cluster\r\ncluster_enabled:0\r\n")
                     .as_bytes(),
             ),
             _ => out.error(&mistake(name, args)),
@@ -490,7 +505,25 @@ fn unknown_part(name: &[u8], what: &[u8]) -> String {
 }
 
 fn is_own(name: &[u8]) -> bool {
-    OWN.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+    OWN.iter().any(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Of all commands.
+fn names() -> Vec<String> {
+    Op::all().map(Op::name).chain(OWN.iter().map(|own| own.0.to_string())).collect()
+}
+
+/// The reply to `COMMAND INFO`.
+fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
+    out.array(names.len());
+    for name in names.iter().map(AsRef::as_ref) {
+        match (Op::named(name), OWN.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))) {
+            (Some(op), _) => op.describe(out),
+            (_, Some(("watch", arity))) => commands::describe("watch", *arity, &[], [1, -1, 1], out),
+            (_, Some((name, arity))) => commands::describe(name, *arity, &[], [0; 3], out),
+            _ => out.null(),
+        }
+    }
 }
 
 /// What is wrong with a command that nobody knows, or not with these arguments.

@@ -95,3 +95,22 @@ impl<K: Ord + Clone, V: Clone> Sorted<K, V> {
         runs.iter().flat_map(move |(_, rows)| rows.range(key.clone()..))
     }
 }
+
+/// Rows that come in order, as those of an image do, are not looked for: they make one run after the other.
+impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Sorted<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Sorted<K, V> {
+        let (mut sorted, mut rows) = (Sorted::<K, V>::new(), rows.into_iter().fuse());
+        loop {
+            // With room for more.
+            let run: BTreeMap<K, V> = rows.by_ref().take(FULL * 3 / 4).collect();
+            let Some((least, _)) = run.first_key_value() else { return sorted };
+            let last = sorted.runs.last().and_then(|(_, before)| before.last_key_value());
+            if last.is_none_or(|(last, _)| last < least) {
+                sorted.len += run.len();
+                sorted.runs.push((least.clone(), Arc::new(run)));
+            } else {
+                run.into_iter().for_each(|(key, value)| drop(sorted.insert(key, value)));
+            }
+        }
+    }
+}

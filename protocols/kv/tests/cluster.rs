@@ -132,6 +132,42 @@ fn an_unknown_outcome_closes_the_connection_without_a_word() {
     Client::new(address).ask("GET b\r\n", "$-1\r\n");
 }
 
+/// A lane that never answers what has `hang` in it, and says when it has got that.
+struct Hanging(KvStore, std::sync::mpsc::Sender<()>);
+
+impl Lane for Hanging {
+    async fn submit(&mut self, command: Command) -> Result<Outcome, CallError<Bytes>> {
+        if command.batch.windows(4).any(|part| part == b"hang") {
+            self.1.send(()).expect("the test waits");
+            std::future::pending::<()>().await;
+        }
+        Ok(self.0.apply(0, &command))
+    }
+}
+
+/// One unit is too few beside two that are under way, and no further one comes.
+#[test]
+fn who_waits_for_company_goes_alone_in_the_end() {
+    let (hangs, hung) = std::sync::mpsc::channel();
+    let log = (0..3).map(|_| Hanging(KvStore::default(), hangs.clone())).collect();
+    let address =
+        serve(|listener| edge::serve(listener, vec![Lanes { log, reads: Vec::new() }], false, None));
+    let mut waiting = [Client::new(address), Client::new(address)];
+    for client in &mut waiting {
+        client.ask("INCR hang\r\n", "");
+        hung.recv().expect("a lane has it");
+    }
+    Client::new(address).ask("SET a 1\r\n", "+OK\r\n");
+}
+
+#[test]
+fn commands_say_where_their_keys_are() {
+    let rest = "*0\r\n".repeat(4);
+    let mset = format!("*10\r\n$4\r\nmset\r\n:-3\r\n*1\r\n+write\r\n:1\r\n:-1\r\n:2\r\n{rest}");
+    let get = format!("*10\r\n$3\r\nget\r\n:2\r\n*1\r\n+readonly\r\n:1\r\n:1\r\n:1\r\n{rest}");
+    Client::new(lossy()).ask("COMMAND INFO MSET get lpush\r\n", &format!("*3\r\n{mset}{get}$-1\r\n"));
+}
+
 /// Together their replies are more than the edge may have under way.
 #[test]
 fn replies_that_were_taken_do_not_count_any_more() {

@@ -1,7 +1,7 @@
 //! The store as a machine: the same at every replica, and whenever it is saved, loaded or copied.
 
 use anabranch::Bytes;
-use anabranch::core::machine::Machine;
+use anabranch::core::machine::{Machine, PIECE};
 use anabranch_kv::commands::Op;
 use anabranch_kv::kv::{Command, KvStore, Unit};
 use anabranch_kv::sorted::Sorted;
@@ -91,6 +91,42 @@ fn replicas_agree_with_and_without_an_image() {
         assert!(most > 3 && copies.len() > 3, "{most} keys, {} copies", copies.len());
         // Copies share what has not changed, and nothing else.
         assert!(copies.iter().all(|(copy, image)| copy.save() == *image));
+    }
+}
+
+#[test]
+fn a_large_store_gives_its_image_in_short_pieces() {
+    let (mut store, value) = (KvStore::default(), "v".repeat(200));
+    for n in 0..20_000 {
+        let (key, life) = (format!("key {n}"), (1 + n % 2 * 1000).to_string());
+        match n % 4 {
+            0 => ask(&mut store, 0, Op::HSet, &[&key, "field", &value, "other", ""]),
+            1 => ask(&mut store, 0, Op::SAdd, &[&key, &value, "other"]),
+            _ => ask(&mut store, 0, Op::Set, &[&key, &value, "PX", &life]),
+        };
+    }
+    let (length, pieces) = store.pieces();
+    let lengths: Vec<usize> = pieces.map(|piece| piece.len()).collect();
+    assert!(lengths.len() > 10 && lengths.iter().all(|length| *length <= PIECE), "{lengths:?}");
+    assert_eq!(lengths.iter().sum::<usize>(), length);
+    let mut twin = KvStore::load(&store.save()).expect("an image that was saved");
+    for (now, left) in [(0, 20_000), (1, 15_000), (1001, 10_000)] {
+        assert_eq!(ask(&mut twin, now, Op::DbSize, &[]), format!(":{left}\r\n"));
+        ask(&mut store, now, Op::DbSize, &[]);
+        assert!(twin.save() == store.save());
+    }
+}
+
+#[test]
+fn a_sorted_map_is_made_of_rows_in_any_order() {
+    let mut dice = Dice(4);
+    let rising: Vec<(u64, u64)> = (0..5000).map(|n| (2 * n, n)).collect();
+    let mixed: Vec<(u64, u64)> = (0..5000).map(|n| (dice.below(12_000), n)).collect();
+    for rows in [vec![], rising.clone(), [&rising[..], &mixed].concat(), [&mixed[..], &rising].concat()] {
+        let map: Sorted<u64, u64> = rows.iter().copied().collect();
+        let twin: BTreeMap<u64, u64> = rows.into_iter().collect();
+        assert!(map.len() == twin.len() && map.iter().eq(twin.iter()));
+        assert!((0..12_000).all(|key| map.get(&key) == twin.get(&key)));
     }
 }
 
