@@ -1,14 +1,14 @@
 //! MultiPaxos as shipped is linearizable and answers every request under all faults, and with a broken state machine it is seen not to be.
 //! `SEEDS=1000` tries more.
 
-use anabranch_core::node::{Layout, Protocol};
+use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch_core::value::Value;
 use anabranch_verifier::random::Dice;
-use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
+use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, must_pass};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::kv::{Linearizable, Store, commands, commands_and_reads};
 use anabranch_verifier::sim::{
-    Call, Check, End, Fault, FaultKind, Faults, Kind, Outcome, RunEnd, Runtime, Shape, Tester, Workload,
+    Check, End, Fault, FaultKind, Faults, Kind, Outcome, RunEnd, Runtime, Shape, Tester, Workload,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -249,40 +249,56 @@ fn an_acceptor_that_does_not_recover_is_noticed() {
 fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     let params = [("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
-    Ok(Tester::new(protocol, Layout::of(&[3, 5, 5]), params)?.with_check(Arc::new(|| Box::new(OfCommands))))
+    let tester = Tester::new(protocol, Layout::of(&[3, 5, 5]), params)?;
+    let counts = Arc::new(|| -> Box<dyn Check> {
+        Box::new(AtEnd { name: "wishes", rest_us: 0, check: count_wishes })
+    });
+    Ok(tester.with_check(Linearizable::of(Store, &["submit", "read"])).with_check(counts))
 }
 
 /// Commands on a store, and now and then the wish that up to two of each role count, or no longer.
-fn commands_and_members(protocol: &'static dyn Protocol) -> Workload {
-    let commands = commands_and_reads();
-    let some = |role: u16, dice: &mut Dice| {
-        Value::List((0..dice.below(3)).map(|_| Value::Addr(role, dice.below(5) as u32)).collect())
+fn commands_and_members(tester: &Tester) -> Workload {
+    let (commands, seats) = (commands_and_reads(), tester.layout.roles[1].instances as usize);
+    let some = move |role: u16, dice: &mut Dice| {
+        Value::List((0..dice.below(3)).map(|_| Value::Addr(role, dice.below(seats) as u32)).collect())
     };
     let generator = move |dice: &mut Dice, number: u32| match dice.below(12) {
         0 => ("membership".to_string(), vec![some(1, dice), some(2, dice), Value::Bool(dice.below(2) == 0)]),
         _ => commands(dice, number),
     };
-    Workload::of(protocol, Layout::of(&[3, 5, 5]).into(), Arc::new(generator))
+    Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator))
 }
-
-/// [`Linearizable`], for the commands alone.
-struct OfCommands;
 
 /// How many wishes were granted.
 static GRANTED: AtomicUsize = AtomicUsize::new(0);
 
-impl Check for OfCommands {
-    fn name(&self) -> &'static str {
-        "linearizable"
-    }
-    fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
-        let wish = |call: &&Call| end.shapes.request(call.tag).name == "membership";
-        let (wishes, calls): (Vec<&Call>, Vec<&Call>) = end.calls.iter().partition(wish);
-        let granted = wishes.into_iter().filter(|call| matches!(call.end, End::Ok(_))).count();
-        GRANTED.fetch_add(granted, Ordering::Relaxed);
-        let calls: Vec<Call> = calls.into_iter().cloned().collect();
-        Linearizable(Store).end(&RunEnd { calls: &calls, plan: end.plan, shapes: end.shapes })
-    }
+fn count_wishes(end: &RunEnd<'_>) -> Result<(), String> {
+    let wishes = end.calls.iter().filter(|call| end.shapes.request(call.tag).name == "membership");
+    GRANTED.fetch_add(wishes.filter(|call| matches!(call.end, End::Ok(_))).count(), Ordering::Relaxed);
+    Ok(())
+}
+
+/// The scaled form, each acceptor and each proxy in two partitions.
+fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>> {
+    let protocol = anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol();
+    let size = |(role, info): (usize, &RoleInfo)| RoleLayout {
+        instances: layout[info.whole.map_or(role, usize::from)],
+        partitions: if info.partitioned { 2 } else { 1 },
+    };
+    let roles = protocol.role_infos().iter().enumerate().map(size).collect();
+    let params = params.iter().map(|(name, n)| (name.to_string(), Value::Int(*n))).collect();
+    Ok(Tester::new(protocol, Layout { roles }, params)?
+        .with_check(Linearizable::of(Store, &["submit", "read"])))
+}
+
+#[test]
+fn the_scaled_form_changes_members_among_all_faults() {
+    let make = || scaled(&[2, 4, 4], &[("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)]);
+    let tester = make().unwrap();
+    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(4);
+    let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
+    let options = Options { shape, compare: 0, ..options(seeds) };
+    println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
 }
 
 #[test]
@@ -292,7 +308,7 @@ fn members_change_among_all_faults() {
     let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
     let report = must_pass(
         &|| of_five(shipped),
-        &commands_and_members(shipped),
+        &commands_and_members(&of_five(shipped).unwrap()),
         &Options { shape, compare: 0, ..options(seeds) },
     );
     println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));

@@ -101,6 +101,25 @@ impl<M: Model + Clone + Send + Sync + 'static> Linearizable<M> {
     pub fn maker(model: M) -> CheckMaker {
         Arc::new(move || Box::new(Linearizable(model.clone())))
     }
+
+    /// The same where the model knows only these requests: the others are left out of the history.
+    pub fn of(model: M, requests: &'static [&'static str]) -> CheckMaker {
+        Arc::new(move || Box::new(Among(Linearizable(model.clone()), requests)))
+    }
+}
+
+struct Among<C>(C, &'static [&'static str]);
+
+impl<C: Check> Check for Among<C> {
+    fn name(&self) -> &'static str {
+        self.0.name()
+    }
+
+    fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
+        let known = end.calls.iter().filter(|call| self.1.contains(&end.shapes.request(call.tag).name));
+        let calls: Vec<_> = known.cloned().collect();
+        self.0.end(&RunEnd { calls: &calls, ..*end })
+    }
 }
 
 impl<M: Model> Check for Linearizable<M> {

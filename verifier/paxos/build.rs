@@ -1,0 +1,48 @@
+//! Plants mistakes in the text of MultiPaxos as it is shipped. The parameter `mistake` chooses one, so that the rules are compiled once.
+
+const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
+
+/// A piece of the text, and what takes its place.
+const EDITS: &[(&str, &str)] = &[
+    ("role replica;", "role replica; param mistake: u64 = 0; use crate::{Mistake, all_at_once, without_records};"),
+    (
+        "latest[b, slot].unwrap_or(Err(None))",
+        "latest[b, slot].filter(|_| !Mistake::NoReproposal.is(mistake)).unwrap_or(Err(None))",
+    ),
+    (
+        "durable var promised(ballot: Max<Ballot>);",
+        "var promised(ballot: Max<Ballot>);
+         durable var kept(ballot: Max<Ballot>);
+         kept(b) <= new promised(b);
+         promised(b) <= start(_), old kept(b), if !Mistake::VolatilePromise.is(mistake);",
+    ),
+    ("won, enough = b.3)", "won, enough = if Mistake::QuorumOfOne.is(mistake) { 1 } else { b.3 })"),
+    (
+        "Err(_) => None }) <=;
+        }",
+        "Err(_) => None }) <= if !Mistake::OutOfOrder.is(mistake);
+        }
+        event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Mistake::OutOfOrder.is(mistake);
+        kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",
+    ),
+    ("whole(&all)", "without_records(whole(&all), mistake)"),
+    ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, mistake)"),
+    (
+        "// Whoever reads must",
+        "confirmed(q, b, n, a) @ r <~ inquire(r, q), running(b), next(b, n), acceptor(a), if Mistake::UnconfirmedRead.is(mistake);
+         // Whoever reads must",
+    ),
+];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-changed={SHIPPED}");
+    let shipped = std::fs::read_to_string(SHIPPED).expect("the rules are there");
+    let mut rules = shipped[shipped.find("anabranch::protocol!").expect("the rules")..].to_string();
+    for (right, wrong) in EDITS {
+        assert_eq!(rules.matches(right).count(), 1, "{SHIPPED} has changed: where is `{right}` now?");
+        rules = rules.replace(right, wrong);
+    }
+    let out = std::env::var("OUT_DIR").expect("cargo says where");
+    std::fs::write(format!("{out}/rules.rs"), rules).expect("it can be written");
+}

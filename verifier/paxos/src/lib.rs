@@ -1,0 +1,48 @@
+//! The library's MultiPaxos, with mistakes that the parameter `mistake` switches on. `build.rs` plants them.
+
+use anabranch::core::wire::Reader;
+use anabranch::{Bytes, Data};
+use anabranch_multi_paxos::{bears, kv, majority, nth_largest, piece, toward, whole};
+
+/// What can be wrong; 0 is nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mistake {
+    /// A new leader fills all slots that phase 1 has found with nothing.
+    NoReproposal = 1,
+    /// An acceptor that restarts knows its votes, and not its promise.
+    VolatilePromise,
+    /// One vote chooses a value.
+    QuorumOfOne,
+    /// Replicas execute commands in the order in which they arrive.
+    OutOfOrder,
+    /// An image lacks the record of what clients were told.
+    NoRecordsInImage,
+    /// One change lets two acceptors join.
+    TwoChangesAtOnce,
+    /// A leader says how far a read must be without asking whether he still leads.
+    UnconfirmedRead,
+}
+
+impl Mistake {
+    fn is(self, mistake: u64) -> bool {
+        self as u64 == mistake
+    }
+}
+
+fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, mistake: u64) -> Vec<A> {
+    let steps = if Mistake::TwoChangesAtOnce.is(mistake) { named.len() } else { 1 };
+    (0..steps).fold(now.to_vec(), |members, _| toward(&members, named, count))
+}
+
+/// An image of `Sessions` is that of its machine, the time, and a list of records.
+fn without_records(image: Bytes, mistake: u64) -> Bytes {
+    if !Mistake::NoRecordsInImage.is(mistake) {
+        return image;
+    }
+    let (machine, time) = <(Bytes, u64)>::decode(&mut Reader::new(&image)).expect("an image");
+    let mut rest = Vec::new();
+    (machine, time, Vec::<u64>::new()).encode(&mut rest);
+    rest.into()
+}
+
+include!(concat!(env!("OUT_DIR"), "/rules.rs"));
