@@ -342,7 +342,7 @@ pub struct Kv {
     /// How many proposers, acceptors and replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: u32,
-    /// Room for so many more of each, which join later: `anabranch member add`. It can grow at each start
+    /// Room for so many more of each, which join later: `anabranch member add`. A folder keeps the number that it was begun with
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     pub spare: u32,
     /// Start no nodes, and serve clients of those that run by this deployment file, perhaps on other machines. Once for each

@@ -186,8 +186,8 @@ pub(crate) struct Report {
     among_others: bool,
     /// The nodes are some of those that are kept here: nothing is said of all.
     of_some: bool,
-    /// Whether all of them have listened.
-    pub(crate) listens: bool,
+    /// Whether one of them has listened, or has ended.
+    pub(crate) has_tried: bool,
 }
 
 impl Report {
@@ -200,7 +200,7 @@ impl Report {
             deployment: deployment.clone(),
             among_others: false,
             of_some: false,
-            listens: false,
+            has_tried: false,
         }
     }
 
@@ -234,7 +234,7 @@ impl Report {
     fn event(&mut self, event: Event) {
         match event {
             Event::Progress(Progress::Listening { node, address, pid }) => {
-                self.listens = true;
+                self.has_tried = true;
                 let value = json!({ "event": "listening", "node": node, "address": address, "pid": pid });
                 self.say(value, || format!("{node} listens at {address} (process {pid})"));
             }
@@ -244,6 +244,7 @@ impl Report {
                 self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
             }
             Event::Ended(ended, follows) => {
+                self.has_tried = true;
                 let (after, with) = follows.map_or_else(Default::default, |f| (f.after, f.with));
                 let with: Vec<String> = with.iter().map(|&n| self.deployment.node_name(n)).collect();
                 let value = json!({

@@ -92,7 +92,8 @@ pub fn run(args: &Kv) -> Result {
             let _ = crew.muster(nodes);
             mustered = Instant::now();
         }
-        if nodes.iter().all(|(_, report)| report.listens)
+        // A node that cannot start keeps no client waiting.
+        if nodes.iter().all(|(_, report)| report.has_tried)
             && let Some(edge) = edge.take()
         {
             opened = edge.open(crew.groups.clone());
@@ -291,8 +292,8 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     found.and_then(|found| Kv::from_arg_matches(&found)).map(Some).map_err(|error| failed(error.to_string()))
 }
 
-/// A folder is of one cluster. With another number of nodes two majorities could have nobody in common. Room for more can only grow:
-/// somebody may sit there. Gives the options that count.
+/// A folder is of one cluster. With another number of nodes two majorities could have nobody in common. Nor do nodes start with
+/// other seats than they had. Gives the options that count.
 fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
     let options = |args: &Kv| {
         let scaled = if args.scaled { " --scaled" } else { "" };
@@ -308,7 +309,14 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
                 options(&known)
             )));
         }
-        args.spare = args.spare.max(known.spare);
+        if args.spare > known.spare {
+            return Err(CommandError::usage(format!(
+                "{} was begun with `--spare {}`, which stays\n  help: for more room, `anabranch kv backup` it, and `restore` that into a new store",
+                dir.display(),
+                known.spare
+            )));
+        }
+        args.spare = known.spare;
     }
     let file = dir.join(CLUSTER);
     keep(dir, &file, format!("{} --spare {}\n", options(&args), args.spare))

@@ -20,6 +20,14 @@ pub fn run(args: &Log, protocols: &Protocols) -> Result {
 }
 
 async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
+    if let LogVerb::Append { name, .. } | LogVerb::Trim { name, .. } = verb
+        && name.log.starts_with("disks/")
+    {
+        return Err(CommandError::usage(format!(
+            "logs below `disks/` are folders of nodes: after a change to {} its node could not start again",
+            name.log
+        )));
+    }
     match verb {
         LogVerb::Append { name, records, epoch } => {
             let logs = connect(name, protocols).await?;

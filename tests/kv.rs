@@ -95,6 +95,13 @@ fn nodes_are_killed_and_come_back() {
     assert_eq!(other.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&other.stderr).contains("`anabranch kv --nodes 3`"));
 
+    // Nodes would not start with more seats, then or later.
+    let more = Command::new(BIN).args(["kv", "--port", "0", "--spare", "2", "--dir"]).arg(&dir).output();
+    assert!(
+        String::from_utf8_lossy(&more.expect("the command starts").stderr)
+            .contains("`--spare 0`, which stays")
+    );
+
     // Who has lost what it promised begins anew only if somebody says so.
     let lost = dir.join("acceptor.1");
     std::fs::remove_dir_all(&lost).expect("it has a folder");
@@ -102,6 +109,11 @@ fn nodes_are_killed_and_come_back() {
     assert!(replaced.status.success(), "{}", String::from_utf8_lossy(&replaced.stderr));
     assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 begins without its state"));
 
+    // A node whose port is taken is down, and no more than that.
+    let file = std::fs::read_to_string(dir.join("kv.toml")).expect("it was written");
+    let replicas = file.split_once("[roles.replica]").expect("a role").1;
+    let _taken =
+        std::net::TcpListener::bind(replicas.split('"').nth(1).expect("an address")).expect("it is free");
     let (_running, port, _) = start(&dir);
     ask(&mut connect(port), "GET n\r\nINCR n\r\n", "$2\r\n61\r\n:62\r\n");
 }
