@@ -45,10 +45,6 @@
 //!
 //! - `propose` has one row for each (b, slot), ever: what the part does for it begins once, at any instance and
 //!   in any incarnation
-//!
-//! Compared with `multi_paxos` when it was written: 215 histories of 42 lists of requests (39 of them in all
-//! orders of events), with crashes, each timer firing a few times at most; of its rules 133 never gave anything;
-//! it answers some request twice, and differently, and which answer comes first was not compared.
 
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
