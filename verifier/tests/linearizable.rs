@@ -295,7 +295,7 @@ fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>
 fn the_scaled_form_changes_members_among_all_faults() {
     let make = || scaled(&[2, 4, 4], &[("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)]);
     let tester = make().unwrap();
-    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(4);
+    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(5);
     let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
     let options = Options { shape, compare: 0, ..options(seeds) };
     println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
