@@ -10,6 +10,7 @@ while, and each fails if a number is skipped, comes twice or does not come.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import pathlib
@@ -188,7 +189,8 @@ def large(store, counter, args):
         old = store.pids[node]
         counter.waited()
         began, count = time.monotonic(), counter.count
-        os.kill(old, signal.SIGKILL)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(old, signal.SIGKILL)
         until("a new process", lambda: store.pids[node] != old)
         until(f"the state of {node}", lambda: store.slot(node) > 0)
         slot = store.slot(other)
