@@ -141,7 +141,7 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
             let tick = model.history.len() as u64 + 100;
             let mut body = vec![catalog];
             body.extend((0..dice.below(70)).map(|_| dice.below(256) as u8));
-            batch.push(tick, &body, log.stable());
+            batch.push(tick, &mut body.clone(), log.stable());
             model.history.push((tick, body));
         }
         if let Err(error) = log.commit(&batch) {
@@ -204,7 +204,7 @@ fn written(seed: u64, mark: bool, close: bool) -> (SimDisk, State, usize) {
         provable = history.len();
         for _ in 0..1 + dice.below(3) {
             let body: Vec<u8> = (0..dice.below(60)).map(|_| dice.below(256) as u8).collect();
-            batch.push(round, &body, log.stable());
+            batch.push(round, &mut body.clone(), log.stable());
             history.push((round, body));
         }
         log.commit(&batch).expect("commit");
@@ -260,7 +260,7 @@ fn corruption_in_the_middle_names_segment_and_offset() {
     let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
     let mut batch = log.batch();
     for tick in 1..=3 {
-        batch.push(tick, b"sixteen bytes...", log.stable());
+        batch.push(tick, &mut b"sixteen bytes...".to_vec(), log.stable());
         log.commit(&batch).expect("commit");
         batch.clear();
     }
@@ -312,8 +312,8 @@ fn killed(mark: bool) -> (SimDisk, usize) {
     let mut begin = 0;
     for group in 0..2 {
         begin = disk.sizes()[0].1;
-        batch.push(2 * group, b"acknowledged", log.stable());
-        batch.push(2 * group + 1, b"acknowledged too", log.stable());
+        batch.push(2 * group, &mut b"acknowledged".to_vec(), log.stable());
+        batch.push(2 * group + 1, &mut b"acknowledged too".to_vec(), log.stable());
         log.commit(&batch).expect("commit");
         batch.clear();
         if mark {
@@ -411,7 +411,7 @@ fn a_lost_folder_is_replaced_until_something_is_logged() {
         assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::WHOLE));
         if life == 72 {
             let mut batch = log.batch();
-            batch.push(1, b"I know what I promised", log.stable());
+            batch.push(1, &mut b"I know what I promised".to_vec(), log.stable());
             log.commit(&batch).expect("commit");
         }
     }
@@ -425,13 +425,13 @@ fn a_stored_value_is_no_record() {
     let (_, log) = Log::open(other, &identity(), LogOptions::default()).expect("a new log");
     let mut forged = log.batch();
     for n in 0..9 {
-        forged.push(n, b"", n);
+        forged.push(n, &mut Vec::new(), n);
     }
     let disk = SimDisk::new();
     let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
     let mut batch = log.batch();
     for tick in 1..=2 {
-        batch.push(tick, forged.bytes(), log.stable());
+        batch.push(tick, &mut forged.bytes().to_vec(), log.stable());
         log.commit(&batch).expect("commit");
         batch.clear();
     }
@@ -448,7 +448,7 @@ fn what_a_failed_sync_left_in_memory_is_written_anew() {
         let disk = SimDisk::new();
         let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
         let mut batch = log.batch();
-        batch.push(1, b"promised", log.stable());
+        batch.push(1, &mut b"promised".to_vec(), log.stable());
         disk.fail_sync(0, seed);
         log.commit(&batch).expect_err("the sync failed");
         drop(log);
@@ -473,7 +473,7 @@ fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
         let mut batch = log.batch();
         let mut stable = 0;
         let error = loop {
-            batch.push(1, &[7; 30], log.stable());
+            batch.push(1, &mut vec![7; 30], log.stable());
             match log.commit(&batch) {
                 Ok(n) => stable = n,
                 Err(error) => break error,
@@ -499,7 +499,7 @@ fn most_groups_do_not_change_the_files_length() {
     let mut batch = log.batch();
     let mut lengths = std::collections::BTreeSet::new();
     for tick in 0..100 {
-        batch.push(tick, &[5; 18], log.stable());
+        batch.push(tick, &mut vec![5; 18], log.stable());
         log.commit(&batch).expect("commit");
         batch.clear();
         log.mark();
@@ -526,9 +526,9 @@ fn a_long_record_is_not_copied_and_lies_among_the_others() {
     let mut body = Vec::with_capacity(long.len() + 1000);
     body.extend_from_slice(&long);
     let (mut batch, place) = (log.batch(), body.as_ptr());
-    batch.push(1, b"before", 0);
-    batch.push_from(2, &mut body, 0);
-    batch.push(3, b"behind", 0);
+    batch.push(1, &mut b"before".to_vec(), 0);
+    batch.push(2, &mut body, 0);
+    batch.push(3, &mut b"behind".to_vec(), 0);
     assert!(body.is_empty() && body.capacity() < long.len() && batch.bytes().as_ptr() == place);
     let syncs = disk.syncs();
     log.commit(&batch).expect("commit");
@@ -544,7 +544,7 @@ fn snapshots_free_what_they_cover() {
     let (_, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("a new log");
     let mut batch = log.batch();
     for round in 0..200 {
-        batch.push(round, &[1; 50], log.stable());
+        batch.push(round, &mut vec![1; 50], log.stable());
         log.commit(&batch).expect("commit");
         batch.clear();
         log.mark();

@@ -215,6 +215,18 @@ impl Default for Pace {
     }
 }
 
+/// A record's length has 32 bits, and notes need some room.
+const RECORD_BYTES: usize = 4_000_000_000;
+
+#[cold]
+fn too_much_to_log() -> Broken {
+    Broken {
+        message:
+            "4 GB of durable rows or images changed at once, which is more than a record of the log holds"
+                .into(),
+    }
+}
+
 /// What a host is told about itself and the others.
 pub struct Config {
     /// Names of all nodes, by number.
@@ -840,6 +852,9 @@ impl<O: Outside> Host<O> {
                 self.counters.ticks += 1;
                 if let Some((count, rule)) = self.out.lost.take() {
                     self.lost(count, rule);
+                }
+                if self.record.len() + self.out.log.len() > RECORD_BYTES && !self.outside.forgets() {
+                    return Err(too_much_to_log().into());
                 }
                 self.collect();
                 if !self.node.deferred() {

@@ -66,11 +66,8 @@ impl Batch {
         Batch { bytes: Vec::new(), next, records: 0, nonce }
     }
     /// Appends a tick's record; `stable` is the last record known to be stable. Gives the record's number.
-    pub fn push(&mut self, tick: u64, body: &[u8], stable: u64) -> u64 {
-        self.push_from(tick, &mut body.to_vec(), stable)
-    }
-    /// The same, and empties the body: a long one is not copied.
-    pub fn push_from(&mut self, tick: u64, body: &mut Vec<u8>, stable: u64) -> u64 {
+    /// The body is empty afterwards: a long one is not copied.
+    pub fn push(&mut self, tick: u64, body: &mut Vec<u8>, stable: u64) -> u64 {
         let index = self.next;
         self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, stable));
         hand_over(body, &mut self.bytes);

@@ -135,7 +135,7 @@ impl<D: Disk> Log<D> {
                 opening.put(Kind::Catalog, 0, catalog.unwrap_or_default(), stable);
                 by = catalog;
             }
-            opening.push(*tick, body, stable);
+            opening.push(*tick, &mut body.clone(), stable);
         }
         log.rotate(opening)?;
         // Only now is it certain that the snapshot which covers these stays.

@@ -319,7 +319,7 @@ fn log(dice: &mut Dice) -> Outcome {
     let mut bodies = Vec::new();
     for tick in 0..dice.below(8) as u64 {
         let body = dice.bytes(60);
-        batch.push(tick, &body, log.stable());
+        batch.push(tick, &mut body.clone(), log.stable());
         bodies.push(body);
         if dice.one_in(2) {
             log.commit(&batch).expect("commit");
