@@ -310,7 +310,7 @@ impl Session {
                     }
                     (None, _) => {
                         transaction.broken = true;
-                        match is_own(name) {
+                        match own(name).is_some() {
                             true => {
                                 self.out.error("ERR this command cannot stand between MULTI and EXEC here")
                             }
@@ -404,8 +404,9 @@ impl Session {
             (b"COMMAND", [what, rest @ ..]) => match (what.to_ascii_uppercase().as_slice(), rest) {
                 (b"COUNT", []) => out.count(names().len()),
                 (b"LIST", []) => {
-                    out.array(names().len());
-                    names().iter().for_each(|name| out.bulk(name.as_bytes()));
+                    let names = names();
+                    out.array(names.len());
+                    names.iter().for_each(|name| out.bulk(name.as_bytes()));
                 }
                 (b"INFO", []) => describe(&names(), out),
                 (b"INFO", names) if names.len() <= 1000 => describe(names, out),
@@ -504,8 +505,8 @@ fn unknown_part(name: &[u8], what: &[u8]) -> String {
     format!("ERR {name} does not know '{what}' here")
 }
 
-fn is_own(name: &[u8]) -> bool {
-    OWN.iter().any(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
+fn own(name: &[u8]) -> Option<&'static (&'static str, i8)> {
+    OWN.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Of all commands.
@@ -517,7 +518,7 @@ fn names() -> Vec<String> {
 fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
     out.array(names.len());
     for name in names.iter().map(AsRef::as_ref) {
-        match (Op::named(name), OWN.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))) {
+        match (Op::named(name), own(name)) {
             (Some(op), _) => op.describe(out),
             (_, Some(("watch", arity))) => commands::describe("watch", *arity, &[], [1, -1, 1], out),
             (_, Some((name, arity))) => commands::describe(name, *arity, &[], [0; 3], out),
@@ -528,7 +529,7 @@ fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
 
 /// What is wrong with a command that nobody knows, or not with these arguments.
 fn mistake(name: &[u8], args: &[&[u8]]) -> String {
-    let known = Op::named(name).is_some() || is_own(name);
+    let known = Op::named(name).is_some() || own(name).is_some();
     let name = String::from_utf8_lossy(name);
     if known {
         return wrong_number(&name.to_ascii_lowercase());
