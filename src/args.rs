@@ -384,6 +384,9 @@ pub enum KvVerb {
         /// The node's folder, as `data/acceptor.1`
         #[arg(value_name = "FOLDER")]
         folder: PathBuf,
+        /// Also while another node of its role is down or raises an alarm
+        #[arg(long)]
+        force: bool,
     },
     /// Write all keys to a file, while the store serves
     Backup(KvFile),
@@ -476,7 +479,7 @@ pub struct MemberName {
 /// What can become of a node.
 #[derive(Debug, Subcommand)]
 pub enum MemberVerb {
-    /// Let a node join that is not there
+    /// Let a node join that is not there, with the other parts and partitions of its instance
     Add {
         /// Which node.
         #[command(flatten)]
@@ -485,7 +488,7 @@ pub enum MemberVerb {
         #[arg(value_name = "ADDRESS")]
         address: Option<String>,
     },
-    /// Let a node leave; its process ends
+    /// Let a node leave, with the other parts and partitions of its instance; their processes end
     Remove {
         /// Which node.
         #[command(flatten)]

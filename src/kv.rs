@@ -1,11 +1,11 @@
 //! `anabranch kv`: a replicated key-value store on this machine, for Redis clients.
 
-use crate::args::{Format, Kv, KvFile, KvVerb};
+use crate::Protocols;
+use crate::args::{Format, Kv, KvFile, KvVerb, Replace};
 use crate::deploy::{Report, keep_all, this_program, until_stopped};
-use crate::deployment::{nodes, running, shared};
+use crate::deployment::{running, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::node;
-use crate::replace::begin_anew;
 use anabranch::client::ConnectError;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of};
 use anabranch::deploy::{Deployment, Durability};
@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 
 /// Runs the command: until SIGINT or SIGTERM.
 pub fn run(args: &Kv) -> Result {
+    let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
         Some(KvVerb::Backup(of)) => return copy(of, "bytes written", Store::backup),
-        Some(KvVerb::Replace { folder }) => return replace(folder),
+        Some(KvVerb::Replace { folder, force }) => return replace(folder, *force, args.format, &protocols),
         Some(KvVerb::Restore(of)) => return copy(of, "keys restored", Store::restore),
         None => {}
     }
     node::start_logs(args.log)?;
-    let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     if args.launched {
         node::launched(&protocols);
     }
@@ -224,19 +224,15 @@ fn free_port() -> io::Result<TcpListener> {
 }
 
 /// Lets the node begin again that has this folder.
-fn replace(folder: &Path) -> Result {
-    // The folder may be that of one of several groups.
-    let kept = |dir: &&Path| dir.join(CLUSTER).is_file();
-    let unknown = || CommandError::usage(format!("{} is no node's folder of a store", folder.display()));
-    let dir = folder.ancestors().skip(1).take(2).find(kept).ok_or_else(unknown)?;
-    let args = Kv { dir: Some(dir.to_path_buf()), ..begun_with(dir)?.ok_or_else(unknown)? };
-    for deployment in deployments(&args) {
-        let mut all = nodes(&deployment, None)?.into_iter();
-        if let Some(node) = all.find(|node| deployment.data_dir.join(deployment.node_name(*node)) == folder) {
-            return begin_anew(anabranch_kv::protocol(args.scaled), &deployment, node, args.format);
-        }
-    }
-    Err(unknown())
+fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
+    let deployment = folder.with_file_name(DEPLOYMENT);
+    let node = folder.file_name().filter(|_| deployment.is_file());
+    let node = node
+        .ok_or_else(|| CommandError::usage(format!("{} is no node's folder of a store", folder.display())))?;
+    crate::replace::run(
+        &Replace { deployment, node: node.to_string_lossy().into(), force, format },
+        protocols,
+    )
 }
 
 /// A backup or what it is good for: says how much there was.

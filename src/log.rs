@@ -8,7 +8,7 @@ use crate::exit::{CommandError, Exit, Result};
 use anabranch::Bytes;
 use anabranch_log::{Batch, LogError, Logs, log};
 use serde_json::json;
-use std::io::{BufRead, Write, stdin, stdout};
+use std::io::{BufRead, ErrorKind, Write, stdin, stdout};
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// Lines that are appended together at most.
@@ -20,14 +20,6 @@ pub fn run(args: &Log, protocols: &Protocols) -> Result {
 }
 
 async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
-    if let LogVerb::Append { name, .. } | LogVerb::Trim { name, .. } = verb
-        && name.log.starts_with("disks/")
-    {
-        return Err(CommandError::usage(format!(
-            "logs below `disks/` are folders of nodes: after a change to {} its node could not start again",
-            name.log
-        )));
-    }
     match verb {
         LogVerb::Append { name, records, epoch } => {
             let logs = connect(name, protocols).await?;
@@ -120,14 +112,25 @@ fn lines() -> Receiver<Result<Bytes>> {
 }
 
 fn print(batch: &Batch, format: Format) -> Result<()> {
-    let texts = batch.records.iter().map(|record| String::from_utf8_lossy(record));
+    let mut out = Vec::new();
     match format {
         Format::Json => {
-            let texts: Vec<_> = texts.collect();
-            println!("{}", json!({ "offset": batch.offset, "epoch": batch.epoch, "records": texts }));
+            let shown = |record: &Bytes| {
+                str::from_utf8(record).map_or_else(|_| json!(record[..]), |text| json!(text))
+            };
+            let records: Vec<_> = batch.records.iter().map(shown).collect();
+            let line = json!({ "offset": batch.offset, "epoch": batch.epoch, "records": records });
+            out.extend(format!("{line}\n").bytes());
         }
-        Format::Text => texts.for_each(|text| println!("{}\t{text}", batch.offset)),
+        Format::Text => {
+            for record in batch.records.iter() {
+                out.extend([format!("{}\t", batch.offset).as_bytes(), &record[..], b"\n"].concat());
+            }
+        }
     }
     // A reader at the other end of a pipe waits for it.
-    stdout().flush().map_err(|e| CommandError::failure(format!("standard output: {e}")))
+    match stdout().write_all(&out).and_then(|()| stdout().flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+        written => written.map_err(|e| CommandError::failure(format!("standard output: {e}"))),
+    }
 }

@@ -26,20 +26,30 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let node = nodes(&deployment, Some(&who.node))?[0];
     let mut survey = Survey::take(protocol, &deployment);
     let deployment = survey.deployment().clone();
-    let wanted = match &args.verb {
-        MemberVerb::Add { address: Some(address), .. } => Change::Add(resolve(address)?),
-        MemberVerb::Add { address: None, .. } => Change::Add(in_file(&deployment, node)?),
-        MemberVerb::Remove { .. } => Change::Remove,
-        MemberVerb::Move { address, .. } => Change::Move(resolve(address)?),
+    // To the protocol an instance is one, however many nodes a rewrite has made of it. Each of them may move by itself.
+    let change_of = |one: NodeIndex| match &args.verb {
+        MemberVerb::Add { address: Some(address), .. } if one == node => resolve(address).map(Change::Add),
+        MemberVerb::Add { .. } => in_file(&deployment, one).map(Change::Add),
+        MemberVerb::Remove { .. } => Ok(Change::Remove),
+        MemberVerb::Move { address, .. } => resolve(address).map(Change::Move),
     };
-    let failed = |error, note: &str| match error {
+    let all = match args.verb {
+        MemberVerb::Move { .. } => vec![node],
+        _ => instance_of(protocol, &deployment, node),
+    };
+    let failed = |one: NodeIndex, error, note: &str| match error {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
-        error => CommandError::failure(format!("{}: {error}{note}", who.node)),
+        error => CommandError::failure(format!("{}: {error}{note}", deployment.node_name(one))),
     };
-    let (mut uncounted, mut note) = (false, "");
+    // Nothing is begun unless the rest can follow.
+    let mut steps = Vec::new();
+    for one in all {
+        let change = change_of(one)?;
+        survey.check(one, change).map_err(|error| failed(one, error, ""))?;
+        steps.push((one, change, outcome(&survey, one, change)));
+    }
+    let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
     if wanted == Change::Remove {
-        // Its vote is taken first, so not unless the rest can follow.
-        survey.check(node, wanted).map_err(|error| failed(error, ""))?;
         uncounted = !count(protocol, &deployment, node, false)?;
         if !uncounted {
             note = "\n  note: it does not count any more: run this again, or `member add` to have it count";
@@ -47,41 +57,71 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
     }
     if matches!(args.verb, MemberVerb::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
-        survey.check(node, wanted).and_then(|()| survey.fences(node)).map_err(|error| failed(error, ""))?;
+        survey.fences(node).map_err(|error| failed(node, error, ""))?;
     }
-    let was_gone = wanted == Change::Remove && survey.is_done(node, wanted);
-    let stays = survey.is_done(node, wanted) && survey.runs(node);
-    let late = survey.change(node, wanted, PATIENCE).map_err(|error| failed(error, note))?;
+    let (mut survey, mut late) = (Some(survey), Vec::new());
+    for &(one, change, _) in &steps {
+        let survey = survey.take().unwrap_or_else(|| Survey::take(protocol, &deployment));
+        late = survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?;
+    }
     if let Change::Add(_) = wanted {
         count(protocol, &deployment, node, true)?;
     }
+    late.retain(|other| steps.iter().all(|(one, ..)| one != other));
     let late: Vec<String> = late.into_iter().map(|node| deployment.node_name(node)).collect();
-    let name = &who.node;
-    let (address, text) = match wanted {
-        Change::Add(at) | Change::Move(at) if stays => (Some(at), format!("{name} is there, at {at}")),
-        Change::Add(at) => (Some(at), format!("{name} may join: start it at {at}, unless it runs")),
-        Change::Move(at) => (
-            Some(at),
-            format!("{name} goes on at {at}: start it there, with its folder or after `anabranch replace`"),
-        ),
-        Change::Remove if was_gone => (None, format!("{name} has left before, or has never joined")),
-        Change::Remove => (None, format!("{name} has left")),
-    };
-    match who.format {
-        Format::Json => println!("{}", json!({ "node": name, "address": address, "late": late })),
-        Format::Text => {
-            println!("{text}");
-            if uncounted {
-                println!(
-                    "to the protocol it is a node that is down: if anything needs all nodes of its role, it fails, or waits, until `member add` fills the seat"
-                );
-            }
-            if !late.is_empty() {
-                println!("out of reach, and told when they are back: {}", late.join(", "));
-            }
+    for (one, change, text) in steps {
+        let name = deployment.node_name(one);
+        let address = match change {
+            Change::Add(at) | Change::Move(at) => Some(at),
+            Change::Remove => None,
+        };
+        match who.format {
+            Format::Json => println!("{}", json!({ "node": name, "address": address, "late": late })),
+            Format::Text => println!("{name} {text}"),
+        }
+    }
+    if matches!(who.format, Format::Text) {
+        if uncounted {
+            println!(
+                "to the protocol it is a node that is down: if anything needs all nodes of its role, it fails, or waits, until `member add` fills the seat"
+            );
+        }
+        if !late.is_empty() {
+            println!("out of reach, and told when they are back: {}", late.join(", "));
         }
     }
     Ok(Exit::Ok)
+}
+
+/// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
+fn instance_of(protocol: &dyn Protocol, deployment: &Deployment, node: NodeIndex) -> Vec<NodeIndex> {
+    let (layout, roles) = (deployment.layout(), protocol.role_infos());
+    let instance = |node| {
+        layout
+            .seat(node)
+            .map(|seat| (roles[usize::from(seat.role)].whole.unwrap_or(seat.role), seat.instance))
+    };
+    (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
+}
+
+/// What there is to say of a node once a change is made, from how things are before.
+fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
+    let (done, on_disk) = (survey.is_done(node, change), survey.deployment().storage.is_none());
+    match change {
+        Change::Add(at) | Change::Move(at) if done && survey.runs(node) => format!("is there, at {at}"),
+        Change::Add(at) if survey.had_node(node) && on_disk => {
+            format!(
+                "may join at {at}, once it runs: the seat had a node before, so it begins with `anabranch replace`"
+            )
+        }
+        Change::Add(at) => format!("may join at {at}, once it runs"),
+        Change::Move(at) if on_disk => {
+            format!("goes on at {at}: start it there, with its folder or after `anabranch replace`")
+        }
+        Change::Move(at) => format!("goes on at {at}: start it there"),
+        Change::Remove if done => "has left before, or has never joined".into(),
+        Change::Remove => "has left".into(),
+    }
 }
 
 /// Has a protocol that counts members, and not seats, count one more or one less. Its request `membership` takes a list of addresses for each
@@ -136,7 +176,7 @@ fn in_file(deployment: &Deployment, node: NodeIndex) -> Result<SocketAddr> {
     found.ok_or_else(|| {
         let name = deployment.node_name(node);
         CommandError::usage(format!(
-            "the deployment file does not say where {name} listens\n  help: give its address behind its name"
+            "the deployment file does not say where {name} listens\n  help: write it there, or give it behind the name"
         ))
     })
 }

@@ -4,8 +4,6 @@ use crate::Protocols;
 use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::Deployment;
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, replace};
 use serde_json::json;
@@ -28,26 +26,15 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              first, or start {name} with its folder; if that is lost for certain, say `--force`"
         )));
     }
-    begin_anew(protocol, &deployment, index, args.format)
-}
-
-/// Replaces a node of a deployment, and reports.
-pub(crate) fn begin_anew(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    index: NodeIndex,
-    format: Format,
-) -> Result {
-    let node = deployment.node_name(index);
     let seat = deployment.layout().seat(index).expect("an index of this layout");
-    let kept = replace(protocol, deployment, seat).map_err(|error| match error {
-        ReplaceError::Nothing { .. } => CommandError::usage(error.to_string()),
-        error => CommandError::failure(format!("{node}: {error}")),
+    let kept = replace(protocol, &deployment, seat).map_err(|error| match error {
+        ReplaceError::Nothing { .. } | ReplaceError::InLog { .. } => CommandError::usage(error.to_string()),
+        error => CommandError::failure(format!("{name}: {error}")),
     })?;
-    match format {
-        Format::Json => println!("{}", json!({ "node": node, "kept": kept })),
+    match args.format {
+        Format::Json => println!("{}", json!({ "node": name, "kept": kept })),
         Format::Text => {
-            println!("{node} begins without its state when it is started next");
+            println!("{name} begins without its state when it is started next");
             if let Some(kept) = kept {
                 println!("what was in its folder: {}", kept.display());
             }

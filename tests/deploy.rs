@@ -329,7 +329,7 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     says(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
     says(&["call", &first, "commit", "an empty seat does not vote"], "committed = false");
 
-    says(&["member", "add", &first, "participant.1"], "participant.1 may join: start it at 127.84.0.3:7000");
+    says(&["member", "add", &first, "participant.1"], "participant.1 may join at 127.84.0.3:7000");
     let mut node = start(&["node", &second, "participant.1"]);
     says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["call", &first, "commit", "all vote"], "committed = true");

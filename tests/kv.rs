@@ -25,13 +25,14 @@ fn kill(signal: &str, process: &str) {
 
 /// Starts it; gives its port, and the processes of its nodes by name.
 fn start(dir: &Path) -> (Running, u16, Vec<(String, String)>) {
-    start_with(dir, "0")
+    start_with(dir, &[])
 }
 
-fn start_with(dir: &Path, spare: &str) -> (Running, u16, Vec<(String, String)>) {
+fn start_with(dir: &Path, options: &[&str]) -> (Running, u16, Vec<(String, String)>) {
     let mut child = Command::new(BIN)
-        .args(["kv", "--port", "0", "--format", "json", "--spare", spare, "--dir"])
+        .args(["kv", "--port", "0", "--format", "json", "--dir"])
         .arg(dir)
+        .args(options)
         .stdout(Stdio::piped())
         .spawn()
         .expect("the command starts");
@@ -156,10 +157,22 @@ fn what_was_backed_up_comes_back() {
 
 #[test]
 fn nodes_join_and_leave_while_it_serves() {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-members");
+    join_and_leave(&[], 9);
+}
+
+#[test]
+fn parts_join_and_leave_with_their_instance() {
+    let names = join_and_leave(&["--scaled"], 15);
+    let has = |name: &str| names.iter().any(|node| node == name);
+    assert!(has("arbiter.3") && !has("arbiter.0"), "{names:?}");
+}
+
+/// Gives the nodes that there are in the end.
+fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kv-members-{count}"));
     let _ = std::fs::remove_dir_all(&dir);
-    let (mut running, port, nodes) = start_with(&dir, "1");
-    assert_eq!(nodes.len(), 9);
+    let (mut running, port, nodes) = start_with(&dir, &[options, &["--spare", "1"]].concat());
+    assert_eq!(nodes.len(), count);
     let mut socket = connect(port);
     ask(&mut socket, "INCR n\r\n", ":1\r\n");
     let member = |verb: &str, node: &str| {
@@ -182,9 +195,13 @@ fn nodes_join_and_leave_while_it_serves() {
     kill("-TERM", &running.0.id().to_string());
     assert!(running.0.wait().expect("it ends").success());
 
-    // Room for more can only grow, and who is there is known.
-    let (_running, port, nodes) = start(&dir);
+    // The folder knows how much room there is, and who is there.
+    let (_running, port, nodes) = start_with(&dir, options);
     let names: Vec<&str> = nodes.iter().map(|(name, _)| name.as_str()).collect();
-    assert!(names.contains(&"replica.3") && !names.contains(&"replica.0") && nodes.len() == 9, "{names:?}");
+    assert!(
+        names.contains(&"replica.3") && !names.contains(&"replica.0") && nodes.len() == count,
+        "{names:?}"
+    );
     ask(&mut connect(port), "INCR n\r\n", ":12\r\n");
+    nodes.into_iter().map(|(name, _)| name).collect()
 }

@@ -5,6 +5,7 @@
 use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
+use crate::store;
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +83,7 @@ impl<'a> Survey<'a> {
                 asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
             if nodes.is_empty() {
                 survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
+                survey.refresh();
                 return survey;
             }
             let deployment = &survey.deployment;
@@ -99,6 +101,24 @@ impl<'a> Survey<'a> {
                 survey.answers.insert(node, answer.map(|(_, stats, control)| (control, stats)));
             }
         }
+    }
+
+    /// What nodes said before another one was waited for is old: they had just heard of one that was stopped a moment before.
+    fn refresh(&mut self) {
+        if self.answers.values().any(Result::is_err) {
+            for answer in self.answers.values_mut() {
+                let Ok((control, stats)) = answer else { continue };
+                match control.stats() {
+                    Ok(now) => *stats = now,
+                    Err(error) => *answer = Err(error),
+                }
+            }
+        }
+    }
+
+    /// Whether a node has left this seat before, or moved from it.
+    pub fn had_node(&self, node: NodeIndex) -> bool {
+        self.directory.since(node.0) > 0
     }
 
     /// The deployment with the addresses that its nodes have now.
@@ -231,13 +251,17 @@ impl<'a> Survey<'a> {
         patience: Duration,
     ) -> Result<Vec<NodeIndex>, ChangeError> {
         self.check(node, change)?;
-        if self.is_done(node, change) {
-            return Ok(self.away(node));
-        }
         let address = match change {
             Change::Add(address) | Change::Move(address) => Some(address),
             Change::Remove => None,
         };
+        if let Some((seat, address)) = self.deployment.layout().seat(node).zip(address) {
+            store::place(&self.deployment, seat, address)
+                .map_err(|error| ChangeError::Unheard(error.to_string()))?;
+        }
+        if self.is_done(node, change) {
+            return Ok(self.away(node));
+        }
         // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];

@@ -24,6 +24,11 @@ pub enum ReplaceError {
         /// Its name.
         node: String,
     },
+    /// Its folder is in a log, and not lost with a machine.
+    InLog {
+        /// Its name.
+        node: String,
+    },
     /// Its folder cannot be used: the node runs, or the disk fails.
     Store(StoreError),
 }
@@ -33,6 +38,12 @@ impl fmt::Display for ReplaceError {
         match self {
             ReplaceError::Nothing { node } => {
                 write!(f, "{node} keeps nothing on its disk: start it, it needs no replacement")
+            }
+            ReplaceError::InLog { node } => {
+                write!(
+                    f,
+                    "the folder of {node} is in a log (`storage`), where any start finds it: it needs no replacement"
+                )
             }
             ReplaceError::Store(error) => write!(f, "{error}"),
         }
@@ -59,10 +70,11 @@ pub fn replace(
     seat: Seat,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     let node = deployment.seat_name(seat);
-    // A folder in a log is not lost with a machine.
-    let kept = deployment.durability == Durability::Off || deployment.storage.is_some();
-    if kept || Catalog::of(protocol, seat.role).is_empty() {
+    if deployment.durability == Durability::Off || Catalog::of(protocol, seat.role).is_empty() {
         return Err(ReplaceError::Nothing { node });
+    }
+    if deployment.storage.is_some() {
+        return Err(ReplaceError::InLog { node });
     }
     let layout = deployment.layout();
     let fellows = fate_of(&protocol.role_infos(), &layout, layout.index(seat));

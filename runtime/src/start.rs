@@ -4,7 +4,7 @@ use crate::calls::{self, Calling};
 use crate::deploy::{Deployment, Durability, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Telling};
-use crate::store::{Store, StoreError};
+use crate::store::{self, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use anabranch_core::host::{Config, STRANGERS, Speculates};
@@ -180,6 +180,7 @@ pub(crate) fn driver(
             None
         }
         Durability::GroupCommit | Durability::Speculative => {
+            store::check_place(deployment, seat, addresses[layout.index(seat).0 as usize]).map_err(failed)?;
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
             Some(Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?)

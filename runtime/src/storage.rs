@@ -160,7 +160,7 @@ impl Wal {
     /// Moves a tick's durable changes into a record, and gives its number. It is not stable yet.
     pub fn append(&mut self, tick: u64, body: &mut Vec<u8>) -> u64 {
         let before = self.batch.bytes().len();
-        let record = self.batch.push_from(tick, body, self.stable);
+        let record = self.batch.push(tick, body, self.stable);
         let bytes = (self.batch.bytes().len() - before) as u64;
         self.stats.records += 1;
         self.stats.bytes += bytes;
@@ -488,8 +488,12 @@ pub fn provide_logs(open: OpenInLog) {
     let _ = IN_LOGS.set(open);
 }
 
+/// How the names of logs begin that are folders of nodes.
+pub const DISKS: &str = "disks/";
+
 /// The disk of a folder that lies in a log.
 pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
+    let name = &format!("{DISKS}{name}");
     let open = IN_LOGS.get().ok_or_else(|| DiskError {
         op: "open",
         name: name.to_owned(),

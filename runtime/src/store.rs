@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -51,6 +52,8 @@ pub enum StoreError {
     Original(PathBuf),
     /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
     Copy(PathBuf),
+    /// Its folder is in a log, and `anabranch member` has put the node at this other address.
+    Elsewhere(SocketAddr),
     /// It last ran under this arbiter, which may have cut it off, and is to run without.
     Unsettled(String),
     /// Rows of a role were on their way from folder to folder.
@@ -103,6 +106,11 @@ impl fmt::Display for StoreError {
                  deployment file. If the node last ran here and was stopped in good order, remove {} to go on from the copy",
                 folder.display(),
                 copy_mark(folder).display()
+            ),
+            StoreError::Elsewhere(address) => write!(
+                f,
+                "the node has moved to {address}, and a start here would take its folder from it\n  help: stop whatever starts it here; if it is \
+                 to run here, `anabranch member move` it first"
             ),
             StoreError::Unsettled(arbiter) => write!(
                 f,
@@ -257,6 +265,39 @@ fn copy_mark(folder: &Path) -> PathBuf {
     folder.with_added_extension("copy")
 }
 
+/// In the [`signpost`] of a node: where it listens.
+const ADDRESS: &str = "address";
+
+/// Works on the small folder, beside a node's own in the logs, that says where the node has moved. Whoever opens a folder in a log takes it from
+/// its owner: so this cannot stand in the node's own, and other nodes would tell of it too late.
+fn signpost<T: Default>(
+    deployment: &Deployment,
+    seat: Seat,
+    work: impl FnOnce(&mut Box<dyn Disk>) -> Result<T, DiskError>,
+) -> Result<T, StoreError> {
+    let Some(logs) = &deployment.storage else { return Ok(T::default()) };
+    let name = format!("{}.{ADDRESS}", deployment.seat_name(seat));
+    let copy = deployment.data_dir.join(format!("{name}-{}", std::process::id()));
+    let disk = storage::open_in_log(logs, &format!("{}/{name}", deployment.name), &copy);
+    let done = disk.and_then(|mut disk| work(&mut disk));
+    // Nothing reads it again.
+    let _ = fs::remove_dir_all(copy);
+    Ok(done?)
+}
+
+/// From now on a node's folder in a log is opened at this address only.
+pub(crate) fn place(deployment: &Deployment, seat: Seat, address: SocketAddr) -> Result<(), StoreError> {
+    signpost(deployment, seat, |disk| write_note(disk, ADDRESS, &address.to_string()))
+}
+
+/// Fails if a node was [`place`]d elsewhere.
+pub(crate) fn check_place(deployment: &Deployment, seat: Seat, here: SocketAddr) -> Result<(), StoreError> {
+    match signpost(deployment, seat, |disk| read_note(disk, ADDRESS))?.and_then(|text| text.parse().ok()) {
+        Some(address) if address != here => Err(StoreError::Elsewhere(address)),
+        _ => Ok(()),
+    }
+}
+
 /// Whose a node's folder is.
 pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Identity {
     Identity {
@@ -297,7 +338,7 @@ pub(crate) fn folder(
                 }
                 File::create(copy_mark(&folder)).and_then(|mark| mark.sync_all()).map_err(data)?;
             }
-            storage::open_in_log(logs, &format!("disks/{}/{node}", deployment.name), &folder)?
+            storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?
         }
     };
     let identity = identity(protocol, deployment, seat);

@@ -6,6 +6,7 @@ use crate::steps::{Entry, Stands};
 use anabranch::Bytes;
 use anabranch::client::{CallError, ConnectError};
 use anabranch::deploy::Deployment;
+use anabranch::storage::DISKS;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +19,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The logs of a deployment.
 #[derive(Clone)]
-pub struct Logs(Client);
+pub struct Logs {
+    client: Client,
+    /// Whether it may change logs that are folders of nodes.
+    of_disks: bool,
+}
 
 /// Why an operation has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +84,20 @@ pub struct Page {
 impl Logs {
     /// Connects to a running deployment of the protocol `log`.
     pub async fn connect(deployment: &Deployment) -> Result<Logs, ConnectError> {
-        Client::connect(deployment).await.map(Logs)
+        Ok(Logs { client: Client::connect(deployment).await?, of_disks: false })
+    }
+
+    pub(crate) fn of_disks(self) -> Logs {
+        Logs { of_disks: true, ..self }
+    }
+
+    fn may_change(&self, log: &str) -> Result<(), LogError> {
+        match log.starts_with(DISKS) && !self.of_disks {
+            true => Err(LogError::NotDone(format!(
+                "logs below `{DISKS}` are folders of nodes, which nobody else may change"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Appends a batch, which will be there as a whole or not at all, and gives its offset. The log exists from then on.
@@ -87,7 +105,8 @@ impl Logs {
     /// `epoch` is the log's, 0 as long as nobody has begun another one. If the leader dies meanwhile, the outcome may be
     /// unknown; a [`Writer`] finds out.
     pub async fn append(&self, log: &str, epoch: u64, records: Vec<Bytes>) -> Result<u64, LogError> {
-        match self.0.append(log.to_string(), epoch, None, records).await {
+        self.may_change(log)?;
+        match self.client.append(log.to_string(), epoch, None, records).await {
             Ok(Some(offset)) => Ok(offset),
             Ok(None) => Err(LogError::Unknown("its leader was replaced".into())),
             Err(CallError::Refused(stands)) => Err(LogError::Sealed(stands)),
@@ -101,7 +120,7 @@ impl Logs {
     ///
     /// Any store answers, so what was acknowledged a moment ago may be missing. [`Logs::writer`] says where a log ends.
     pub async fn read(&self, log: &str, from: u64, wait: bool) -> Result<Page, LogError> {
-        let (first, next, entries) = self.0.read(log.to_string(), from, wait).await?;
+        let (first, next, entries) = self.client.read(log.to_string(), from, wait).await?;
         let batch =
             |(offset, entry): (u64, Entry)| Batch { offset, epoch: entry.epoch, records: entry.records };
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
@@ -112,21 +131,24 @@ impl Logs {
         Tail { logs: self.clone(), log: log.to_string(), next: from, ready: VecDeque::new() }
     }
 
-    /// Drops all below an offset, and gives the first one that is kept. What is not yet at every store is kept for now.
+    /// Drops all below an offset, and gives the first one that is kept, once a majority of the stores knows. What the store that is asked does
+    /// not have yet is kept for now.
     pub async fn trim(&self, log: &str, below: u64) -> Result<u64, LogError> {
-        Ok(self.0.trim(log.to_string(), below).await?)
+        self.may_change(log)?;
+        Ok(self.client.trim(log.to_string(), below).await?)
     }
 
     /// Begins an epoch: writers of earlier ones are fenced when this returns. The new one is the only writer until somebody
     /// else does the same.
     pub async fn writer(&self, log: &str) -> Result<Writer, LogError> {
+        self.may_change(log)?;
         let (mut epoch, mut end) = (1, 0);
         let until = Instant::now() + PATIENCE;
         // The last epoch has no successor.
         let after =
             |epoch: u64, end: u64| epoch.checked_add(1).ok_or(LogError::Sealed(Stands { epoch, end }));
         loop {
-            match self.0.append(log.to_string(), epoch, Some(end), Vec::new()).await {
+            match self.client.append(log.to_string(), epoch, Some(end), Vec::new()).await {
                 Ok(Some(offset)) => {
                     return Ok(Writer { logs: self.clone(), log: log.to_string(), epoch, next: offset + 1 });
                 }
@@ -230,7 +252,8 @@ impl Writer {
         let mut sent = false;
         loop {
             let at = self.next;
-            let asked = self.logs.0.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
+            let asked =
+                self.logs.client.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
             let stands = match asked {
                 Ok(Some(offset)) => {
                     self.next = offset + 1;

@@ -126,7 +126,7 @@ async fn begin(
     log: &str,
     mut copy: Box<dyn Disk>,
 ) -> Result<(Logs, Writer, Born), DiskError> {
-    let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?;
+    let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
     let writer = logs.writer(log).await.map_err(failed)?;
     for old in copy.list()?.iter().filter(|name| *name != "lock") {

@@ -54,6 +54,8 @@ anabranch::protocol! {
     message settle(log: String, newest: u64) to leader;
     message hello(by: store) to store;
     message status(log: String, by: store, upto: u64, floor: u64) to store;
+    message discard(req: Req, log: String, below: u64, by: store) to store;
+    message discarded(req: Req, by: store) to store;
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>) to store;
     message forgot(by: store, life: u64) to store;                  // a disk is lost
@@ -351,8 +353,26 @@ anabranch::protocol! {
         timer forgotten(log: String, have: u64) every 1s..10s jitter 200ms while loose(log, have);
         settle(log, n) @ l <~ forgotten(log, _), newest(log, n), leader(l);
 
+        // A trim is answered when a majority has it on the disk: it must outlive the store that was asked.
         floor(log, below.min(sure[log].unwrap_or(0))) <= trim(_, log, below);
-        reply trim(req, floor[log].unwrap_or(0)) <~ trim(req, log, _);
+        table trims(req: Req => log: String, below: u64);
+        table discards(req: Req, by: store);
+        trims(req, log, floor[log].unwrap_or(0)) <+ trim(req, log, _), !trims(req, ..);
+        timer urge(req: Req) every 300ms..3s while trims(req, ..);
+        discard(req, log, f, me) @ s <~ new trims(req, log, f), store(s);
+        discard(req, log, f, me) @ s <~ urge(req), trims(req, log, f), store(s);
+        on discard(req, log, f, s) {
+            floor(log, f) <= if f > 0;
+            rise(log, f) <= if f > 0;
+            discarded(req, me) @ s <~;
+        }
+        discards(req, s) <= discarded(req, s), trims(req, ..);
+        use module quorum(discards, store, (req), trimmed);
+        on new trimmed(req), trims(req, _, f) {
+            reply trim(req, f) <~;
+            trims(req, ..) <-;
+            discards(req, _) <-;
+        }
         entry(log, o, ..) <- new floor(log, high), old oldest(log, low), for o in low..high;
 
         // Reads: at once, or when there is something.

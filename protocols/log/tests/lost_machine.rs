@@ -4,12 +4,15 @@ use anabranch::core::disk::Disk;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
+use anabranch::members::{Change, ChangeError, Survey};
 use anabranch::storage::FsDisk;
 use anabranch_log::disk::LogDisk;
-use anabranch_log::log;
+use anabranch_log::{LogError, Logs, log};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(30);
 
 anabranch::protocol! {
     /// One node, and not a word about replication.
@@ -129,6 +132,48 @@ fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
         let client = till::Client::connect(cluster.deployment()).await.expect("connect");
         assert_eq!(client.look().await, Ok(50));
         assert_eq!(client.add(5).await, Ok(55));
+    });
+    cluster.stop();
+    logs.stop();
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
+#[test]
+fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
+    anabranch_log::disk::provide();
+    let folder = folder("moved");
+    let logs = logs(&folder);
+    let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.join("data"));
+    deployment.storage = Some(file_of(&logs, &folder));
+    let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
+    let (deployment, vault) = (cluster.deployment().clone(), NodeIndex(1));
+    let old = deployment.addresses().expect("it runs")[1];
+    let move_to = |address| {
+        let moved =
+            || Survey::take(protocol.as_ref(), &deployment).change(vault, Change::Move(address), PATIENCE);
+        // Until the desk has noticed that the vault is gone.
+        while let Err(error) = moved() {
+            assert!(matches!(error, ChangeError::Impossible(_)), "{error}");
+        }
+    };
+    cluster.crash(vault);
+    move_to("127.0.0.9:9".parse().expect("an address"));
+
+    let (name, cache) = (format!("disks/{}/vault.0", deployment.name), FsDisk::open(&folder.join("there")));
+    let mut successor =
+        LogDisk::open(logs.deployment().clone(), &name, cache.unwrap()).expect("logs are there");
+    let refused = cluster.restart(vault).expect_err("it is elsewhere").to_string();
+    assert!(refused.contains("has moved to 127.0.0.9:9"), "{refused}");
+    successor.create("x.tmp").and_then(|()| successor.sync("x.tmp")).expect("the folder is still its own");
+
+    move_to(old);
+    cluster.restart(vault).expect("it has moved back");
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(async {
+        let logs = Logs::connect(logs.deployment()).await.expect("connect");
+        assert!(matches!(logs.trim(&name, 1).await, Err(LogError::NotDone(_))));
+        assert!(matches!(logs.append(&name, 0, vec!["x".into()]).await, Err(LogError::NotDone(_))));
+        assert!(matches!(logs.seal(&name).await, Err(LogError::NotDone(_))));
     });
     cluster.stop();
     logs.stop();

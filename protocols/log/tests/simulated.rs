@@ -159,6 +159,25 @@ fn logs_are_right_under_all_faults() {
     assert!(report.compared > 0);
 }
 
+#[test]
+fn a_store_alone_acknowledges_no_trim() {
+    let shipped = anabranch_log::log::protocol();
+    let tester = tester(shipped).unwrap();
+    let shape = Shape { clients: 12, requests: 120, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload(shipped), 1);
+    let trim = shipped.requests().iter().find(|request| request.name == "trim").expect("a request").tag;
+    plan.clients.iter_mut().for_each(|asks| asks.retain(|ask| ask.tag == trim));
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 500_000);
+    plan.vary.uneven = false;
+    let dead = |node| FaultKind::Crash { node, point: Point::Now, power: false, down_us: 4_000_000 };
+    plan.faults = [3, 4].map(|node| Fault { at_us: 10_000, what: dead(node) }).into();
+    plan.calm_us = 5_000_000;
+    let outcome = tester.run(&plan);
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.calls.iter().any(|call| call.invoked_us < 3_000_000), "some are asked in time");
+    assert!(outcome.calls.iter().all(|call| call.ended_us > 4_000_000));
+}
+
 /// One mistake at a time, since there is one place to note it.
 fn alone() -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
