@@ -21,7 +21,8 @@
 anabranch::protocol! {
     /// Replicated logs by name.
     protocol log;
-    use crate::steps::{Ask, Entry, Stands, admit, answer, gap, is_of, life_of, needed, others, reached_by, repeated};
+    use crate::steps::{Ask, Entry, Stands, admit, answer, gap, is_of, life_of, needed, others, reached_by,
+            repeated};
     use crate::steps::{some, stands};
 
     role leader;
@@ -36,17 +37,20 @@ anabranch::protocol! {
     type Known = (String, Ballot, u64, Since, u64, u64); // a log: promise, epoch, begun, floor, sure
 
     /// No offset: the leader was replaced before it knew. The entry may be there, or not.
-    request append(log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>) -> (offset: Option<u64>) else Stands at leader;
+    request append(log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>)
+        -> (offset: Option<u64>) else Stands at leader;
     /// The entries of `first..next`. Holes and what was trimmed have none.
-    request read(log: String, from: u64, wait: bool) -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store, resend;
+    request read(log: String, from: u64, wait: bool)
+        -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store, resend;
     /// Drops what is below an offset, and says from where on the log is kept.
     request trim(log: String, below: u64) -> (first: u64) at store, resend;
 
     message alive(by: leader, beat: u64, round: u64) to leader;
     message prepare(ballot: Ballot, log: String) to store, once;    // whoever answers twice may have voted in between
-    message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64, lives: Lives)
-        to leader;
-    message old_vote(ballot: Ballot, log: String, by: store, offset: u64, voted: Ballot, value: Value) to leader;
+    message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
+            lives: Lives) to leader;
+    message old_vote(ballot: Ballot, log: String, by: store, offset: u64, voted: Ballot,
+            value: Value) to leader;
     message write(ballot: Ballot, log: String, offset: u64, value: Value, begun: Option<u64>) to store;
     message written(ballot: Ballot, log: String, offset: u64, by: store, lives: Lives) to leader;
     message outbid(log: String, ballot: Ballot) to leader;
@@ -59,7 +63,8 @@ anabranch::protocol! {
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>) to store;
     message forgot(by: store, life: u64) to store;                  // a disk is lost
-    message recalled(life: u64, by: store, logs: Vec<Known>, votes: Vec<(String, u64, Ballot, Value)>) to store;
+    message recalled(life: u64, by: store, logs: Vec<Known>,
+            votes: Vec<(String, u64, Ballot, Value)>) to store;
 
     at leader {
         // Who is in charge: the first that is heard. Two may think so for a moment, which costs time and nothing else.
@@ -119,7 +124,8 @@ anabranch::protocol! {
         lives(s, l) <= written(_, _, _, _, ls), for (s, l) in ls;
 
         // Phase 1: a promise is whole when all the votes that it announced are here.
-        table promises(ballot: Ballot, log: String, by: store => low: u64, epoch: u64, since: Since, votes: u64, life: u64);
+        table promises(ballot: Ballot, log: String, by: store => low: u64, epoch: u64, since: Since,
+                votes: u64, life: u64);
         table past(ballot: Ballot, log: String, by: store, offset: u64 => voted: Ballot, value: Value);
         promises(b, log, s, low, e, since, n, life_of(s, &ls)) <= promise(b, log, s, low, e, since, n, ls),
             running(log, b);
@@ -152,7 +158,8 @@ anabranch::protocol! {
 
         // Appends, in the order of their requests, once all that was found is decided.
         table settled(log: String => ballot: Ballot);
-        settled(log, b) <+ new decided(log, b, n), turn(log, b, _, begun, _, _), if n >= begun, !settled(log, b);
+        settled(log, b) <+ new decided(log, b, n), turn(log, b, _, begun, _, _), if n >= begun,
+            !settled(log, b);
         view serves(log) <= leads(log, b), settled(log, b), first(l), if l == me;
         event take(req: Req, log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);
         on new (waiting(req, log, e, at, rs), serves(log)) {
@@ -162,10 +169,13 @@ anabranch::protocol! {
         event batch(log: String => asks: Vec<Ask>);
         batch(log, collect((req, e, at, rs))) <= take(req, log, e, at, rs);
         event placed(log: String, req: Req, offset: u64, entry: Entry);
-        placed(log, req, o, e) <= batch(log, asks), turn(log, _, _, _, next, epoch), for (req, o, e) in admit(next, epoch, asks);
+        placed(log, req, o, e) <= batch(log, asks), turn(log, _, _, _, next, epoch),
+            for (req, o, e) in admit(next, epoch, asks);
         propose(log, b, o, Some(e), Some(begun)) <= placed(log, _, o, e), turn(log, b, _, begun, _, _);
-        turn(log, b, low, begun, max(o) + 1, max(e.epoch)) <+ placed(log, _, o, e), turn(log, b, low, begun, _, _);
-        refuse append(req, stands(epoch, next)) <~ take(req, log, ..), turn(log, _, _, _, next, epoch), !placed(log, req, _, _);
+        turn(log, b, low, begun, max(o) + 1, max(e.epoch)) <+ placed(log, _, o, e),
+            turn(log, b, low, begun, _, _);
+        refuse append(req, stands(epoch, next)) <~ take(req, log, ..), turn(log, _, _, _, next, epoch),
+            !placed(log, req, _, _);
 
         // A vote beyond the end, of a leader that died: the offset is filled, so that nobody asks about it any more.
         event stray(log => max(o)) <= settle(log, o), serves(log), !batch(log, _);
@@ -178,12 +188,14 @@ anabranch::protocol! {
         table open(log: String, ballot: Ballot, offset: u64 => value: Value, begun: Option<u64>);
         table accepts(log: String, ballot: Ballot, offset: u64, by: store, life: Max<u64>);
         view counts(log, b, o, s) <= accepts(log, b, o, s, life), if lives[s].unwrap_or(0) <= life;
-        timer push(log: String, ballot: Ballot, offset: u64) every 300ms..3s while open(log, ballot, offset, _, _);
+        timer push(log: String, ballot: Ballot, offset: u64) every 300ms..3s
+            while open(log, ballot, offset, _, _);
         on propose(log, b, o, v, begun) {
             open(log, b, o, v, begun) <=;
             write(b, log, o, v, begun) @ s <~ store(s);
         }
-        write(b, log, o, v, begun) @ s <~ push(log, b, o), open(log, b, o, v, begun), store(s), !counts(log, b, o, s);
+        write(b, log, o, v, begun) @ s <~ push(log, b, o), open(log, b, o, v, begun), store(s),
+            !counts(log, b, o, s);
         accepts(log, b, o, s, life_of(s, &ls)) <= written(b, log, o, s, ls), open(log, b, o, _, _);
         view backing(log, b, o => count(s)) <= counts(log, b, o, s);
         view won(log, b, o) <= backing(log, b, o, n), if n >= needed(store.len());
@@ -200,7 +212,8 @@ anabranch::protocol! {
         view decided(log, b, n) <= leads(log, b), least(log, b, n);
         decided(log, b, n) <= leads(log, b), turn(log, b, _, _, n, _), !open(log, b, _, _, _);
         commit(b, log, low, n) @ s <~ new decided(log, b, n), turn(log, b, low, _, _, _), store(s);
-        commit(b, log, low, n) @ s <~ settle(log, _), decided(log, b, n), turn(log, b, low, _, _, _), store(s);
+        commit(b, log, low, n) @ s <~ settle(log, _), decided(log, b, n), turn(log, b, low, _, _, _),
+            store(s);
 
         // Outbid: the next leader answers for what it finds. What it does not find may still be found by a later one.
         view outdone(log, b, o) <= open(log, b, o, _, _), top(log, t), if b < t;
@@ -240,11 +253,12 @@ anabranch::protocol! {
         event begin(ballot: Ballot, log: String, low: u64);
         begin(b, log, low.max(floor[log].unwrap_or(0))) <= prepare(b, log), promised(log, b), !absent(_),
             let low = all_marks[log].map_or(0, |ns| reached_by(store.majority(), &ns));
-        event report(b, log, o, vb, v) <= begin(b, log, low), newest(log, last), for o in low..last + 1, entry(log, o, vb, v);
+        event report(b, log, o, vb, v) <= begin(b, log, low), newest(log, last), for o in low..last + 1,
+            entry(log, o, vb, v);
         event reports(b, log => count(o)) <= report(b, log, o, _, _);
         old_vote(b, log, me, o, vb, v) @ b.1 <~ report(b, log, o, vb, v);
-        promise(b, log, me, low, epochs[log].unwrap_or(0), begun[log].unwrap_or_default(), n, ls) @ b.1 <~ begin(b, log, low),
-            let n = reports[b, log].unwrap_or(0), let ls = losses[0].unwrap_or_default();
+        promise(b, log, me, low, epochs[log].unwrap_or(0), begun[log].unwrap_or_default(), n, ls) @ b.1 <~
+            begin(b, log, low), let n = reports[b, log].unwrap_or(0), let ls = losses[0].unwrap_or_default();
 
         event put(log: String, offset: u64, ballot: Ballot, value: Value);
         on write(b, log, o, v, since), promised(log, b), !absent(_) {
@@ -261,8 +275,9 @@ anabranch::protocol! {
         event look(log) <= commit(_, log, _, _);
         look(log) <+ put(log, _, _, _);
         event found(log: String, from: u64 => offsets: Vec<u64>);
-        found(log, from, collect(o)) <= look(log), known(log, k), let from = sure[log].unwrap_or(0), if from >= k.1,
-            entry(log, from, vb, _), if vb >= k.0, for o in from..k.2, entry(log, o, c, _), if c >= k.0;
+        found(log, from, collect(o)) <= look(log), known(log, k), let from = sure[log].unwrap_or(0),
+            if from >= k.1, entry(log, from, vb, _), if vb >= k.0, for o in from..k.2, entry(log, o, c, _),
+            if c >= k.0;
         event rise(log: String, upto: u64);
         rise(log, gap(from, &os)) <= found(log, from, os);
         sure(log, max(n)) <+ rise(log, n), if n > sure[log].unwrap_or(0);
@@ -290,8 +305,8 @@ anabranch::protocol! {
         event ask(log, have, choose(s)) <= stuck(log, have), marks(log, s, n), if n > have;
         fetch(log, have, me) @ s <~ ask(log, have, s);
         event lent(by: store, log: String => votes: Vec<(u64, Ballot, Value)>);
-        lent(s, log, collect((o, b, v))) <= fetch(log, from, s), sure(log, n), let low = from.max(floor[log].unwrap_or(0)),
-            for o in low..n.min(low + page), entry(log, o, b, v);
+        lent(s, log, collect((o, b, v))) <= fetch(log, from, s), sure(log, n),
+            let low = from.max(floor[log].unwrap_or(0)), for o in low..n.min(low + page), entry(log, o, b, v);
         given(log, me, some(vs)) @ s <~ lent(s, log, vs);
         event got(log: String, offset: u64, ballot: Ballot, value: Value);
         got(log, o, b, v) <= given(log, _, vs), for (o, b, v) in vs;
@@ -322,8 +337,8 @@ anabranch::protocol! {
             let e = epochs[log].unwrap_or(0), let since = begun[log].unwrap_or_default(),
             let f = floor[log].unwrap_or(0), let n = sure[log].unwrap_or(0);
         event votes(to: store => all: Vec<(String, u64, Ballot, Value)>);
-        votes(s, collect((log, o, b, v))) <= asked(s, _), newest(log, last), for o in sure[log].unwrap_or(0)..last + 1,
-            entry(log, o, b, v);
+        votes(s, collect((log, o, b, v))) <= asked(s, _), newest(log, last),
+            for o in sure[log].unwrap_or(0)..last + 1, entry(log, o, b, v);
         recalled(life, me, logs[s].unwrap_or_default(), votes[s].unwrap_or_default()) @ s <~ asked(s, life);
 
         table heard(life: u64, by: store);
@@ -388,16 +403,18 @@ anabranch::protocol! {
         span(req, log, first, first.max(end.min(first.saturating_add(page)))) <= serve(req, log, from),
             let first = from.max(floor[log].unwrap_or(0)), let end = sure[log].unwrap_or(0);
         event shown(req: Req => entries: Vec<(u64, Entry)>);
-        shown(req, collect((o, e))) <= span(req, log, first, next), for o in first..next, entry(log, o, _, Some(e));
+        shown(req, collect((o, e))) <= span(req, log, first, next), for o in first..next,
+            entry(log, o, _, Some(e));
         reply read(req, first, part.0, part.1) <~ span(req, _, first, next),
             let part = answer(next, shown[req].unwrap_or_default());
     }
 
     /// All that may be read is the same everywhere.
-    never disagree(log, o) <= entry(log, o, _, v) at p, sure(log, n) at p, entry(log, o, _, w) at q, sure(log, m) at q,
-        if o < n && o < m && v != w;
+    never disagree(log, o) <= entry(log, o, _, v) at p, sure(log, n) at p, entry(log, o, _, w) at q,
+        sure(log, m) at q, if o < n && o < m && v != w;
     /// What was acknowledged is where the writer was told.
-    never lost(log, o) <= acked(log, o, req, _) at _, entry(log, o, _, v) at p, sure(log, n) at p, if o < n && !is_of(&v, req);
+    never lost(log, o) <= acked(log, o, req, _) at _, entry(log, o, _, v) at p, sure(log, n) at p,
+        if o < n && !is_of(&v, req);
     /// Once a later epoch has written, no earlier one does.
     never fenced(log, a, b) <= acked(log, a, _, e) at _, acked(log, b, _, f) at _, if a < b && e > f;
     /// One request, one entry.
