@@ -4,7 +4,7 @@ const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
 
 /// A piece of the text, and what takes its place.
 const EDITS: &[(&str, &str)] = &[
-    ("role replica;", "role replica; param mistake: u64 = 0; use crate::{Mistake, all_at_once, without_records};"),
+    ("role replica;", "role replica; param mistake: u64 = 0; use crate::{Mistake, all_at_once, damaged};"),
     (
         "latest[b, slot].unwrap_or(Err(None))",
         "latest[b, slot].filter(|_| !Mistake::NoReproposal.is(mistake)).unwrap_or(Err(None))",
@@ -25,7 +25,7 @@ const EDITS: &[(&str, &str)] = &[
         event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Mistake::OutOfOrder.is(mistake);
         kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",
     ),
-    ("whole(&all)", "without_records(whole(&all), mistake)"),
+    ("whole(&all)", "damaged(whole(&all), mistake)"),
     ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, mistake)"),
     (
         "// Whoever reads must",

@@ -1,5 +1,6 @@
 //! The library's MultiPaxos, with mistakes that the parameter `mistake` switches on. `build.rs` plants them.
 
+use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data};
 use anabranch_multi_paxos::{bears, kv, majority, nth_largest, piece, toward, whole};
@@ -21,6 +22,8 @@ pub enum Mistake {
     TwoChangesAtOnce,
     /// A leader says how far a read must be without asking whether he still leads.
     UnconfirmedRead,
+    /// An image lacks one key of the store.
+    NoKeyInImage,
 }
 
 impl Mistake {
@@ -35,14 +38,21 @@ fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, mistake
 }
 
 /// An image of `Sessions` is that of its machine, the time, and a list of records.
-fn without_records(image: Bytes, mistake: u64) -> Bytes {
-    if !Mistake::NoRecordsInImage.is(mistake) {
-        return image;
+fn damaged(image: Bytes, mistake: u64) -> Bytes {
+    let mut input = Reader::new(&image);
+    let (mut machine, time) = <(Bytes, u64)>::decode(&mut input).expect("an image");
+    if Mistake::NoKeyInImage.is(mistake) {
+        let mut store = kv::KvStore::load(&machine).expect("an image of the store");
+        store.apply(0, &kv::Command::Delete("c".into()));
+        machine = store.save();
     }
-    let (machine, time) = <(Bytes, u64)>::decode(&mut Reader::new(&image)).expect("an image");
-    let mut rest = Vec::new();
-    (machine, time, Vec::<u64>::new()).encode(&mut rest);
-    rest.into()
+    let mut out = Vec::new();
+    (machine, time).encode(&mut out);
+    match Mistake::NoRecordsInImage.is(mistake) {
+        true => Vec::<u64>::new().encode(&mut out),
+        false => out.extend_from_slice(input.rest()),
+    }
+    out.into()
 }
 
 include!(concat!(env!("OUT_DIR"), "/rules.rs"));

@@ -134,6 +134,12 @@ fn an_image_without_the_records_of_clients() {
 }
 
 #[test]
+fn an_image_that_lacks_a_key() {
+    // A replica misses so much that it needs an image.
+    noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
+}
+
+#[test]
 fn two_changes_of_members_at_once() {
     // The old majority stays with the old leader, who must have had the change chosen and not heard that it holds.
     noticed(Mistake::TwoChangesAtOnce, |seed| {
