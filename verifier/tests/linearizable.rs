@@ -1,10 +1,10 @@
-//! MultiPaxos as shipped is linearizable and answers every request under all faults, and with a broken state machine it is seen not to be.
+//! MultiPaxos as shipped is linearizable and answers every request under all faults. Broken variants are in `verifier/paxos`.
 //! `SEEDS=1000` tries more.
 
 use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch_core::value::Value;
 use anabranch_verifier::random::Dice;
-use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, must_pass};
+use anabranch_verifier::sim::campaign::{AtEnd, Options, must_pass};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::kv::{Linearizable, Store, commands, commands_and_reads};
 use anabranch_verifier::sim::{
@@ -12,42 +12,6 @@ use anabranch_verifier::sim::{
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// The rules as shipped, over this crate's [`kv`].
-#[path = "../../protocols/multi_paxos/src/lib.rs"]
-#[allow(dead_code, reason = "the store that they are shipped with")]
-mod multi_paxos;
-use multi_paxos::{bears, majority, nth_largest, piece, toward, whole};
-
-/// A store that is right until it is saved and loaded.
-mod kv {
-    use anabranch_core::data::Bytes;
-    use anabranch_core::machine::Machine;
-    pub use anabranch_protocols::kv::{Command, Outcome};
-
-    #[derive(Clone, Debug, Default)]
-    pub struct KvStore(anabranch_protocols::kv::KvStore);
-
-    impl Machine for KvStore {
-        type Command = Command;
-        type Output = Outcome;
-        fn apply(&mut self, slot: u64, command: &Command) -> Outcome {
-            self.0.apply(slot, command)
-        }
-        fn ask(&self, command: &Command) -> Option<Outcome> {
-            self.0.ask(command)
-        }
-        fn save(&self) -> Bytes {
-            // One key is not in the image.
-            let mut others = self.0.clone();
-            others.apply(0, &Command::Delete("c".into()));
-            others.save()
-        }
-        fn load(image: &[u8]) -> Option<KvStore> {
-            anabranch_protocols::kv::KvStore::load(image).map(KvStore)
-        }
-    }
-}
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Few slots are kept, so that laggards need images, which take several pieces.
@@ -73,19 +37,6 @@ fn multi_paxos_is_linearizable_under_all_faults() {
     let report = must_pass(&|| tester(shipped), &workload(shipped), &options);
     println!("{report}");
     assert!(report.compared > 0);
-}
-
-#[test]
-fn an_image_that_lacks_a_key_is_noticed() {
-    let broken = multi_paxos::multi_paxos::protocol();
-    let options = Options { compare: 0, ..options(100) };
-    let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
-    let failure = report.failure.expect("it is noticed");
-    println!("{} events: {failure}", report.events);
-    let (plan, violation) = failure.smallest();
-    assert_eq!(violation.property, "linearizable");
-    assert!(violation.text.contains("of key b\"c\""), "{violation}");
-    assert!(plan.requests() < 80, "{failure}");
 }
 
 /// The longest time for which no client was answered, in milliseconds, while one node is sick from the first half second on: dead,
@@ -299,6 +250,31 @@ fn the_scaled_form_changes_members_among_all_faults() {
     let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
     let options = Options { shape, compare: 0, ..options(seeds) };
     println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
+}
+
+/// One partition of `acceptor.1` stands still, and its arbiter runs. Without `acceptor.2` nothing could be chosen any more.
+#[test]
+fn an_acceptor_is_not_there_without_all_its_partitions() {
+    let tester = scaled(&[1, 3, 3], &[]).unwrap();
+    let (commands, leaving) = (commands(), Value::List([Value::Addr(1, 2)].into()));
+    let generator = move |dice: &mut Dice, number: u32| match number {
+        0 => ("membership".to_string(), vec![leaving.clone(), Value::List([].into()), Value::Bool(false)]),
+        _ => commands(dice, number),
+    };
+    let workload = Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator));
+    let shape = Shape { clients: 1, requests: 2, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload, 1);
+    plan.clients[0].iter_mut().for_each(|ask| ask.think_us = 1_500_000);
+    plan.vary.uneven = false;
+    let long = 20_000_000;
+    plan.faults =
+        vec![Fault { at_us: 1_000_000, what: FaultKind::Slow { node: 3, by_us: long, for_us: long } }];
+    plan.calm_us = plan.faults[0].ends_us();
+    let outcome = tester.run(&plan);
+    assert_eq!(outcome.violation, None);
+    let ends: Vec<_> =
+        outcome.calls.iter().map(|call| (matches!(call.end, End::Ok(_)), call.ended_us < long)).collect();
+    assert_eq!(ends, [(false, true), (true, true)], "the wish is refused, and the command answered");
 }
 
 #[test]

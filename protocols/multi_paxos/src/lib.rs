@@ -148,6 +148,7 @@ anabranch::protocol! {
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
     message remember(ballot: Ballot, round: u64) to acceptor;
     message remembered(ballot: Ballot, round: u64, by: acceptor) to proposer;
+    message probe(ballot: Ballot, floor: u64) to acceptor;
     message adopt(ballot: Ballot, floor: u64) to acceptor;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor;
     message phase2b(ballot: Ballot, slot: u64, by: acceptor) to proposer;
@@ -201,8 +202,12 @@ anabranch::protocol! {
         event reports(b => count(slot)) <= report(b, slot, _, _);
         old_vote(b, me, slot, vb, v) @ b.2 <~ report(b, slot, vb, v);
         phase1b(b, me, low, reports[b].unwrap_or(0)) @ b.2 <~ raised(b), floor(low);
-        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b), if n > 0;
-        remembered(b, 0, me) @ b.2 <~ remember(b, 0), !absent(_); // round 0 asks who could vote
+        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b);
+        // Round 0 says who could vote. A floor concerns all slots: so where votes are partitioned, all partitions must be there for it.
+        on probe(b, low) {
+            floor(low) <=;
+            remembered(b, 0, me) @ b.2 <~ !absent(_);
+        }
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
 
         // Without its disk it promises nothing, and so votes for nothing, until what it may have said is settled.
@@ -425,7 +430,7 @@ anabranch::protocol! {
             ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
-            remember(b, 0) @ x <~ for x in to.1, if to != m;
+            probe(b, low) @ x <~ settled(low), for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
             refuse membership(req,
                     format!("at least {fewest} of each role must count: add another one first")) <~ if few;
@@ -449,7 +454,7 @@ anabranch::protocol! {
         table able(by: acceptor);
         able(a) <= remembered(_, 0, a);
         able(_) <- audit(_);
-        remember(b, 0) @ a <~ audit(b), acceptor(a);
+        probe(b, low) @ a <~ audit(b), settled(low), acceptor(a);
         table amiss(ballot: Ballot, why: String);
         amiss(..) <- audit(_);
         on audit(b), stood(b, ..), members(m) {

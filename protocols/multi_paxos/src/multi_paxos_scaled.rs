@@ -12,9 +12,9 @@
 //!    - durable: `mine` is lost in a crash, so the parts share fate
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot
-//!    - independent: the sequencer has `phase1a`, `remember`, `adopt`, `alive`, `canvass`, `rejoin`, `confirm`,
-//!      `promised`, `floor`, `witnessed`, `lost`, `back`, `alarm`, `recall`, `bid`, `raised`, `absent`,
-//!      `rejoined`, `replaced`, and reads nothing that lies in partitions
+//!    - independent: the sequencer has `phase1a`, `remember`, `probe`, `adopt`, `alive`, `canvass`, `rejoin`,
+//!      `confirm`, `promised`, `floor`, `witnessed`, `lost`, `back`, `alarm`, `recall`, `bid`, `raised`,
+//!      `absent`, `rejoined`, `replaced`, and reads nothing that lies in partitions
 //!    - replicated: partitions read `promised`, `floor`, which only grows, and change nothing of it
 //!    - outputs: on `raised` each partition does what belongs to its rows; nothing of it is durable but
 //!      forgetting
@@ -79,6 +79,7 @@ anabranch::protocol! {
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
     message remember(ballot: Ballot, round: u64) to arbiter;
     message remembered(ballot: Ballot, round: u64, by: acceptor) to proposer;
+    message probe(ballot: Ballot, floor: u64) to arbiter;
     message adopt(ballot: Ballot, floor: u64) to arbiter;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor routed by slot;
     message phase2b(ballot: Ballot, slot: u64, by: acceptor) to proxy routed by slot;
@@ -299,7 +300,7 @@ anabranch::protocol! {
             ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
-            remember(b, 0) @ x <~ for x in to.1, if to != m;
+            probe(b, low) @ x <~ settled(low), for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
             refuse membership(req,
                     format!("at least {fewest} of each role must count: add another one first")) <~ if few;
@@ -323,7 +324,7 @@ anabranch::protocol! {
         table able(by: acceptor);
         able(a) <= remembered(_, 0, a);
         able(_) <- audit(_);
-        remember(b, 0) @ a <~ audit(b), acceptor(a);
+        probe(b, low) @ a <~ audit(b), settled(low), acceptor(a);
 
         table amiss(ballot: Ballot, why: String);
         amiss(..) <- audit(_);
@@ -648,6 +649,7 @@ anabranch::protocol! {
         event phase1a_now(ballot: Ballot);
         event bid(b) <= phase1a_now(b);
 
+        event probe_now(ballot: Ballot, floor: u64);
         event adopt_now(ballot: Ballot, floor: u64);
         bid(b) <= adopt_now(b, _);
         promised(b) <= bid(b), !absent(_);
@@ -666,8 +668,12 @@ anabranch::protocol! {
         table due_1(step_number: u64, kept_0: Ballot, kept_1: u64);
         phase1b(b, me, low, reports_total[step_number, b].unwrap_or(0)) @ b.2 <~ complete(step_number),
             due_1(step_number, b, low);
-        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b), if n > 0;
-        remembered(b, 0, me) @ b.2 <~ remember(b, 0), !absent(_);
+        remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b);
+        on probe_now(b, low) {
+            floor(low) <=;
+            remembered(b, 0, me) @ b.2 <~ !absent(_);
+        }
+
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
@@ -710,6 +716,7 @@ anabranch::protocol! {
         event floor_out(number: u64, slot: u64);
         event floor_sent(number: u64 => size: u64);
         table phase1a_now_waits(ballot: Ballot);
+        table probe_now_waits(ballot: Ballot, floor: u64);
         table adopt_now_waits(ballot: Ballot, floor: u64);
         table rejoin_now_waits(life: Id, ballot: Ballot, upto: u64);
         event raised_seen_out(number: u64, b: Ballot);
@@ -741,6 +748,13 @@ anabranch::protocol! {
         on decide(_), phase1a_now_waits(ballot) {
             phase1a_now(ballot) <=;
             phase1a_now_waits(ballot) <-;
+        }
+
+        probe_now_waits(ballot, floor) <= probe(ballot, floor);
+        call_step(n) <= probe_now_waits(..), no_step(n);
+        on decide(_), probe_now_waits(ballot, floor) {
+            probe_now(ballot, floor) <=;
+            probe_now_waits(ballot, floor) <-;
         }
 
         adopt_now_waits(ballot, floor) <= adopt(ballot, floor);
