@@ -41,6 +41,21 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
         error => CommandError::failure(format!("{}: {error}{note}", deployment.node_name(one))),
     };
+    // A start needs the move, and a move would need a node that runs.
+    if let MemberVerb::Move { address, old_is_gone: true, .. } = &args.verb
+        && deployment.storage.is_some()
+        && survey.is_stopped()
+    {
+        let (name, address) = (&who.node, resolve(address)?);
+        survey.place(node, address).map_err(|error| failed(node, error, ""))?;
+        match who.format {
+            Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
+            Format::Text => println!(
+                "{name} may start at {address}. No node runs to be told: run this again once another one does"
+            ),
+        }
+        return Ok(Exit::Ok);
+    }
     // Nothing is begun unless the rest can follow.
     let mut steps = Vec::new();
     for one in all {

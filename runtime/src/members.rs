@@ -134,7 +134,7 @@ impl<'a> Survey<'a> {
     /// What is the matter with another node that does what this one does, if one raises an alarm or does not answer. Of a deployment
     /// that is stopped nothing is known.
     pub fn sick_fellow(&self, node: NodeIndex) -> Option<String> {
-        if self.answers.values().all(Result::is_err) {
+        if self.is_stopped() {
             return None;
         }
         self.fellows(node).into_iter().find_map(|other| {
@@ -242,6 +242,17 @@ impl<'a> Survey<'a> {
         )))
     }
 
+    /// Lets a node whose folder is in a log start at this address, and no other. No node is told: [`Survey::change`] does both.
+    pub fn place(&self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
+        let seat = self.deployment.layout().seat(node).expect("a node of the layout");
+        store::place(&self.deployment, seat, address).map_err(|error| ChangeError::Unheard(error.to_string()))
+    }
+
+    /// Whether no node answers.
+    pub fn is_stopped(&self) -> bool {
+        self.answers.values().all(Result::is_err)
+    }
+
     /// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
     /// hear of it when they connect to others.
     pub fn change(
@@ -255,10 +266,7 @@ impl<'a> Survey<'a> {
             Change::Add(address) | Change::Move(address) => Some(address),
             Change::Remove => None,
         };
-        if let Some((seat, address)) = self.deployment.layout().seat(node).zip(address) {
-            store::place(&self.deployment, seat, address)
-                .map_err(|error| ChangeError::Unheard(error.to_string()))?;
-        }
+        address.map_or(Ok(()), |address| self.place(node, address))?;
         if self.is_done(node, change) {
             return Ok(self.away(node));
         }

@@ -180,10 +180,14 @@ pub(crate) fn driver(
             None
         }
         Durability::GroupCommit | Durability::Speculative => {
-            store::check_place(deployment, seat, addresses[layout.index(seat).0 as usize]).map_err(failed)?;
+            let is_here = || store::check_place(deployment, seat, addresses[layout.index(seat).0 as usize]);
+            is_here().map_err(failed)?;
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
-            Some(Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?)
+            let store = Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?;
+            // This process may have stood still while the node was moved.
+            is_here().map_err(failed)?;
+            Some(store)
         }
     };
     let incarnation = opened.as_ref().map_or(incarnation, |store| store.incarnation());

@@ -110,7 +110,7 @@ impl fmt::Display for StoreError {
             StoreError::Elsewhere(address) => write!(
                 f,
                 "the node has moved to {address}, and a start here would take its folder from it\n  help: stop whatever starts it here; if it is \
-                 to run here, `anabranch member move` it first"
+                 to run here, `anabranch member move` it first (with `--old-is-gone` if no node runs)"
             ),
             StoreError::Unsettled(arbiter) => write!(
                 f,
@@ -265,6 +265,20 @@ fn copy_mark(folder: &Path) -> PathBuf {
     folder.with_added_extension("copy")
 }
 
+/// A folder is the original or a copy from its beginning.
+fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreError> {
+    match (deployment.storage.is_some(), copy_mark(folder).exists()) {
+        (false, true) => Err(StoreError::Copy(folder.to_owned())),
+        (true, false) if !is_new(&mut storage::open_disk(folder)?)? => {
+            Err(StoreError::Original(folder.to_owned()))
+        }
+        (true, false) => File::create(copy_mark(folder))
+            .and_then(|mark| mark.sync_all())
+            .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error)),
+        _ => Ok(()),
+    }
+}
+
 /// In the [`signpost`] of a node: where it listens.
 const ADDRESS: &str = "address";
 
@@ -287,11 +301,21 @@ fn signpost<T: Default>(
 
 /// From now on a node's folder in a log is opened at this address only.
 pub(crate) fn place(deployment: &Deployment, seat: Seat, address: SocketAddr) -> Result<(), StoreError> {
-    signpost(deployment, seat, |disk| write_note(disk, ADDRESS, &address.to_string()))
+    let write = |disk: &mut _| Ok(write_note(disk, ADDRESS, &address.to_string()).err());
+    // A start that looks at it meanwhile makes the write fail, and a service manager tries one after the other.
+    let mut tries = 0;
+    while let Some(error) = signpost(deployment, seat, write)? {
+        tries += 1;
+        if tries == 20 {
+            return Err(error.into());
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a node was [`place`]d elsewhere.
 pub(crate) fn check_place(deployment: &Deployment, seat: Seat, here: SocketAddr) -> Result<(), StoreError> {
+    check_storage(deployment, &deployment.node_dir(seat))?;
     match signpost(deployment, seat, |disk| read_note(disk, ADDRESS))?.and_then(|text| text.parse().ok()) {
         Some(address) if address != here => Err(StoreError::Elsewhere(address)),
         _ => Ok(()),
@@ -328,18 +352,10 @@ pub(crate) fn folder(
             return Err(StoreError::Resized { role, before, now, list: begun.path });
         }
     }
-    let mut disk = match (&deployment.storage, copy_mark(&folder).exists()) {
-        (None, true) => return Err(StoreError::Copy(folder)),
-        (None, false) => storage::open_disk(&folder)?,
-        (Some(logs), copied) => {
-            if !copied {
-                if !is_new(&mut storage::open_disk(&folder)?)? {
-                    return Err(StoreError::Original(folder));
-                }
-                File::create(copy_mark(&folder)).and_then(|mark| mark.sync_all()).map_err(data)?;
-            }
-            storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?
-        }
+    check_storage(deployment, &folder)?;
+    let mut disk = match &deployment.storage {
+        None => storage::open_disk(&folder)?,
+        Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?,
     };
     let identity = identity(protocol, deployment, seat);
     check_owner(&mut disk, &identity)?;
