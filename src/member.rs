@@ -3,11 +3,11 @@
 use crate::Protocols;
 use crate::args::{Format, Member, MemberVerb};
 use crate::deploy::runtime;
-use crate::deployment::{nodes, running};
+use crate::deployment::{instance_of, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::node::{NodeIndex, Protocol, Seat};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, Survey};
@@ -51,7 +51,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         match who.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
             Format::Text => println!(
-                "{name} may start at {address}. No node runs to be told: run this again once another one does"
+                "{name} may start at {address}. No node runs to be told: write the address into all deployment files, and remove the files `*.directory` from old data folders"
             ),
         }
         return Ok(Exit::Ok);
@@ -65,6 +65,21 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     }
     let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
     if wanted == Change::Remove {
+        // That each part has a fellow is not enough: they may be of different instances.
+        let (layout, own) =
+            (deployment.layout(), deployment.layout().seat(node).expect("a node of the layout"));
+        let instances = 0..layout.roles[usize::from(own.role)].instances;
+        let mut others =
+            instances.filter(|&i| i != own.instance).map(|instance| layout.index(Seat { instance, ..own }));
+        if !others
+            .any(|other| instance_of(protocol, &deployment, other).into_iter().all(|one| survey.runs(one)))
+            && steps.iter().any(|(one, ..)| !survey.is_done(*one, wanted))
+        {
+            return Err(CommandError::usage(format!(
+                "{} stays: no other instance of its role runs with all its parts\n  help: mend what `status` says",
+                who.node
+            )));
+        }
         uncounted = !count(protocol, &deployment, node, false)?;
         if !uncounted {
             note = "\n  note: it does not count any more: run this again, or `member add` to have it count";
@@ -106,17 +121,6 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
     }
     Ok(Exit::Ok)
-}
-
-/// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
-fn instance_of(protocol: &dyn Protocol, deployment: &Deployment, node: NodeIndex) -> Vec<NodeIndex> {
-    let (layout, roles) = (deployment.layout(), protocol.role_infos());
-    let instance = |node| {
-        layout
-            .seat(node)
-            .map(|seat| (roles[usize::from(seat.role)].whole.unwrap_or(seat.role), seat.instance))
-    };
-    (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
 }
 
 /// What there is to say of a node once a change is made, from how things are before.

@@ -252,7 +252,7 @@ fn the_scaled_form_changes_members_among_all_faults() {
     println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
 }
 
-/// One partition of `acceptor.1` stands still, and its arbiter runs. Without `acceptor.2` nothing could be chosen any more.
+/// One partition of `acceptor.1` is cut off, and its arbiter runs. Without `acceptor.2` nothing could be chosen any more.
 #[test]
 fn an_acceptor_is_not_there_without_all_its_partitions() {
     let tester = scaled(&[1, 3, 3], &[]).unwrap();
@@ -267,8 +267,9 @@ fn an_acceptor_is_not_there_without_all_its_partitions() {
     plan.clients[0].iter_mut().for_each(|ask| ask.think_us = 1_500_000);
     plan.vary.uneven = false;
     let long = 20_000_000;
-    plan.faults =
-        vec![Fault { at_us: 1_000_000, what: FaultKind::Slow { node: 3, by_us: long, for_us: long } }];
+    let to = (0..tester.layout.nodes()).filter(|&node| node != 3).collect();
+    let what = FaultKind::Partition { from: vec![3], to, both: true, broken: false, for_us: long };
+    plan.faults = vec![Fault { at_us: 1_000_000, what }];
     plan.calm_us = plan.faults[0].ends_us();
     let outcome = tester.run(&plan);
     assert_eq!(outcome.violation, None);
