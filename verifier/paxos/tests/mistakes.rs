@@ -57,12 +57,14 @@ fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
     tester.run(&plan)
 }
 
-fn noticed(mistake: Mistake, script: Script) {
+/// Gives the property that noticed it, and what it says.
+fn noticed(mistake: Mistake, script: Script) -> (String, String) {
     let caught = (0..60).find_map(|seed| Some((seed, run(mistake, true, script, seed).violation?)));
     let (seed, violation) = caught.unwrap_or_else(|| panic!("{mistake:?} got away"));
     println!("{mistake:?}: `{}` in run {seed}", violation.property);
     assert!(["linearizable", "disagree", "broken"].contains(&violation.property.as_str()), "{violation}");
     assert_eq!(run(mistake, false, script, seed).violation, None, "the same run without the mistake");
+    (violation.property, violation.text)
 }
 
 /// Nothing passes between these and those for so many milliseconds.
@@ -136,7 +138,10 @@ fn an_image_without_the_records_of_clients() {
 #[test]
 fn an_image_that_lacks_a_key() {
     // A replica misses so much that it needs an image.
-    noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
+    let (property, text) =
+        noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
+    assert_eq!(property, "linearizable");
+    assert!(text.contains("of key b\"c\""), "{text}");
 }
 
 #[test]
