@@ -18,9 +18,9 @@ const EDITS: &[(&str, &str)] = &[
     ),
     ("won, enough = b.3)", "won, enough = if Mistake::QuorumOfOne.is(mistake) { 1 } else { b.3 })"),
     (
-        "Err(_) => None }) <=;
+        "if slot - n < at_once.max(1);
         }",
-        "Err(_) => None }) <= if !Mistake::OutOfOrder.is(mistake);
+        "if slot - n < at_once.max(1), if !Mistake::OutOfOrder.is(mistake);
         }
         event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Mistake::OutOfOrder.is(mistake);
         kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",

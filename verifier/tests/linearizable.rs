@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
-    // Few slots are kept, so that laggards need images, which take several pieces.
-    let few = [("keep", 6), ("piece_bytes", 200)].map(|(name, n)| (name.to_string(), Value::Int(n))).into();
+    // Few slots are kept, so that laggards need images, which take several pieces. Few are executed at once.
+    let few = [("keep", 6), ("piece_bytes", 200), ("at_once", 2)];
+    let few = few.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
     let tester = Tester::new(protocol, Layout::of(&[3, 3, 3]), few)?;
     Ok(tester.with_check(Linearizable::maker(Store)))
 }
@@ -104,6 +105,40 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
     };
     assert!(sent("canvass") > 0, "one misses the leader");
     assert_eq!(sent("phase1a"), 0, "and does not stand");
+}
+
+/// All that was chosen in half a second reaches it at once.
+#[test]
+fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
+    use anabranch_verifier::trace::What;
+    let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
+    let params = [("at_once".to_string(), Value::Int(2))].into();
+    let tester = Tester::new(shipped, Layout::of(&[1, 1, 3]), params).unwrap();
+    let workload = Workload::of(shipped, tester.layout.clone(), commands());
+    let shape = Shape { clients: 8, requests: 24, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload, 1);
+    plan.vary.uneven = false;
+    let what = FaultKind::Partition {
+        from: vec![0, 3, 4],
+        to: vec![2],
+        both: true,
+        broken: false,
+        for_us: 2_000_000,
+    };
+    (plan.faults, plan.calm_us) = (vec![Fault { at_us: 0, what }], 2_500_000);
+    let (outcome, trace) = tester.replay(&plan);
+    assert_eq!(outcome.violation, None);
+    let (mut came, mut done) = (Vec::new(), Vec::new());
+    for step in &trace.steps {
+        if let What::Tick(tick) = &step.what
+            && tick.node == 2
+        {
+            came.push(tick.inputs.iter().filter(|fact| fact.relation == "chosen").count());
+            done.push(tick.derived.iter().filter(|derived| derived.fact.relation == "kv.done").count());
+        }
+    }
+    assert!(came.iter().max() > Some(&2) && done.iter().sum::<usize>() >= 24, "{came:?} {done:?}");
+    assert_eq!(done.iter().max(), Some(&2));
 }
 
 /// Of acceptors, or no replica. The other proposer still hears the leader, and reaches all.

@@ -193,7 +193,8 @@ fn multi_paxos() {
 #[test]
 fn multi_paxos_as_a_whole() {
     let protocol = multi_paxos::multi_paxos::protocol();
-    let params = [("keep", 4), ("piece_bytes", 10)].map(|(name, n)| (name.to_string(), Value::Int(n)));
+    let params =
+        [("keep", 4), ("piece_bytes", 10), ("at_once", 2)].map(|(name, n)| (name.to_string(), Value::Int(n)));
     let tester = Tester::new(protocol, Layout::of(&[2, 3, 3]), params.into()).expect("its own text");
     let workload = Workload::random(tester.protocol, tester.layout.clone());
     let shape = Shape { clients: 4, requests: 40, faults: Faults::all(), ..Shape::default() };

@@ -34,6 +34,9 @@ use std::path::Path;
 /// gigabyte. Whoever is further behind gets an image.
 const KEPT: i128 = 100_000;
 
+/// Batches that a replica executes in one tick. Each may have 64 MiB of replies.
+const AT_ONCE: i128 = 4;
+
 /// So many proposers, acceptors and replicas each, on this machine, with a name of their own, and room for `spare` more of each that join later.
 /// Without a folder they keep nothing: none of them may start again then, since an acceptor that forgets what it accepted loses what was
 /// acknowledged.
@@ -47,6 +50,7 @@ pub fn deployment(
     let first = Value::Int(nodes.into());
     let mut deployment = Deployment::local(protocol, &[nodes + spare; 3])
         .with_param("keep", Value::Int(KEPT))
+        .with_param("at_once", Value::Int(AT_ONCE))
         .with_param("acceptors", first.clone())
         .with_param("replicas", first);
     deployment.name = name.to_string();

@@ -132,6 +132,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;                       // slots a replica keeps for laggards
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
+    param at_once: u64 = 1024;                      // slots that a replica executes in one tick
     param piece_bytes: u64 = 2_000_000;             // an image is sent in pieces of this length
     param acceptors: u64 = u64::MAX;                // how many of the seats are members at the beginning
     param replicas: u64 = u64::MAX;
@@ -310,7 +311,7 @@ anabranch::protocol! {
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+        alarm(String::from("nobody leads whom it hears, and no majority of acceptors is within its reach and has its promises")) <=
             leaderless(_);
         view leaderless(b) <= doubts(b), !leading(b);
         leaderless(beat.0) <= unled(beat), follows(beat);
@@ -374,7 +375,7 @@ anabranch::protocol! {
         stalled(low) <+ stalls(_, low);
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
         stalled(_) <- lasts(_);
-        alarm(String::from("commands wait, and no majority of replicas executes them: too few acceptors or replicas are within reach, or the replicas have older folders than the acceptors")) <=
+        alarm(String::from("commands wait, and no majority of replicas executes them: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
@@ -459,10 +460,10 @@ anabranch::protocol! {
         amiss(..) <- audit(_);
         on audit(b), stood(b, ..), members(m) {
             amiss(b,
-                    format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
+                    format!("acceptor.{} counts, and does not vote: start it, mend its link to this node, or `member remove` it",
                     a.index())) <+ for a in m.1, !able(a);
             amiss(b,
-                    format!("replica.{} counts, and does not report: start it, or `member remove` it",
+                    format!("replica.{} counts, and does not report: start it, mend its link to this node, or `member remove` it",
                     r.index())) <+ for r in m.2, !paced(r);
             amiss(b,
                     format!("acceptor.{} runs, and does not count: `member add` or `remove` it",
@@ -522,8 +523,11 @@ anabranch::protocol! {
         on chosen(slot, v), old kv.next(n), if slot >= n {
             log(slot, v) <=;
             changes(slot, to) <= let Err(Some(to)) = v;
-            kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <=;
+            kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <= if slot - n < at_once.max(1);
         }
+        // A tick has all its outcomes in memory, and hears nobody. So slots that came too early come again in their turn.
+        chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)), log(later, v);
+        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         view weight(bytes: u64);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);

@@ -62,6 +62,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;
     param keep_bytes: u64 = 64_000_000;
     param window: u64 = 100_000;
+    param at_once: u64 = 1024;
     param piece_bytes: u64 = 2_000_000;
     param acceptors: u64 = u64::MAX;
     param replicas: u64 = u64::MAX;
@@ -200,7 +201,7 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
-        alarm(String::from("nobody leads: no majority of acceptors is within reach and has its promises")) <=
+        alarm(String::from("nobody leads whom it hears, and no majority of acceptors is within its reach and has its promises")) <=
             leaderless(_);
         view leaderless(b) <= doubts(b), !leading(b);
         leaderless(beat.0) <= unled(beat), follows(beat);
@@ -243,7 +244,7 @@ anabranch::protocol! {
 
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
         stalled(_) <- lasts(_);
-        alarm(String::from("commands wait, and no majority of replicas executes them: too few acceptors or replicas are within reach, or the replicas have older folders than the acceptors")) <=
+        alarm(String::from("commands wait, and no majority of replicas executes them: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
         event taken(req, c) <= submit(req, c), serving(_);
@@ -330,10 +331,10 @@ anabranch::protocol! {
         amiss(..) <- audit(_);
         on audit(b), stood(b, ..), members(m) {
             amiss(b,
-                    format!("acceptor.{} counts, and does not vote: start it, or `member remove` it",
+                    format!("acceptor.{} counts, and does not vote: start it, mend its link to this node, or `member remove` it",
                     a.index())) <+ for a in m.1, !able(a);
             amiss(b,
-                    format!("replica.{} counts, and does not report: start it, or `member remove` it",
+                    format!("replica.{} counts, and does not report: start it, mend its link to this node, or `member remove` it",
                     r.index())) <+ for r in m.2, !paced(r);
             amiss(b,
                     format!("acceptor.{} runs, and does not count: `member add` or `remove` it",
@@ -445,52 +446,55 @@ anabranch::protocol! {
         on chosen(slot, v), old kv.next(n), if slot >= n {
             log(slot, v) <=;
             changes(slot, to) <= let Err(Some(to)) = v;
-            kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <=;
+            kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <= if slot - n < at_once.max(1);
         }
 
-        log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
+        chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
+            log(later, v);
 
         timer gossip every 100ms;
         view weight(bytes: u64);
+        durable var latest(members: Max<Members>);
+        event changed(of: u64 => to: Members);
+        durable table lost(life: Id);
+        timer recall(life: Id) every 100ms..1s while lost(life);
+        view alarm(why: String);
+        table others(by: replica, upto: Max<u64>);
+        var past(older: u64, old: u64, last: u64) = (0, 0, 0);
+        table late(by: replica);
+        timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
+        table images(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
+        event give(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
+        timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
+        var coming(of: Image, have: u64) = (Image::default(), 0);
+        table pieces(at: u64 => bytes: Bytes);
+        timer broken(have: u64) after 5s while comes(have);
+        event jump(upto: u64);
+        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+        log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);
         view oldest(min(slot)) <= log(slot, _);
         view heavy(low, n) <= weight(bytes), if bytes > keep_bytes, oldest(low), kv.next(n), if low < n;
         log(slot, _) <- new heavy(low, n), for slot in low..low + 1 + (n - low) / 16;
-
-        durable var latest(members: Max<Members>);
         latest(m) <= gossip(), old members(m);
         view members(if !m.1.is_empty() { m } else { (0,
                 (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect()) }) <= latest(m);
-
-        event changed(of: u64 => to: Members);
         changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to), let (of, a, r) = to,
             old members(m), if of >= m.0;
         changes(slot, _) <- kv.done(slot, None);
         latest(m) <= changed(_, m);
-
-        durable table lost(life: Id);
         event told(n) <= gossip(), kv.next(n), !lost(_);
         progress(me, n) @ r <~ told(n), replica(r), if r != me;
         pace(me, n, m) @ p <~ told(n), members(m), proposer(p);
         lost(unique()) <= replaced();
-
-        timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         lost(life) <- resume(life, high), kv.next(n), if n >= high;
-
-        view alarm(why: String);
         alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
-
-        table others(by: replica, upto: Max<u64>);
         others(r, n) <= progress(r, n);
-
-        var past(older: u64, old: u64, last: u64) = (0, 0, 0);
         past(b, c, n) <+ gossip(), past(_, b, c), kv.next(n);
         event lags(r) <= gossip(), past(n, ..), replica(r), if r != me && others[r].unwrap_or(0) < n;
-
-        table late(by: replica);
         late(r) <= lags(r);
         late(r) <- gossip(), late(r), !lags(r);
         view answers(r) <= replica(r), if r == me;
@@ -503,8 +507,6 @@ anabranch::protocol! {
         view behind(here) <= kv.next(here), others(_, n), if n > here;
         view newest(max(slot)) <= log(slot, _);
         behind(here) <= kv.next(here), newest(s), if s > here;
-
-        timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
         relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
@@ -514,9 +516,6 @@ anabranch::protocol! {
         }
 
         event wants(r, n => min(at)) <= go_on(r, n, at);
-
-        table images(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
-        event give(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
         give(r, n, state, m, 0) <= kv.saved(r, n, state), members(m);
         give(r, n, state, m, at) <= wants(r, n, at), old images(r, n, state, m, _), !kv.saved(r, ..);
         on give(r, n, state, m, at) {
@@ -524,20 +523,12 @@ anabranch::protocol! {
             part((me, n, state.len() as u64), at, piece(&state, at, piece_bytes), m) @ r <~;
         }
 
-        timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
         images(r, ..) <- unwanted(r, _);
-
-        var coming(of: Image, have: u64) = (Image::default(), 0);
         view comes(have) <= coming(of, have), kv.next(here), if have < of.2 && of.1 > here;
-
-        table pieces(at: u64 => bytes: Bytes);
-        timer broken(have: u64) after 5s while comes(have);
         coming(Image::default(), 0) <+ broken(_), !taken(_);
         event fits(of, at, bytes, m) <= part(of, at, bytes, m), old coming(now, have), kv.next(here),
             if of.1 > here && (at == 0 || now == of && at == have);
         event taken(max((of, at, bytes, m))) <= fits(of, at, bytes, m);
-
-        event jump(upto: u64);
         on taken(p), let end = p.1 + p.2.len() as u64 {
             pieces(at, _) <- pieces(at, _), if p.1 == 0;
             pieces(p.1, p.2) <+;
