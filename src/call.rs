@@ -5,7 +5,7 @@ use crate::args::{Call, Format};
 use crate::deploy::runtime;
 use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::client::{CallError, Client};
+use anabranch::client::{CallError, Client, ConnectError};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{Protocol, RequestInfo};
 use anabranch::core::value::Value;
@@ -44,10 +44,12 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let outcome = runtime.block_on(async {
         // A client gives nodes that are silent a second, and then goes on without them.
         let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
-        let Ok(client) = tokio::time::timeout(patience, Client::connect(protocol, &deployment)).await else {
-            return Ok(Err(CallError::NotSent("no node that takes it could be reached in time".into())));
+        let client = match Client::connect_within(protocol, &deployment, patience).await {
+            Err(error @ ConnectError::Unreachable { .. }) => {
+                return Ok(Err(CallError::NotSent(error.to_string())));
+            }
+            client => client.map_err(|e| CommandError::failure(e.to_string()))?,
         };
-        let client = client.map_err(|e| CommandError::failure(e.to_string()))?;
         if args.trace {
             eprintln!("traced: anabranch trace {} {:016x}", args.deployment.display(), client.session());
         }

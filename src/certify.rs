@@ -76,7 +76,8 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     let mut params = CertificateParams::default();
     // A name of its own, by which certificates of others are known at once.
     let id: String = key.public_key_raw()[1..9].iter().map(|byte| format!("{byte:02x}")).collect();
-    params.distinguished_name = name(&format!("anabranch authority {id}"));
+    let own = format!("anabranch authority {id}");
+    params.distinguished_name = name(&own);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     valid_for(&mut params, AUTHORITY_DAYS);
@@ -85,11 +86,17 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     }
     // While the authority changes, there are two in it.
     let mut trusted = CertificateDer::pem_file_iter(&shown).map_err(|e| failed(&shown, &e))?.flatten();
-    let public = key.public_key_raw();
-    if !trusted.any(|certificate| certificate.windows(public.len()).any(|bytes| bytes == public)) {
+    let has = |certificate: &[u8], part: &[u8]| certificate.windows(part.len()).any(|bytes| bytes == part);
+    let Some(certificate) = trusted.find(|certificate| has(certificate, key.public_key_raw())) else {
         return Err(CommandError::usage(format!(
             "{} is not the key of {}: nobody would accept what it signs\n  help: bring the right one; nothing was changed",
             secret.display(),
+            shown.display()
+        )));
+    };
+    if !has(&certificate, own.as_bytes()) {
+        return Err(CommandError::usage(format!(
+            "{} was not made by `anabranch certify`, which signs for no other authority\n  help: issue the certificates with the tool that made it",
             shown.display()
         )));
     }

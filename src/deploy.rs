@@ -12,7 +12,9 @@ use anabranch::logs::{self, Stream};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
-use std::sync::mpsc::channel;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -46,65 +48,16 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         )));
     }
     let (protocol, options) = (shared(protocol), this_program("node", args.log)?);
-    let (file, report, nodes) = match chosen.first() {
-        Some(&first) => (
-            Running::of_some(&args.deployment, &deployment.node_name(first)),
-            Report::new(args.format, &deployment, &chosen),
-            Supervised::some(protocol, deployment, options, &chosen),
-        ),
-        None => (
-            args.deployment.clone(),
-            Report::new(args.format, &deployment, &deployment.present_nodes()),
-            Supervised::new(protocol, deployment, options),
-        ),
+    let report = Report::new(args.format, &args.deployment, &deployment, &chosen);
+    let nodes = match chosen.is_empty() {
+        false => Supervised::some(protocol, deployment, options, &chosen),
+        true => Supervised::new(protocol, deployment, options),
     };
     let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
-    // Tools learn from this launcher where all nodes are, and why some are down.
-    // A thread writes it, one at a time: a disk that hangs under the file must not keep nodes from being started again.
-    let (mut written, mut writing) = (Running::default(), None);
-    let ended = keep(nodes, report, &mut |report, deployment| {
-        let Some(addresses) = deployment.addresses() else { return };
-        let running = Running { addresses, ..report.running.clone() };
-        // Nobody can call nodes before their addresses are there.
-        let mut patience = Duration::ZERO;
-        if running != written && writing.is_none() {
-            if running.addresses != written.addresses {
-                patience = GRACE;
-            }
-            written = running.clone();
-            let ((done, outcome), file) = (channel(), file.clone());
-            writing = std::thread::Builder::new()
-                .spawn(move || done.send(running.write(&file)))
-                .ok()
-                .map(|_| outcome);
-        }
-        let Some(Ok(outcome)) = writing.as_ref().map(|outcome| outcome.recv_timeout(patience)) else {
-            return;
-        };
-        writing = None;
-        if let Err(error) = outcome {
-            let file = Running::path(&file);
-            report.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
-                format!(
-                    "{} cannot be written: {error}; `call` and `status` read addresses there",
-                    file.display()
-                )
-            });
-        }
-    });
-    let _ = writing.map(|outcome| outcome.recv_timeout(GRACE));
-    Running::remove(&file);
-    ended
+    keep_all(vec![(nodes, report)], &mut |_| {})
 }
 
-/// Keeps nodes running until SIGINT or SIGTERM. `look` sees the deployment several times a second.
-fn keep(nodes: Supervised, report: Report, look: &mut dyn FnMut(&Report, &Deployment)) -> Result {
-    keep_all(vec![(nodes, report)], &mut |all| {
-        all.iter().for_each(|(nodes, report)| look(report, nodes.deployment()));
-    })
-}
-
-/// The same for several, of which some may come and go.
+/// Keeps nodes running until SIGINT or SIGTERM. `look` sees them several times a second, and may let some come and go.
 pub(crate) fn keep_all(
     mut all: Vec<(Supervised, Report)>,
     look: &mut dyn FnMut(&mut Vec<(Supervised, Report)>),
@@ -115,8 +68,11 @@ pub(crate) fn keep_all(
             nodes.watch(turn, &mut |event| report.event(event));
         }
         look(&mut all);
-        // Not before `look` has written where they are: whoever waits for this line calls them at once.
-        all.iter_mut().for_each(|(_, report)| report.all_ready());
+        for (nodes, report) in &mut all {
+            report.publish(nodes.deployment());
+            // Not before it is written where they are: whoever waits for this line calls them at once.
+            report.all_ready();
+        }
     })?;
     let mut unclean = Vec::new();
     // All at once, so that each still finds the others while it drains.
@@ -178,6 +134,12 @@ pub(crate) struct Report {
     format: Format,
     /// With everything but the addresses.
     running: Running,
+    /// The deployment file, and what the running file is named after.
+    file: PathBuf,
+    stem: PathBuf,
+    /// What was written there last, and how that ends.
+    written: Running,
+    writing: Option<Receiver<io::Result<()>>>,
     /// The nodes that it starts and that were never ready yet; nothing once it is said that all are.
     awaited: Option<BTreeSet<String>>,
     /// The deployment with its nodes' names.
@@ -191,11 +153,20 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(format: Format, deployment: &Deployment, nodes: &[NodeIndex]) -> Report {
+    /// For these nodes of the deployment in a file; for all, if there are none.
+    pub(crate) fn new(format: Format, file: &Path, deployment: &Deployment, nodes: &[NodeIndex]) -> Report {
+        let (nodes, stem) = match nodes {
+            [] => (deployment.present_nodes(), file.to_path_buf()),
+            [first, ..] => (nodes.to_vec(), Running::of_some(file, &deployment.node_name(*first))),
+        };
         let nodes = nodes.iter().map(|&node| deployment.node_name(node));
         Report {
             format,
             running: Running { launcher_pid: std::process::id(), ..Running::default() },
+            file: file.to_path_buf(),
+            stem,
+            written: Running::default(),
+            writing: None,
             awaited: Some(nodes.collect()),
             deployment: deployment.clone(),
             among_others: false,
@@ -206,8 +177,42 @@ impl Report {
 
     /// Has nothing said of all nodes.
     #[cfg(feature = "protocols")]
-    pub(crate) fn of_some(self) -> Report {
-        Report { of_some: true, ..self }
+    pub(crate) fn of_some(mut self) -> Report {
+        self.of_some = true;
+        self
+    }
+
+    /// Tells tools where all nodes are, and why some are down. A thread writes that, one at a time: a disk that hangs under the file must not
+    /// keep nodes from being started again.
+    fn publish(&mut self, deployment: &Deployment) {
+        let Some(addresses) = deployment.addresses() else { return };
+        let running = Running { addresses, ..self.running.clone() };
+        let mut patience = Duration::ZERO;
+        if running != self.written && self.writing.is_none() {
+            // Nobody can call nodes before their addresses are there.
+            if running.addresses != self.written.addresses {
+                patience = GRACE;
+            }
+            self.written = running.clone();
+            let ((done, outcome), file, stem) = (channel(), self.file.clone(), self.stem.clone());
+            // Not beneath a volume that has gone with the file.
+            let write = move || done.send(if file.exists() { running.write(&stem) } else { Ok(()) });
+            let thread = std::thread::Builder::new().spawn(write);
+            self.writing = thread.ok().map(|_| outcome);
+        }
+        let Some(Ok(outcome)) = self.writing.as_ref().map(|outcome| outcome.recv_timeout(patience)) else {
+            return;
+        };
+        self.writing = None;
+        if let Err(error) = outcome {
+            let file = Running::path(&self.stem);
+            self.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
+                format!(
+                    "{} cannot be written: {error}; `call` and `status` read addresses there",
+                    file.display()
+                )
+            });
+        }
     }
 
     fn say_of_all(&self, event: &str) {
@@ -227,8 +232,9 @@ impl Report {
 
     /// Has each line say which deployment it is about.
     #[cfg(feature = "protocols")]
-    pub(crate) fn among_others(self) -> Report {
-        Report { among_others: true, ..self }
+    pub(crate) fn among_others(mut self) -> Report {
+        self.among_others = true;
+        self
     }
 
     fn event(&mut self, event: Event) {
@@ -278,6 +284,16 @@ impl Report {
         match self.format {
             Format::Json => logs::print(Stream::Out, format!("{value}\n")),
             Format::Text => logs::print(Stream::Error, format!("{of}{}\n", text())),
+        }
+    }
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        let _ = self.writing.take().map(|outcome| outcome.recv_timeout(GRACE));
+        // It may be another launcher's, if this one never came so far.
+        if self.written != Running::default() {
+            Running::remove(&self.stem);
         }
     }
 }

@@ -92,14 +92,3 @@ pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeInde
         },
     }
 }
-
-/// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
-pub fn instance_of(protocol: &dyn Protocol, deployment: &Deployment, node: NodeIndex) -> Vec<NodeIndex> {
-    let (layout, roles) = (deployment.layout(), protocol.role_infos());
-    let instance = |node| {
-        layout
-            .seat(node)
-            .map(|seat| (roles[usize::from(seat.role)].whole.unwrap_or(seat.role), seat.instance))
-    };
-    (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
-}

@@ -15,6 +15,7 @@ use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
 use clap::{Args, FromArgMatches};
 use serde_json::json;
+use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpListener};
@@ -48,6 +49,12 @@ pub fn run(args: &Kv) -> Result {
         for file in &args.deployment {
             let (protocol, deployment) = running(file, &protocols)?;
             (edge.protocol, edge.durable) = (protocol, deployment.durability != Durability::Off);
+            if deployment.limits.frame_bytes < edge::FRAME_BYTES {
+                let (file, least) = (file.display(), edge::FRAME_BYTES);
+                return Err(CommandError::usage(format!(
+                    "{file}: batches of commands need `frame_bytes` of {least} at least"
+                )));
+            }
             groups.push(deployment);
         }
         if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
@@ -75,6 +82,7 @@ pub fn run(args: &Kv) -> Result {
         }
         return Ok(Exit::Ok);
     };
+    let _held = hold(dir)?;
     let args = &claim(dir, args)?;
     let mut groups = deployments(args);
     // New ports are held until all are chosen, so that none is chosen twice.
@@ -111,28 +119,33 @@ struct Crew<'a> {
 }
 
 impl Crew<'_> {
-    /// Starts nodes that are there and do not run, and ends those that have left: `anabranch member` says so to the others, and they note it in
+    /// Starts nodes that are there and do not run, and ends those that have left or moved: `anabranch member` says so to the others, and they note it in
     /// the folder.
     fn muster(&mut self, all: &mut Vec<(Supervised, Report)>) -> Result<()> {
         let protocol = anabranch_kv::protocol(self.args.scaled);
-        for (number, group) in self.groups.iter().enumerate() {
+        for (number, group) in self.groups.iter_mut().enumerate() {
             let (layout, infos) = (group.layout(), protocol.role_infos());
             let known = group.directory().map_err(|error| CommandError::failure(error.to_string()))?;
+            let before = group.addresses().unwrap_or_default();
+            group.follow(&known);
+            let has_moved =
+                |node: &NodeIndex| known.address(node.0).is_some_and(|at| at != before[node.0 as usize]);
             for node in (0..layout.nodes()).map(NodeIndex) {
                 let together = fate_of(&infos, &layout, node);
                 let place = self.who.iter().position(|who| *who == (number, node));
                 match (place, known.is_absent(node.0)) {
                     _ if together[0] != node => {}
                     (None, false) => {
-                        let report = Report::new(self.args.format, group, &together).of_some();
-                        let report = if self.groups.len() == 1 { report } else { report.among_others() };
+                        let file = group.data_dir.join(DEPLOYMENT);
+                        let report = Report::new(self.args.format, &file, group, &together).of_some();
+                        let report = if self.args.shards == 1 { report } else { report.among_others() };
                         let program = this_program("kv", self.args.log)?;
                         let nodes = Supervised::some(shared(protocol), group.clone(), program, &together)
                             .map_err(|error| CommandError::usage(error.to_string()))?;
                         all.push((nodes, report));
                         self.who.push((number, node));
                     }
-                    (Some(place), true) => {
+                    (Some(place), absent) if absent || together.iter().any(has_moved) => {
                         self.who.remove(place);
                         all.remove(place).0.stop(Duration::from_secs(1));
                     }
@@ -209,6 +222,10 @@ fn keep_file(
 
 /// Writes a file of a folder, which is there then: all of it, or what was there before.
 fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
+    // A full disk must not keep the store from starting.
+    if std::fs::read_to_string(file).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
     let new = file.with_extension("new");
     std::fs::create_dir_all(folder)?;
     std::fs::write(&new, text)?;
@@ -272,6 +289,19 @@ fn listen(port: u16) -> Result<TcpListener> {
     })
 }
 
+/// Keeps others from the folder for as long as the file is open.
+fn hold(dir: &Path) -> Result<File> {
+    let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
+    let held = held.map_err(|error| CommandError::failure(format!("{}: {error}", dir.display())))?;
+    match held.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(CommandError::failure(format!(
+            "another `anabranch kv` runs the store in {0} already\n  help: for a further port, say `--deployment {0}/{DEPLOYMENT}` in place of --dir",
+            dir.display()
+        ))),
+        _ => Ok(held),
+    }
+}
+
 /// In a store's folder, the options that it was begun with.
 const CLUSTER: &str = "cluster";
 
@@ -280,7 +310,12 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let file = dir.join(CLUSTER);
     let failed = |why: String| CommandError::failure(format!("{}: {why}", file.display()));
     let options = match std::fs::read_to_string(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let has_run = [dir.to_path_buf(), dir.join("0")].iter().any(|dir| dir.join(DEPLOYMENT).exists());
+            let help =
+                "write the options into it that the store was begun with, such as `--nodes 3 --spare 0`";
+            return if has_run { Err(failed(format!("{error}\n  help: {help}"))) } else { Ok(None) };
+        }
         options => options.map_err(|error| failed(error.to_string()))?,
     };
     let command = Kv::augment_args(clap::Command::new("kv").no_binary_name(true));

@@ -3,11 +3,11 @@
 use crate::Protocols;
 use crate::args::{Format, Member, MemberVerb};
 use crate::deploy::runtime;
-use crate::deployment::{instance_of, nodes, running};
+use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{NodeIndex, Protocol, Seat};
+use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, Survey};
@@ -35,7 +35,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     };
     let all = match args.verb {
         MemberVerb::Move { .. } => vec![node],
-        _ => instance_of(protocol, &deployment, node),
+        _ => survey.instance(node),
     };
     let failed = |one: NodeIndex, error, note: &str| match error {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
@@ -47,11 +47,11 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         && survey.is_stopped()
     {
         let (name, address) = (&who.node, resolve(address)?);
-        survey.place(node, address).map_err(|error| failed(node, error, ""))?;
+        survey.move_untold(node, address).map_err(|error| failed(node, error, ""))?;
         match who.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
             Format::Text => println!(
-                "{name} may start at {address}. No node runs to be told: write the address into all deployment files, and remove the files `*.directory` from old data folders"
+                "{name} may start at {address}, and tells the others then: write the address into all deployment files"
             ),
         }
         return Ok(Exit::Ok);
@@ -65,21 +65,6 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     }
     let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
     if wanted == Change::Remove {
-        // That each part has a fellow is not enough: they may be of different instances.
-        let (layout, own) =
-            (deployment.layout(), deployment.layout().seat(node).expect("a node of the layout"));
-        let instances = 0..layout.roles[usize::from(own.role)].instances;
-        let mut others =
-            instances.filter(|&i| i != own.instance).map(|instance| layout.index(Seat { instance, ..own }));
-        if !others
-            .any(|other| instance_of(protocol, &deployment, other).into_iter().all(|one| survey.runs(one)))
-            && steps.iter().any(|(one, ..)| !survey.is_done(*one, wanted))
-        {
-            return Err(CommandError::usage(format!(
-                "{} stays: no other instance of its role runs with all its parts\n  help: mend what `status` says",
-                who.node
-            )));
-        }
         uncounted = !count(protocol, &deployment, node, false)?;
         if !uncounted {
             note = "\n  note: it does not count any more: run this again, or `member add` to have it count";

@@ -2,7 +2,7 @@
 
 use crate::Protocols;
 use crate::args::{Format, Replace};
-use crate::deployment::{instance_of, load, nodes, running};
+use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, replace};
@@ -20,9 +20,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let help = "if its state is to be given up, stop it, and run this on its machine";
         return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
     }
-    let sick =
-        instance_of(protocol, &deployment, index).into_iter().find_map(|part| survey.sick_fellow(part));
-    if let Some(why) = sick.filter(|_| !args.force) {
+    if let Some(why) = survey.sick_fellow(index).filter(|_| !args.force) {
         return Err(CommandError::failure(format!(
             "{name} stays as it is, since {why}\n  help: too many nodes without their state may stop the protocol for good. Mend that \
              first, or start {name} with its folder; if that is lost for certain, say `--force`"

@@ -86,7 +86,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
         let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
-        let down = launchers.flat_map(|running| running.down).collect();
+        let down = launchers.filter(Running::is_live).flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
         let troubles = troubles(&rows, &down);
         let well = is_well(&rows, &troubles);
@@ -243,7 +243,7 @@ impl Row {
         match &self.state {
             State::Up(stats) if !stats.alarms.is_empty() => "ALARM",
             State::Up(_) if self.ready() => "ready",
-            State::Up(stats) if stats.ready => "HANGS",
+            State::Up(stats) if stats.hangs() => "HANGS",
             State::Up(_) => "starting",
             State::Silent(_) => "SILENT",
             State::Down(_) => "DOWN",
@@ -279,7 +279,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             }
             (State::Down(_), Some(how)) => {
                 say(format!(
-                    "it ended, and `deploy` keeps starting it again, which helps when this is mended: {how}"
+                    "it ended, and is started again and again, which helps when this is mended: {how}"
                 ));
             }
             (State::Down(error), None) if !error.starts_with(NOTHING) => say(error.clone()),
@@ -460,7 +460,7 @@ p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
   b.0   ready  2     2 min   70          2 KiB      0 B          5 MiB
   b.1   DOWN
 
-b.1: it ended, and `deploy` keeps starting it again, which helps when this is mended: no space is left
+b.1: it ended, and is started again and again, which helps when this is mended: no space is left
 ";
         assert_eq!(text, expect);
 

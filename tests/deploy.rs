@@ -113,6 +113,24 @@ fn deploy_starts_nodes_again_while_its_running_file_cannot_be_written() {
 }
 
 #[test]
+fn a_launcher_begins_no_second_data_folder() {
+    let dir = deployment("vanished", "");
+    let file = dir.join("two_pc.toml").display().to_string();
+    let (_running, mut lines) = deploy(&file);
+    lines.find(|line| line.contains("\"running\"")).unwrap();
+    std::fs::rename(dir.join("data"), dir.join("away")).unwrap();
+    for _ in 0..4 {
+        // A node notices when it writes.
+        run(&["call", &file, "commit", "x", "--timeout", "100ms"]);
+        let line = lines.find(|line| line.contains("is gone") || line.contains("\"ready\"")).unwrap();
+        assert!(line.contains("its state is gone") && !dir.join("data").exists(), "{line}");
+    }
+    std::fs::rename(dir.join("away"), dir.join("data")).unwrap();
+    let out = run(&["status", &file, "--wait", "2min"]);
+    assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
+}
+
+#[test]
 fn the_same_encrypted() {
     let dir = deployment("encrypted", "tls = \"tls\"");
     let file = dir.join("two_pc.toml");

@@ -106,6 +106,18 @@ fn nodes_are_killed_and_come_back() {
     // Who has lost what it promised begins anew only if somebody says so.
     let lost = dir.join("acceptor.1");
     std::fs::remove_dir_all(&lost).expect("it has a folder");
+    let (mut running, ..) = start(&dir);
+    let twice = Command::new(BIN)
+        .args(["kv", "--port", "0", "--dir"])
+        .arg(&dir)
+        .output()
+        .expect("the command starts");
+    assert!(String::from_utf8_lossy(&twice.stderr).contains("runs the store in"));
+    let status =
+        || Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("the command starts");
+    assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("its state is gone")));
+    kill("-TERM", &running.0.id().to_string());
+    running.0.wait().expect("it ends");
     let replaced = Command::new(BIN).args(["kv", "replace"]).arg(&lost).output().expect("the command starts");
     assert!(replaced.status.success(), "{}", String::from_utf8_lossy(&replaced.stderr));
     assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 begins without its state"));

@@ -125,6 +125,8 @@ pub(crate) struct Core<S> {
     deployment: Deployment,
     addresses: Vec<SocketAddr>,
     began: Instant,
+    /// How long it may take to connect.
+    patience: Duration,
 }
 
 impl<S: Sock> Core<S> {
@@ -147,7 +149,8 @@ impl<S: Sock> Core<S> {
         client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         client.learn(&deployment.directory()?, Duration::ZERO);
         let security = Security::new(deployment, Who::Client(session))?;
-        Ok(Core { client, security, deployment: deployment.clone(), addresses, began: Instant::now() })
+        let (deployment, patience) = (deployment.clone(), Duration::from_secs(10));
+        Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience })
     }
 
     /// Where a node is, which may have moved.
@@ -163,7 +166,7 @@ impl<S: Sock> Core<S> {
         client.speculate();
         let security = Security::new(&self.deployment, Who::Client(session))?;
         let (deployment, addresses) = (self.deployment.clone(), self.addresses.clone());
-        Ok(Core { client, security, deployment, addresses, began: Instant::now() })
+        Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience: self.patience })
     }
 
     /// The time since the client began.

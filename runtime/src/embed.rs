@@ -186,6 +186,13 @@ impl LocalCluster {
         supervisor
     }
 
+    /// Fails if a node that has run has lost its folder.
+    fn check_present(&self, node: NodeIndex) -> Result<(), StartError> {
+        let seat = self.deployment.layout().seat(node).expect("a node of the layout");
+        crate::store::check_present(self.protocol.as_ref(), &self.deployment, seat, true)
+            .map_err(|error| StartError::Store { node: self.deployment.node_name(node), error })
+    }
+
     fn run_again(&mut self, node: NodeIndex) -> Result<(), StartError> {
         let address = self.deployment.addresses().expect("filled in at the start")[node.0 as usize];
         let listener = start::bind(&self.deployment.node_name(node), address)?;
@@ -264,6 +271,9 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
             numbered.filter(|(slot, _)| finished(slot)).map(|(_, i)| NodeIndex(i)).collect();
         for &node in &ended {
             let exit = cluster.crash(node);
+            if let Some(Exit::GivenUp { .. }) = exit {
+                supervisor.pardon(node);
+            }
             cluster.nodes[node.0 as usize].why_ended = exit.map(|exit| exit.to_string());
         }
         for order in supervisor.orders(now) {
@@ -273,7 +283,7 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
                     ended.push(node);
                 }
                 Order::Start(node) => {
-                    if let Err(error) = cluster.run_again(node) {
+                    if let Err(error) = cluster.check_present(node).and_then(|()| cluster.run_again(node)) {
                         tracing::error!(node = %cluster.deployment.node_name(node), "cannot be started: {error}");
                         cluster.nodes[node.0 as usize].why_ended = Some(error.to_string());
                         ended.push(node);

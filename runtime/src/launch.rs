@@ -7,7 +7,9 @@
 //! launcher → node   one line of JSON: everything about the node      (Spec)
 //! node → launcher   listening 127.0.0.1:23456
 //! launcher → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
+//! node → launcher   runs                                             (it has its folder)
 //! node → launcher   ready
+//! node → launcher   behind                                           (others have given it up)
 //! node → launcher   failed no space is left on the disk …            (before it ends, if it has to)
 //! ```
 //!
@@ -113,6 +115,10 @@ pub struct Cluster {
 struct Slot {
     name: String,
     incarnation: u64,
+    /// Whether one of them has come as far as to open its folder.
+    has_run: bool,
+    /// Whether the last one ends since others have given it up.
+    given_up: bool,
     process: Option<Process>,
     /// How the last one ended, until somebody asks.
     ended: Option<Ended>,
@@ -159,8 +165,14 @@ impl Cluster {
             (address.port() != 0 || deployment.is_spare(node) || !present.contains(&node)).then_some(address)
         };
         let addresses = seats.clone().map(given).collect();
-        let slot =
-            |seat| Slot { name: deployment.seat_name(seat), incarnation: 0, process: None, ended: None };
+        let slot = |seat| Slot {
+            name: deployment.seat_name(seat),
+            incarnation: 0,
+            has_run: false,
+            given_up: false,
+            process: None,
+            ended: None,
+        };
         let nodes = seats.map(slot).collect();
         let (hears, heard) = channel();
         Ok(Cluster { protocol, deployment, options, nodes, addresses, apart: false, heard, hears })
@@ -269,7 +281,9 @@ impl Cluster {
             // All are on this host.
             false => self.deployment.monitor.map(|at| SocketAddr::new(at.ip(), at.port() + number as u16)),
         };
-        let spec = Spec::new(self.protocol.as_ref(), &self.deployment, &slot.name, slot.incarnation, monitor);
+        let mut spec =
+            Spec::new(self.protocol.as_ref(), &self.deployment, &slot.name, slot.incarnation, monitor);
+        spec.has_run = slot.has_run;
         let spec = serde_json::to_string(&spec).expect("a spec is plain data");
         let mut command = Command::new(&self.options.program);
         // By the name that this one was called by, `ps` finds all of them.
@@ -340,6 +354,8 @@ impl Cluster {
                 progress(Progress::Listening { node: name, address, pid: process.pid() });
                 self.introduce();
             }
+            ("behind", "") => slot.given_up = true,
+            ("runs", "") => slot.has_run = true,
             ("ready", "") => {
                 process.stage = Stage::Ready;
                 progress(Progress::Ready { node: name });

@@ -11,7 +11,7 @@ use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// What becomes of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,13 +131,13 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
-    /// What is the matter with another node that does what this one does, if one raises an alarm or does not answer. Of a deployment
+    /// What is the matter with another node that does what a part of this one's instance does, if one raises an alarm or does not answer. Of a deployment
     /// that is stopped nothing is known.
     pub fn sick_fellow(&self, node: NodeIndex) -> Option<String> {
         if self.is_stopped() {
             return None;
         }
-        self.fellows(node).into_iter().find_map(|other| {
+        self.instance(node).into_iter().flat_map(|part| self.fellows(part)).find_map(|other| {
             let name = self.deployment.node_name(other);
             match self.stats(other) {
                 None => Some(format!("{name} does not answer")),
@@ -242,10 +242,27 @@ impl<'a> Survey<'a> {
         )))
     }
 
-    /// Lets a node whose folder is in a log start at this address, and no other. No node is told: [`Survey::change`] does both.
-    pub fn place(&self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
+    /// Moves a node whose folder is in a log while no node runs. It tells the others itself when it starts.
+    pub fn move_untold(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
+        self.allows(node, Change::Move(address)).map_err(ChangeError::Impossible)?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.directory.set(node.0, Some(address), 0, now.as_millis() as u64);
+        self.place(node, address, &self.directory.change_of(node.0))
+    }
+
+    /// Lets a node whose folder is in a log start at this address, and no other.
+    fn place(&self, node: NodeIndex, address: SocketAddr, untold: &Directory) -> Result<(), ChangeError> {
         let seat = self.deployment.layout().seat(node).expect("a node of the layout");
-        store::place(&self.deployment, seat, address).map_err(|error| ChangeError::Unheard(error.to_string()))
+        store::place(&self.deployment, seat, address, untold)
+            .map_err(|error| ChangeError::Unheard(error.to_string()))
+    }
+
+    /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
+    pub fn instance(&self, node: NodeIndex) -> Vec<NodeIndex> {
+        let (layout, roles) = (self.deployment.layout(), self.protocol.role_infos());
+        let whole = |role: u16| roles[usize::from(role)].whole.unwrap_or(role);
+        let instance = |node| layout.seat(node).map(|seat| (whole(seat.role), seat.instance));
+        (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
     }
 
     /// Whether no node answers.
@@ -266,7 +283,7 @@ impl<'a> Survey<'a> {
             Change::Add(address) | Change::Move(address) => Some(address),
             Change::Remove => None,
         };
-        address.map_or(Ok(()), |address| self.place(node, address))?;
+        address.map_or(Ok(()), |address| self.place(node, address, &Directory::default()))?;
         if self.is_done(node, change) {
             return Ok(self.away(node));
         }
@@ -382,10 +399,15 @@ impl<'a> Survey<'a> {
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
         let heard = peers
             .any(|peer| peer.node == name && peer.connected && peer.silent_ms < ANSWER.as_millis() as u64);
+        let is_whole = |other| self.instance(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
                 Err(self.alone(node))
             }
+            // That each part has a fellow is not enough: they may be of different instances.
+            Change::Remove if !self.fellows(node).into_iter().any(is_whole) => Err(format!(
+                "{name} stays: no other instance of its role runs with all its parts\n  help: mend what `status` says"
+            )),
             // Only the protocol knows who is needed.
             Change::Move(_) if self.runs(node) || heard => Err(format!(
                 "{name} runs\n  help: see by `status` that the others can do without it, stop it, and move it then"

@@ -90,6 +90,8 @@ pub struct PeerStats {
     pub cut_off: bool,
     /// Whether it has told the arbiter that its disk hangs.
     pub stuck: bool,
+    /// Why the two do not talk, if one of them has said why.
+    pub refusal: Option<String>,
 }
 
 /// The disk of a node's log.
@@ -100,6 +102,8 @@ pub struct DiskStats {
     pub waiting_bytes: u64,
     /// How long the write that is under way has taken.
     pub busy_ms: u64,
+    /// Whether it is a replicated log (`storage`).
+    pub in_log: bool,
 }
 
 /// Calls of one name that keep failing.
@@ -148,14 +152,22 @@ impl PeerStats {
 impl NodeStats {
     /// Why the node cannot be counted on, if it cannot: what `/ready`, the metrics and `status` go by.
     pub fn serves(&self) -> Result<(), String> {
-        if !self.ready {
-            let awaited = self.peers.iter().filter(|peer| !peer.connected).map(|peer| &*peer.node);
-            return Err(format!("it has not met all others yet: {}", awaited.collect::<Vec<_>>().join(", ")));
+        let away = self.peers.iter().filter(|peer| !peer.connected);
+        let away: Vec<&str> = away.map(|peer| &*peer.node).collect();
+        // A sick node must not keep all that start after it from being ready.
+        let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
+        if !self.ready && !goes_without {
+            return Err(format!("it has not met all others yet: {}", away.join(", ")));
         }
-        if self.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS) {
+        if self.hangs() {
             return Err("its disk hangs".into());
         }
         self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
+    }
+
+    /// Whether its disk hangs.
+    pub fn hangs(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS)
     }
 
     /// What is wrong, as this node sees it.
@@ -169,10 +181,16 @@ impl NodeStats {
         let disk = self.disk.clone().unwrap_or_default();
         if disk.busy_ms >= SLOW_MS {
             let (bytes, time) = (size(disk.waiting_bytes), time(disk.busy_ms));
-            let text = format!(
-                "its disk has not finished a write for {time}, and {bytes} wait: look at the device under its data folder; \
-                 if that hangs, kill the node, and start it on a disk that works"
-            );
+            let text = match disk.in_log {
+                true => format!(
+                    "the log that is its `storage` has not finished a write for {time}, and {bytes} wait: see the `status` of that deployment, \
+                     and whether this machine reaches it"
+                ),
+                false => format!(
+                    "its disk has not finished a write for {time}, and {bytes} wait: look at the device under its data folder; \
+                     if that hangs, kill the node, and start it on a disk that works"
+                ),
+            };
             say(DISK, text);
         }
         for CallStats { call, failing_ms, why } in &self.failing {
@@ -203,17 +221,9 @@ impl NodeStats {
                 );
                 say(name, text);
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
-                let refused = match &self.counters.refused_reason {
-                    reason if reason.is_empty() => String::new(),
-                    reason => format!(" (the last refusal, of this or another connection: {reason})"),
-                };
-                let (time, awaited) = (time(peer.silent_ms), peer.missed());
-                say(
-                    name,
-                    format!(
-                        "{name} has been out of reach for {time}: see whether it runs, and whether the network lets the two meet{refused}{awaited}"
-                    ),
-                );
+                let unknown = "see whether it runs, and whether the network lets the two meet";
+                let (time, why) = (time(peer.silent_ms), peer.refusal.as_deref().unwrap_or(unknown));
+                say(name, format!("{name} has been out of reach for {time}: {why}{}", peer.missed()));
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
             {
                 let time = time(self.lag_ms);
@@ -368,7 +378,7 @@ mod tests {
         };
         check(&|_| {}, &[]);
         let hung = |stats: &mut NodeStats| {
-            stats.disk = Some(DiskStats { waiting_bytes: 5 << 20, busy_ms: 12_345 });
+            stats.disk = Some(DiskStats { waiting_bytes: 5 << 20, busy_ms: 12_345, in_log: false });
             stats.pressed = true;
         };
         let fails = |stats: &mut NodeStats| {
@@ -400,6 +410,21 @@ mod tests {
         };
         check(&unvouched, &[("b.0", "it is the arbiter")]);
         check(&|stats| stats.alarms = vec!["no leader".into()], &[("no more \"no leader\"", "no leader")]);
+    }
+
+    #[test]
+    fn a_node_is_ready_without_a_minority() {
+        let down = PeerStats { connected: false, silent_ms: 9000, ..peer("b.1") };
+        let mut stats = NodeStats { peers: vec![peer("b.0"), down], ..NodeStats::default() };
+        assert!(stats.serves().is_err(), "the other one may be starting");
+        stats.uptime_ms = 9000;
+        stats.counters.refused_reason = "of somebody else".into();
+        assert_eq!(stats.serves(), Ok(()));
+        assert!(!stats.troubles()[0].text.contains("somebody else"));
+        stats.peers[1].refusal = Some("another version".into());
+        assert!(stats.serves().is_ok() && stats.troubles()[0].text.ends_with("9 s: another version"));
+        stats.peers[0].connected = false;
+        assert!(stats.serves().is_err(), "it has met nobody");
     }
 
     #[test]

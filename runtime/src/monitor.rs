@@ -4,7 +4,7 @@
 //! reader, no flood of connections. What is published also tells when the loop has stopped to turn.
 //!
 //! `/metrics` is for Prometheus; `/live` fails if the loop does not turn, when only a restart helps; `/ready` fails until the
-//! node has recovered and met all others, and while its disk hangs.
+//! node has recovered and met the others, and while its disk hangs.
 
 pub(crate) mod http;
 

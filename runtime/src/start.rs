@@ -168,6 +168,7 @@ pub(crate) fn driver(
     let failed = |error| StartError::Store { node: name.clone(), error };
     // The log's thread is there before the loop that it wakes.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
+    let mut directory = deployment.directory()?;
     let mut opened = match deployment.durability {
         Durability::Off => {
             let folder = deployment.node_dir(seat);
@@ -186,7 +187,7 @@ pub(crate) fn driver(
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
             let store = Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?;
             // This process may have stood still while the node was moved.
-            is_here().map_err(failed)?;
+            directory.merge(&is_here().map_err(failed)?);
             Some(store)
         }
     };
@@ -244,7 +245,7 @@ pub(crate) fn driver(
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
     }
-    config.directory = deployment.directory()?;
+    config.directory = directory;
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {
         tracing::info!(node = %name, "waits until it may join: `anabranch member add`");

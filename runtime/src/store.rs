@@ -9,16 +9,17 @@
 //!
 //! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
 //!
-//! If that list is lost as well, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
+//! If that list is lost as well, and its launcher has not seen it run, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
 //! it ([`Extent`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
 //! was restored from an old copy, or in part.
 
-use crate::deploy::{Deployment, RoleDeployment};
+use crate::deploy::{Deployment, Durability, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
 use crate::storage::{read_note, summed, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, LogOptions, Past, RebuildError, check_owner, claim, is_new, is_settled};
 use anabranch_core::node::{Node, Protocol, Seat};
+use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::{Extent, Life};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -279,7 +280,7 @@ fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreErro
     }
 }
 
-/// In the [`signpost`] of a node: where it listens.
+/// In the [`signpost`] of a node: where it listens, and in a further line the change of its seat, if no node could be told of that.
 const ADDRESS: &str = "address";
 
 /// Works on the small folder, beside a node's own in the logs, that says where the node has moved. Whoever opens a folder in a log takes it from
@@ -300,8 +301,14 @@ fn signpost<T: Default>(
 }
 
 /// From now on a node's folder in a log is opened at this address only.
-pub(crate) fn place(deployment: &Deployment, seat: Seat, address: SocketAddr) -> Result<(), StoreError> {
-    let write = |disk: &mut _| Ok(write_note(disk, ADDRESS, &address.to_string()).err());
+pub(crate) fn place(
+    deployment: &Deployment,
+    seat: Seat,
+    address: SocketAddr,
+    untold: &Directory,
+) -> Result<(), StoreError> {
+    let text = format!("{address}\n{untold}");
+    let write = |disk: &mut _| Ok(write_note(disk, ADDRESS, &text).err());
     // A start that looks at it meanwhile makes the write fail, and a service manager tries one after the other.
     let mut tries = 0;
     while let Some(error) = signpost(deployment, seat, write)? {
@@ -313,12 +320,18 @@ pub(crate) fn place(deployment: &Deployment, seat: Seat, address: SocketAddr) ->
     Ok(())
 }
 
-/// Fails if a node was [`place`]d elsewhere.
-pub(crate) fn check_place(deployment: &Deployment, seat: Seat, here: SocketAddr) -> Result<(), StoreError> {
+/// Fails if a node was [`place`]d elsewhere. Gives what it has to tell the others itself.
+pub(crate) fn check_place(
+    deployment: &Deployment,
+    seat: Seat,
+    here: SocketAddr,
+) -> Result<Directory, StoreError> {
     check_storage(deployment, &deployment.node_dir(seat))?;
-    match signpost(deployment, seat, |disk| read_note(disk, ADDRESS))?.and_then(|text| text.parse().ok()) {
-        Some(address) if address != here => Err(StoreError::Elsewhere(address)),
-        _ => Ok(()),
+    let text = signpost(deployment, seat, |disk| read_note(disk, ADDRESS))?.unwrap_or_default();
+    let (address, untold) = text.split_once('\n').unwrap_or((&text, ""));
+    match address.parse() {
+        Ok(address) if address != here => Err(StoreError::Elsewhere(address)),
+        _ => Ok(untold.parse::<Directory>().unwrap_or_default().change_of(deployment.layout().index(seat).0)),
     }
 }
 
@@ -330,6 +343,30 @@ pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: S
         node: deployment.seat_name(seat),
         catalog: Catalog::of(protocol, seat.role).encode(),
     }
+}
+
+/// Fails if a node that is known to have run has no folder any more. Makes nothing: that would be in the way of the folder that is brought back.
+/// Whoever starts a node again `has_seen` it run, and knows that when the list of nodes is gone, too.
+pub(crate) fn check_present(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: Seat,
+    has_seen: bool,
+) -> Result<(), StoreError> {
+    if deployment.durability == Durability::Off || deployment.storage.is_some() {
+        return Ok(());
+    }
+    let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
+    let is_empty = |folder: &Path| match fs::read_dir(folder) {
+        Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.file_name() == storage::LOCK)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    let is_listed = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.has(&node));
+    let gone = match Catalog::of(protocol, seat.role).is_empty() {
+        true => has_seen && is_empty(&deployment.data_dir),
+        false => is_empty(&folder) && (has_seen || is_listed()),
+    };
+    if gone { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
 }
 
 /// A node's folder, and the least incarnation that may begin there. Fails if the node has lost its state.
@@ -353,6 +390,7 @@ pub(crate) fn folder(
         }
     }
     check_storage(deployment, &folder)?;
+    check_present(protocol, deployment, seat, false)?;
     let mut disk = match &deployment.storage {
         None => storage::open_disk(&folder)?,
         Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?,

@@ -32,6 +32,8 @@ use tokio::time::{Instant, timeout_at};
 const LANES: usize = 4;
 /// A batch that is longer takes no further unit: replicas keep many of them.
 const BATCH_BYTES: usize = 256 << 10;
+/// The least `frame_bytes` that has room for every batch.
+pub const FRAME_BYTES: usize = REQUEST_BYTES + 4 * BATCH_BYTES;
 /// Units wait for others for so long at most: a lane may be held up by a node that has died.
 const GATHER: Duration = Duration::from_millis(5);
 /// Room for what a socket has, at least.

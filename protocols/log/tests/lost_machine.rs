@@ -79,6 +79,16 @@ fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
     file
 }
 
+/// A folder, logs in it, and a deployment that keeps its nodes' folders in these.
+fn in_logs(name: &str, protocol: &dyn Protocol, instances: &[u32]) -> (PathBuf, LocalCluster, Deployment) {
+    anabranch_log::disk::provide();
+    let folder = folder(name);
+    let logs = logs(&folder);
+    let mut deployment = Deployment::local(protocol, instances).durable_in(&folder.join("data"));
+    deployment.storage = Some(file_of(&logs, &folder));
+    (folder, logs, deployment)
+}
+
 #[test]
 fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
     let folder = folder("folder");
@@ -113,12 +123,8 @@ fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
 
 #[test]
 fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
-    anabranch_log::disk::provide();
-    let folder = folder("node");
-    let logs = logs(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(till::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.join("data"));
-    deployment.storage = Some(file_of(&logs, &folder));
+    let (folder, logs, deployment) = in_logs("node", protocol.as_ref(), &[1]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime.block_on(async {
@@ -140,12 +146,8 @@ fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
 
 #[test]
 fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
-    anabranch_log::disk::provide();
-    let folder = folder("moved");
-    let logs = logs(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.join("data"));
-    deployment.storage = Some(file_of(&logs, &folder));
+    let (folder, logs, deployment) = in_logs("moved", protocol.as_ref(), &[1, 1]);
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let (deployment, vault) = (cluster.deployment().clone(), NodeIndex(1));
     let old = deployment.addresses().expect("it runs")[1];
@@ -169,6 +171,16 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
 
     move_to(old);
     cluster.restart(vault).expect("it has moved back");
+
+    // While no node runs it comes back from another move, which is the last that the data folder knows of.
+    cluster.crash(vault);
+    move_to("127.0.0.9:9".parse().expect("an address"));
+    cluster.crash(NodeIndex(0));
+    let untold = |address| Survey::take(protocol.as_ref(), &deployment).move_untold(vault, address);
+    untold(deployment.addresses().expect("it ran")[0]).expect_err("the desk is there");
+    untold(old).expect("logs are there");
+    [NodeIndex(0), vault].into_iter().for_each(|node| cluster.restart(node).expect("restart"));
+    cluster.wait_ready(PATIENCE).expect("the two meet");
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(async {
         let logs = Logs::connect(logs.deployment()).await.expect("connect");
         assert!(matches!(logs.trim(&name, 1).await, Err(LogError::NotDone(_))));
@@ -183,12 +195,8 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
 /// Nobody takes the arbiter's place: it is started elsewhere.
 #[test]
 fn the_arbiter_of_speculation_can_live_in_a_log() {
-    anabranch_log::disk::provide();
-    let folder = folder("arbiter");
-    let logs = logs(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.join("data"));
-    deployment.storage = Some(file_of(&logs, &folder));
+    let (folder, logs, mut deployment) = in_logs("arbiter", protocol.as_ref(), &[1, 1]);
     deployment.durability = Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(60));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");

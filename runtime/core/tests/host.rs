@@ -149,7 +149,9 @@ fn nodes_that_differ_in_durability_do_not_talk() {
     town.start(1, 1, 101);
     town.pass(100);
     assert!(!town.hosts[0].1.peer(NodeIndex(1), town.now).connected);
-    assert_eq!(town.hosts[1].1.counted().refused_reason, Refusal::Durability.to_string());
+    let why = |host: usize, peer| town.hosts[host].1.peer(NodeIndex(peer), town.now).refusal;
+    assert_eq!(why(0, 1), Some(&*format!("it is told: {}", Refusal::Durability)));
+    assert_eq!(why(1, 0), Some(&*format!("it says: {}", Refusal::Durability)));
 }
 
 /// Whoever says that it has what was never sent is not refused for ever: it has to start again, and then it is welcome.
@@ -378,6 +380,58 @@ fn size_is_no_fault_of_the_program() {
     let (done, _) = town.ask(client, b"ten bytes!", 1000).expect("an answer");
     assert!(done.outcome.expect("answered")[..] == b"ten bytes!".repeat(100_000));
     assert!(town.ended.is_empty());
+}
+
+/// Twelve megabytes are sent at once where three may wait. Only a receiver that takes none of them is given up.
+#[test]
+fn a_burst_is_no_fault_of_its_receiver() {
+    for takes in [true, false] {
+        let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
+        (town.limits.queue_bytes, town.limits.pressure_bytes) = (3_000_000, 1_000_000);
+        town.limits.batch_bytes = 30_000;
+        (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        let client = town.client(7);
+        town.pass(50);
+        town.still.extend((!takes).then_some(1));
+        let now = town.now;
+        for token in 0..12 {
+            town.clients[client].submit(ASK, b"ten bytes!", None, token, Duration::from_secs(60), now);
+        }
+        town.pass(4000);
+        assert_eq!(town.hosts[0].1.counted().given_up, u64::from(!takes));
+        assert_eq!(town.clients[client].done.len(), if takes { 12 } else { 0 });
+    }
+}
+
+/// Messages to a node are dropped while it is out of reach. A life that began before has missed them; for a later one they are lost in a crash.
+#[test]
+fn a_node_that_begins_after_a_drop_stays() {
+    for (receiver_dials, later) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut town = Town::new(Mock::new(Swells, &["front", "back", "other"]).shared(), &[1, 1, 1]);
+        town.limits.queue_bytes = 1_000_000;
+        (0..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        town.pass(50);
+        let (sender, receiver) = if receiver_dials { (0, 1) } else { (2, 1) };
+        town.kill(receiver);
+        town.apart = vec![(sender, receiver), (receiver, sender)];
+        if !later {
+            town.start(receiver, 2, 200);
+        }
+        town.pass(50);
+        for number in 0..3 {
+            town.host(sender).ask(ASK, Req { session: 7, number }, b"ten bytes!").expect("a request");
+        }
+        town.pass(500);
+        assert_eq!(town.host(sender).counted().given_up, 1);
+        if later {
+            town.start(receiver, 2, 200);
+        }
+        town.apart.clear();
+        town.pass(7000);
+        assert_eq!(town.ended.is_empty(), later, "{:?}", town.ended);
+        let now = town.now;
+        assert_eq!(town.host(sender).peer(NodeIndex(receiver), now).connected, later);
+    }
 }
 
 /// A service asks on behalf of many clients at once, and reads as fast as it can. Only who reads nothing is dropped.

@@ -94,6 +94,19 @@ impl Client {
         let mut core = Core::new(protocol, deployment)?;
         let layout = deployment.layout();
         core.client.begin_with(layout.roles.iter().map(|role| first % role.instances.max(1)).collect());
+        Client::connected(protocol, core).await
+    }
+
+    /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during the first second.
+    pub async fn connect_within(
+        protocol: &dyn Protocol,
+        deployment: &Deployment,
+        patience: Duration,
+    ) -> Result<Client, ConnectError> {
+        Client::connected(protocol, Core { patience, ..Core::new(protocol, deployment)? }).await
+    }
+
+    async fn connected(protocol: &dyn Protocol, core: Core<Tokio>) -> Result<Client, ConnectError> {
         let (ready, connected) = oneshot::channel();
         let client = Client::begin(core, Arc::new(protocol.requests()), TIMEOUT, Some(ready));
         connected.await.expect("the task answers before it ends")?;
@@ -273,7 +286,7 @@ impl Task {
             let now = self.core.now();
             self.core.client.flush(now);
             if let Some(ready) = self.ready.take() {
-                match self.core.connected(Duration::from_secs(10)) {
+                match self.core.connected(self.core.patience) {
                     Some(connected @ Err(_)) => return drop(ready.send(connected)),
                     Some(connected) => drop(ready.send(connected)),
                     None => self.ready = Some(ready),

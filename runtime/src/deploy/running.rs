@@ -40,6 +40,12 @@ impl Running {
         toml::from_str(&std::fs::read_to_string(Running::path(deployment_file)).ok()?).ok()
     }
 
+    /// Whether the launcher is still there: one that was killed has left its file.
+    pub fn is_live(&self) -> bool {
+        let launcher = nix::unistd::Pid::from_raw(self.launcher_pid as i32);
+        nix::sys::signal::kill(launcher, None) != Err(nix::errno::Errno::ESRCH)
+    }
+
     /// Writes it. Readers see the old one or the new one.
     pub fn write(&self, deployment_file: &Path) -> io::Result<()> {
         let path = Running::path(deployment_file);

@@ -88,6 +88,7 @@ impl Driver {
             disk: store.map(|store| DiskStats {
                 waiting_bytes: store.waiting_bytes() as u64,
                 busy_ms: store.busy_for().as_millis() as u64,
+                in_log: store.contested(),
             }),
             pressed: self.host.is_pressed(),
             full: self.host.is_full(),
@@ -162,6 +163,7 @@ fn peer(seen: &Seen<'_>) -> PeerStats {
         arbiter: seen.arbiter,
         cut_off: seen.cut_off,
         stuck: seen.stuck,
+        refusal: seen.refusal.map(str::to_string),
     }
 }
 

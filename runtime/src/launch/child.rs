@@ -4,7 +4,7 @@ use super::spec::Spec;
 use crate::deploy::Deployment;
 use crate::driver::{Driver, Exit, Remote};
 use crate::start::{self, StartError};
-use crate::{logs, monitor};
+use crate::{logs, monitor, store};
 use anabranch_core::node::{Protocol, Seat};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -16,7 +16,12 @@ use std::time::{Duration, Instant};
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
     let why = match launched(find) {
         Ok(Exit::Stopped) => return 0,
-        Ok(exit) => exit.to_string(),
+        Ok(exit) => {
+            if let Exit::GivenUp { .. } = exit {
+                say("behind");
+            }
+            exit.to_string()
+        }
         Err(why) => why,
     };
     logs::flush();
@@ -47,9 +52,11 @@ fn launched(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     let peers = peers.strip_prefix("peers ").ok_or("the launcher is of another version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
     let peers = peers.map_err(|e| e.to_string())?;
+    store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run).map_err(|e| e.to_string())?;
     let mut driver =
         start::driver(&protocol, &deployment, seat, listener, peers, spec.incarnation, false, None)
             .map_err(|e| without_name(&e, &spec.seat))?;
+    say("runs");
     driver.with_board(board);
     let remote = driver.remote();
     // Nothing more is said on standard input: its end means the node's.

@@ -18,6 +18,9 @@ pub(super) struct Spec {
     pub protocol: String,
     pub seat: String,
     pub incarnation: u64,
+    /// Whether the launcher has seen the node run.
+    #[serde(default)]
+    pub has_run: bool,
     roles: Vec<Role>,
     /// Encoded by their shapes.
     params: BTreeMap<String, Vec<u8>>,
@@ -61,6 +64,7 @@ impl Spec {
             protocol: deployment.protocol.clone(),
             seat: seat.to_string(),
             incarnation,
+            has_run: false,
             roles,
             params,
             durability: deployment.durability,

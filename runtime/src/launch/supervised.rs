@@ -90,6 +90,9 @@ impl Supervised {
         }
         self.cluster.hear(patience, &mut |progress| tell(Event::Progress(progress)));
         for ended in self.cluster.take_ended() {
+            if std::mem::take(&mut self.cluster.nodes[ended.node.0 as usize].given_up) {
+                self.supervisor.pardon(ended.node);
+            }
             let follows = self.supervisor.ended(ended.node, self.began.elapsed());
             match self.stopped.iter().position(|node| *node == ended.node) {
                 Some(at) => drop(self.stopped.swap_remove(at)),

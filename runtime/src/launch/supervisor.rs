@@ -3,7 +3,7 @@
 //! - A node that has ended is started again, whatever the reason: a full disk gets room, a port becomes free, and
 //!   nobody but the next attempt can tell.
 //! - The first time at once; if that does not help, after pauses that double. A node that has run well for a while
-//!   begins anew.
+//!   begins anew, and so does one that others have given up: during a pause it would fall behind again.
 //! - Nodes that share fate are one: when one ends, the others are stopped, and none starts before all have ended.
 //! - What happens to one group touches no other.
 //!
@@ -89,6 +89,12 @@ impl Supervisor {
             }
         }
         orders
+    }
+
+    /// Nothing is wrong with a node but that it has to start again.
+    pub fn pardon(&mut self, node: NodeIndex) {
+        let groups = self.groups.iter_mut().filter(|group| group.nodes.iter().any(|(n, _)| *n == node));
+        groups.for_each(|group| group.failures = 0);
     }
 
     /// A node has ended, or could not be started. Says what follows, unless that was said of its group before.

@@ -144,7 +144,7 @@ mod tests {
         let probe = |path: &str| format!("GET {path} HTTP/1.1\r\n\r\n");
         let turns = |ready, busy_ms| {
             let peers = vec![PeerStats { node: "b.0".into(), ..PeerStats::default() }];
-            let disk = Some(DiskStats { waiting_bytes: 1, busy_ms });
+            let disk = Some(DiskStats { waiting_bytes: 1, busy_ms, in_log: false });
             Look::Turns(Box::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
         };
         check(&probe("/live"), &Look::Recovers, "200");

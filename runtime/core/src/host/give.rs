@@ -1,6 +1,6 @@
 //! Handing out what ticks produced: into streams, held until the log is stable, then one write each.
 
-use super::{CATCHES_UP, Exit, Held, Host, Link, Outside, PATIENCE, With};
+use super::{Exit, Held, Host, Link, Outside, With, waiting_helps};
 use crate::code::append;
 use crate::log::push_tick;
 use crate::node::{Answer, Batch};
@@ -406,9 +406,6 @@ impl<O: Outside> Host<O> {
         let limit = self.config.limits.pressure_bytes;
         // Once pressed, the queues must fall to half before it ends.
         let limit = if self.pressed { limit / 2 } else { limit };
-        let helps = |moved_at: Duration, little_at: Duration| {
-            now.saturating_sub(moved_at) < PATIENCE && now.saturating_sub(little_at) < CATCHES_UP
-        };
         let (mut longest, mut slow) = (0, false);
         for peer in self.peers.iter_mut().filter(|peer| peer.link.is_some()) {
             let queued = peer.stream.queued();
@@ -416,7 +413,7 @@ impl<O: Outside> Host<O> {
             if queued <= limit || queued - peer.stream.under_way() <= limit {
                 (peer.moved_at, peer.little_at) = (now, now);
             } else {
-                slow |= helps(peer.moved_at, peer.little_at);
+                slow |= waiting_helps(now, peer.moved_at, peer.little_at);
             }
         }
         self.counters.queued_peak = self.counters.queued_peak.max(longest as u64);
@@ -429,7 +426,7 @@ impl<O: Outside> Host<O> {
         }
         // So is a node that cannot forget what it took, since another one's log is behind.
         self.behind = unstable > limit || self.is_full();
-        slow || self.behind && helps(self.stable_at, self.little_at)
+        slow || self.behind && waiting_helps(now, self.stable_at, self.little_at)
     }
 
     /// Whether it keeps as much as it may of what is not certain.

@@ -1,6 +1,6 @@
 //! Housekeeping a few times a second: signs of life, silence, give-ups, dialling, snapshots, and the end.
 
-use super::{Exit, Host, Outside, PATIENCE, With};
+use super::{Exit, Host, Limits, Outside, PATIENCE, Peer, With, waiting_helps};
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::Refusal;
 use crate::session::stream::Stream;
@@ -133,18 +133,25 @@ impl<O: Outside> Host<O> {
     /// Drops what waits for a node that fell too far behind, and that incarnation of it. What waits for a log is not its fault.
     fn give_up(&mut self, peer: u32, now: Duration) {
         self.drop_for_absent(peer, now);
-        if self.peers[peer as usize].stream.overdue() <= self.config.limits.queue_bytes {
+        let Peer { stream, boot, moved_at, little_at, .. } = &self.peers[peer as usize];
+        let Limits { queue_bytes, pressure_bytes, .. } = self.config.limits;
+        let connected = self.connection(peer).and(*boot);
+        // A burst may be of any length: no requests are taken while it lasts. The tick that made it may have been long, too.
+        let catches_up = connected.is_some()
+            && pressure_bytes < queue_bytes
+            && waiting_helps(now, self.awake_at.max(*moved_at), *little_at);
+        if catches_up || stream.overdue() <= queue_bytes {
             return;
         }
-        let connected = self.connection(peer).and(self.peers[peer as usize].boot);
         let state = &mut self.peers[peer as usize];
         state.fate.give_up(&mut state.stream, connected);
+        state.dropped_at = now;
         let link = state.link;
         self.counters.given_up += 1;
         tracing::error!(node = %self.name(), peer = %self.peer_name(peer), "fell too far behind: given up");
         self.forget_held(peer);
         if let Some(number) = link {
-            if let Some(Some(link)) = self.links.get_mut(number) {
+            if let (Some(Some(link)), Some(_)) = (self.links.get_mut(number), connected) {
                 link.conn.push(Header::side(Kind::Reject), &Refusal::GivenUp.encode());
                 let _ = link.conn.flush(None, now);
             }

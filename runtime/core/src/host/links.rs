@@ -126,12 +126,14 @@ impl<O: Outside> Host<O> {
         &mut self,
         number: usize,
         link: &mut Link<O::Sock>,
-        payload: &[u8],
+        hello: Hello,
         now: Duration,
     ) -> Result<(), Refusal> {
-        let hello = Hello::decode(payload).ok_or(Refusal::Malformed)?;
-        link.conn.sock.permits(hello.from)?;
         let config = &self.config;
+        // With another layout its number means another node, and its certificate is not to blame.
+        if hello.layout == config.layout {
+            link.conn.sock.permits(hello.from)?;
+        }
         config.version.admits(&hello.version, hello.from)?;
         if hello.layout != config.layout {
             return Err(Refusal::Layout);
@@ -217,6 +219,7 @@ impl<O: Outside> Host<O> {
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
         let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, extent };
         link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
+        self.introduce_drop(link, now);
         self.introduce_directory(link);
         self.introduce_log(link);
         self.introduce_clock(link);
@@ -240,11 +243,30 @@ impl<O: Outside> Host<O> {
         self.known(peer, welcome.boot, welcome.incarnation, welcome.extent, now)?;
         self.attach(peer, welcome.boot, true, welcome.received)?;
         link.with = With::Node(peer);
+        self.introduce_drop(link, now);
         self.introduce_directory(link);
         self.introduce_log(link);
         self.introduce_clock(link);
         self.met(peer, number, now);
         Ok(())
+    }
+
+    /// Tells a node, before any message, if some were dropped that it may have been there for.
+    fn introduce_drop(&self, link: &mut Link<O::Sock>, now: Duration) {
+        let With::Node(peer) = link.with else { return };
+        let state = &self.peers[peer as usize];
+        if state.judges == state.boot {
+            let ago_ms = now.saturating_sub(state.dropped_at).as_millis() as u64;
+            link.conn.push(Header::side(Kind::Reject), &Refusal::Dropped { ago_ms }.encode());
+        }
+    }
+
+    /// Whether a crash of this node accounts for messages that were dropped so long ago. The word's own delay only makes that seem later.
+    pub(super) fn has_crashed_since(&self, ago_ms: u64, now: Duration) -> bool {
+        // Those that share its fate may have begun much earlier.
+        self.config.incarnation > 1
+            && !self.config.shares_fate
+            && now.saturating_sub(self.began_at) < Duration::from_millis(ago_ms)
     }
 
     /// The last life of a node that was met, unless that may have been a process at an address that the node had left already.
@@ -295,6 +317,9 @@ impl<O: Outside> Host<O> {
             }
         }
         let state = &mut self.peers[peer as usize];
+        if state.boot != Some(boot) && state.fate.hand_over() {
+            state.judges = Some(boot);
+        }
         state.fate.admit(boot)?;
         let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
         let stable = before.unwrap_or(Extent { record: 0, ..extent });
@@ -329,7 +354,7 @@ impl<O: Outside> Host<O> {
         (state.dial_at, state.backoff) = (None, Duration::ZERO);
         state.pressed = false;
         (state.moved_at, state.little_at) = (now, now);
-        state.complained = false;
+        state.refusal = None;
         self.informed_at = self.informed_at.or(Some(now));
         self.ready |= self.has_met_all();
         // It learns at once whether requests are held back.
@@ -425,16 +450,21 @@ impl<O: Outside> Host<O> {
         self.refused(&refusal);
         let by = self.peer_name(peer).to_string();
         match refusal {
-            Refusal::GivenUp => return Err(Exit::GivenUp { by }),
+            Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by }),
             Refusal::Superseded => return Err(Exit::Superseded { by }),
             _ => {}
         }
-        let state = &mut self.peers[peer as usize];
-        state.backoff = LAST_BACKOFF;
-        if !std::mem::replace(&mut state.complained, true) && refusal != Refusal::Stopping {
+        self.peers[peer as usize].backoff = LAST_BACKOFF;
+        if refusal != Refusal::Stopping && self.note_refusal(peer, format!("it says: {refusal}")) {
             tracing::error!(node = %self.name(), peer = %by, "refused: {refusal}");
         }
         Ok(())
+    }
+
+    /// Keeps why a connection with a node has come to nothing, unless another one works. Gives whether that is news.
+    pub(super) fn note_refusal(&mut self, peer: u32, why: String) -> bool {
+        let unmet = (peer as usize) < self.peers.len() && self.connection(peer).is_none();
+        unmet && self.peers[peer as usize].refusal.replace(why.clone()) != Some(why)
     }
 
     /// What was held for the log is gone with the rest.

@@ -131,7 +131,7 @@ impl<O: Outside> Host<O> {
         let absent = self.config.directory.is_absent(peer);
         let state = &mut self.peers[peer as usize];
         state.absent = absent;
-        (state.backoff, state.complained) = (Duration::ZERO, false);
+        (state.backoff, state.refusal) = (Duration::ZERO, None);
         state.dial_at = self.config.dials(peer).then_some(now);
         self.house_at = now;
         tracing::info!(

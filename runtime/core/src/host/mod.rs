@@ -16,7 +16,7 @@
 //! **Pressure.** Messages between nodes are always taken, so cycles of messages cannot block. What is throttled is
 //! the source: while any receiver is slow, or the disk, the node before it says so to all others (*pressed*), and no node
 //! takes requests. That lasts only as long as it helps: a receiver or a disk that makes no progress for half a second, or has not
-//! caught up after five, and a node that was not heard for a while, hold nobody up. A receiver that falls behind without bound
+//! caught up after five, and a node that was not heard for a while, hold nobody up. If too much waits for such a receiver, it
 //! is given up: what waits for it is dropped, and its incarnation is refused from then on, which is a crash of the receiver as
 //! far as the protocol can tell. However long a single message is, that is no falling behind.
 
@@ -45,7 +45,9 @@ pub use speculate::Speculates;
 pub use trace::{Input, Span};
 
 use crate::id::Req;
-use crate::node::{Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow};
+use crate::node::{
+    Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow, fate_of,
+};
 use crate::session::Fate;
 use crate::session::directory::Directory;
 use crate::session::extent::{Extent, Life};
@@ -74,6 +76,11 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 pub const PATIENCE: Duration = Duration::from_millis(500);
 /// Nor does whoever has too much to do for so long on end: it is slower than the others.
 const CATCHES_UP: Duration = Duration::from_secs(5);
+
+/// Whether it is worth waiting for one that last made progress at `moved_at`, and last had little to do at `little_at`.
+fn waiting_helps(now: Duration, moved_at: Duration, little_at: Duration) -> bool {
+    now.saturating_sub(moved_at) < PATIENCE && now.saturating_sub(little_at) < CATCHES_UP
+}
 
 /// What a host needs of the world.
 pub trait Outside {
@@ -181,7 +188,7 @@ pub struct Limits {
     pub frame_bytes: usize,
     /// With more than this waiting for any receiver, no node takes requests.
     pub pressure_bytes: usize,
-    /// With more than this waiting for a receiver, the receiver is given up: its incarnation must end.
+    /// With more than this waiting for a receiver that does not catch up, the receiver is given up: its incarnation must end.
     pub queue_bytes: usize,
     /// Log bytes after which a snapshot is taken.
     pub snapshot_bytes: u64,
@@ -248,6 +255,8 @@ pub struct Config {
     pub incarnation: u64,
     /// Whether it begins without its state, and the protocol is told so.
     pub replaced: bool,
+    /// Whether it begins and ends together with other nodes.
+    pub shares_fate: bool,
     /// A number that no other incarnation of any node has.
     pub boot: u64,
     /// By tag: whether the request may be repeated.
@@ -318,6 +327,7 @@ impl Config {
             address: None,
             incarnation,
             replaced: false,
+            shares_fate: fate_of(&protocol.role_infos(), layout, NodeIndex(me)).len() > 1,
             boot,
             resend,
             early_answers,
@@ -382,6 +392,9 @@ struct Peer {
     pressed: bool,
     /// Whether it was given up.
     fate: Fate,
+    /// When that was last, and the incarnation which has to judge whether it concerns it.
+    dropped_at: Duration,
+    judges: Option<u64>,
     /// What it has said to have received, and when that last grew, or little waited for it.
     acked: u64,
     moved_at: Duration,
@@ -392,7 +405,8 @@ struct Peer {
     /// When to dial next, and how long to wait after that.
     dial_at: Option<Duration>,
     backoff: Duration,
-    complained: bool,
+    /// Why the two have not talked since they last did, if one of them has said why.
+    refusal: Option<String>,
     /// Its seat is empty.
     absent: bool,
     /// How far its clock was ahead of this node's when they last met, if it said so.
@@ -537,6 +551,7 @@ pub struct Host<O: Outside> {
     clock_ms: u64,
     /// How far that is behind the median of all nodes.
     behind_ms: i64,
+    began_at: Duration,
     quiet_since: Duration,
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
@@ -629,6 +644,7 @@ impl<O: Outside> Host<O> {
             stopping: None,
             leaves: false,
             misplaced: false,
+            began_at: now,
             quiet_since: now,
             awake_at: now,
             // A single node has nobody to meet.
@@ -869,11 +885,17 @@ impl<O: Outside> Host<O> {
                 }
             }
             look.stepped(&*self.node);
-            if self.self_inbox.is_empty() {
+            if self.self_inbox.is_empty() || self.has_long_answers() {
                 return Ok(());
             }
         }
         Ok(())
+    }
+
+    /// Whether the round has so much for some client that it should be written before more is made.
+    fn has_long_answers(&self) -> bool {
+        let mut clients = self.dirty_clients.iter().filter_map(|&slot| self.clients[slot].as_ref());
+        clients.any(|client| client.stream.queued() > self.config.limits.pressure_bytes)
     }
 
     /// The arithmetic of some matches had no value. Said at once for a new rule, and then once in a while.
@@ -927,6 +949,7 @@ impl<O: Outside> Host<O> {
             cut_off: arbiter.is_some_and(|arbiter| arbiter.has_cut_off(node.0)),
             stuck: arbiter.is_some_and(|arbiter| arbiter.is_stuck(node.0)),
             absent: peer.absent,
+            refusal: peer.refusal.as_deref(),
         }
     }
 
@@ -966,6 +989,8 @@ pub struct Seen<'a> {
     pub stuck: bool,
     /// The deployment has no such node now.
     pub absent: bool,
+    /// Why the two have not talked since they last did, if one of them has said why.
+    pub refusal: Option<&'a str>,
 }
 
 impl<E: fmt::Display> fmt::Display for Exit<E> {

@@ -9,7 +9,7 @@ use super::{Exit, HEARD, Host, Input, Link, Onlooker, Outside, PATIENCE, With};
 use crate::id::Req;
 use crate::session::directory::Directory;
 use crate::session::frame::{FrameError, Header, Kind};
-use crate::session::hello::Refusal;
+use crate::session::hello::{Hello, Refusal, Who};
 use crate::session::points::{Barrier, MOST_HEAD, Points, Verdict};
 use crate::session::stream::{Accept, Stream};
 use crate::wire::{Reader, WireError};
@@ -30,8 +30,8 @@ pub(super) enum End {
     /// The other side closed it, or it broke.
     Closed,
     Malformed(String),
-    /// A handshake is refused; the other side is told.
-    Refused(Refusal),
+    /// A handshake is refused; the other side, which may be a node, is told.
+    Refused(Option<u32>, Refusal),
     /// The other side refuses.
     RefusedBy(u32, Refusal),
 }
@@ -212,19 +212,23 @@ impl<O: Outside> Host<O> {
                 (With::Stranger, Kind::Hello) => {
                     let payload = payload.to_vec();
                     link.conn.consume(used);
-                    self.introduced(number, link, &payload, now).map_err(End::Refused)?;
+                    let hello = Hello::decode(&payload).ok_or(End::Refused(None, Refusal::Malformed))?;
+                    let from = if let Who::Node(from) = hello.from { Some(from) } else { None };
+                    self.introduced(number, link, hello, now).map_err(|why| End::Refused(from, why))?;
                     self.flush_link(link, now).map_err(|_| End::Closed)?;
                     continue;
                 }
                 (With::Greeted(peer), Kind::Welcome) => {
                     let payload = payload.to_vec();
                     link.conn.consume(used);
-                    self.welcomed(number, link, peer, &payload, now).map_err(End::Refused)?;
+                    self.welcomed(number, link, peer, &payload, now)
+                        .map_err(|why| End::Refused(Some(peer), why))?;
                     continue;
                 }
-                (With::Greeted(peer) | With::Node(peer), Kind::Reject) => {
-                    return Err(End::RefusedBy(peer, Refusal::decode(payload)));
-                }
+                (With::Greeted(peer) | With::Node(peer), Kind::Reject) => match Refusal::decode(payload) {
+                    Refusal::Dropped { ago_ms } if self.has_crashed_since(ago_ms, now) => {}
+                    refusal => return Err(End::RefusedBy(peer, refusal)),
+                },
                 (With::Greeted(_) | With::Node(_), Kind::Directory) => {
                     let Some(said) = Directory::decode(payload, self.peers.len() as u32) else {
                         return Err(End::Malformed("malformed directory".into()));
@@ -289,14 +293,14 @@ impl<O: Outside> Host<O> {
                         Kind::Stable => {
                             // The first that a node says which speculates, before any message.
                             let Some(speculation) = &mut self.speculation else {
-                                return Err(End::Refused(Refusal::Durability));
+                                return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
                             let heard = speculation.hear(payload);
                             heard.map_err(|error| End::Malformed(format!("log: {error}")))?;
                         }
                         Kind::Report => {
                             let Some(speculation) = &mut self.speculation else {
-                                return Err(End::Refused(Refusal::Durability));
+                                return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
                             let answer = speculation.reported(peer, payload);
                             if let Some(answer) =
@@ -308,7 +312,7 @@ impl<O: Outside> Host<O> {
                         }
                         Kind::Wait => {
                             let Some(speculation) = &mut self.speculation else {
-                                return Err(End::Refused(Refusal::Durability));
+                                return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
                             let on = Points::decode(&mut Reader::new(payload));
                             let on = on.map_err(|error| End::Malformed(format!("log: {error}")))?;
@@ -485,11 +489,17 @@ impl<O: Outside> Host<O> {
                     let so_far = self.counters.malformed;
                     tracing::warn!(node = %self.name(), from = ?link.with, so_far, "connection closed: {reason}");
                 }
+                if let With::Greeted(peer) = link.with {
+                    self.note_refusal(peer, reason.clone());
+                }
                 self.counters.malformed_reason = reason;
             }
-            End::Refused(refusal) => {
+            End::Refused(peer, refusal) => {
                 if refusal != Refusal::Noted {
                     self.refused(&refusal);
+                }
+                if let Some(peer) = peer.filter(|_| !matches!(refusal, Refusal::Stopping | Refusal::Noted)) {
+                    self.note_refusal(peer, format!("it is told: {refusal}"));
                 }
                 // Whoever waits to join asks again and again.
                 if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)

@@ -47,6 +47,11 @@ impl Fate {
         self.refused = connected.or(self.refused);
     }
 
+    /// Leaves it to the incarnation that comes to decide whether it was alive at a drop. Gives whether there was one.
+    pub fn hand_over(&mut self) -> bool {
+        std::mem::take(&mut self.dropped)
+    }
+
     /// Decides on an incarnation that wants to connect.
     pub fn admit(&mut self, theirs: u64) -> Result<(), Refusal> {
         if std::mem::take(&mut self.dropped) {

@@ -92,6 +92,11 @@ pub enum Refusal {
     },
     /// The other side fell so far behind that messages to it were dropped: it must start anew.
     GivenUp,
+    /// The same, unless it has begun since: then they were lost with the life before. The connection stays.
+    Dropped {
+        /// So long ago at least; not 0.
+        ago_ms: u64,
+    },
     /// Bytes that are no introduction.
     Malformed,
     /// The node is about to stop.
@@ -141,7 +146,7 @@ impl fmt::Display for Refusal {
                     "another node is at this address (number {is} of the deployment, counted from 0, and not {meant}): use the same `addresses` everywhere"
                 )
             }
-            Refusal::GivenUp => f.write_str(
+            Refusal::GivenUp | Refusal::Dropped { .. } => f.write_str(
                 "this node fell too far behind and messages to it were dropped: it must be restarted",
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
@@ -306,6 +311,7 @@ impl Refusal {
             Refusal::Layout => (2, 0, 0),
             Refusal::Seat { meant, is } => (3, meant.into(), is.into()),
             Refusal::GivenUp => (4, 0, 0),
+            Refusal::Dropped { ago_ms } => (4, ago_ms, 0),
             Refusal::Malformed => (5, 0, 0),
             Refusal::Stopping => (6, 0, 0),
             Refusal::Deployment => (7, 0, 0),
@@ -338,7 +344,8 @@ impl Refusal {
             Some([1, expected, found]) => Refusal::Fingerprint { expected: found, found: expected },
             Some([2, ..]) => Refusal::Layout,
             Some([3, meant, is]) => Refusal::Seat { meant: meant as u32, is: is as u32 },
-            Some([4, ..]) => Refusal::GivenUp,
+            Some([4, 0, _]) => Refusal::GivenUp,
+            Some([4, ago_ms, _]) => Refusal::Dropped { ago_ms },
             Some([6, ..]) => Refusal::Stopping,
             Some([7, ..]) => Refusal::Deployment,
             Some([8, ..]) => Refusal::Superseded,
