@@ -149,6 +149,7 @@ fn nodes_that_differ_in_durability_do_not_talk() {
     town.start(1, 1, 101);
     town.pass(100);
     assert!(!town.hosts[0].1.peer(NodeIndex(1), town.now).connected);
+    assert_eq!(town.hosts[1].1.counted().refused_reason, Refusal::Durability.to_string());
     let why = |host: usize, peer| town.hosts[host].1.peer(NodeIndex(peer), town.now).refusal;
     assert_eq!(why(0, 1), Some(&*format!("it is told: {}", Refusal::Durability)));
     assert_eq!(why(1, 0), Some(&*format!("it says: {}", Refusal::Durability)));

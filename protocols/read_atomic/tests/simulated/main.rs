@@ -83,7 +83,7 @@ fn nobody_sees_half_of_an_update() {
 
 #[test]
 fn without_faults_all_is_answered() {
-    let options = Options { seeds: 10, compare: 0, ..Options::default() };
+    let options = Options { seeds: 10, ..Options::default() };
     let report = run(read_atomic::protocol(), Faults::none(), BUSY, options);
     assert!(report.failure.is_none(), "{report}\n{}", told(&report));
 }
