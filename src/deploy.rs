@@ -189,8 +189,9 @@ impl Report {
         let running = Running { addresses, ..self.running.clone() };
         let mut patience = Duration::ZERO;
         if running != self.written && self.writing.is_none() {
-            // Nobody can call nodes before their addresses are there.
-            if running.addresses != self.written.addresses {
+            // Nobody can call nodes before their addresses are there, unless the deployment has them all.
+            let fixed = self.deployment.addresses().is_some_and(|fixed| fixed == running.addresses);
+            if !fixed && running.addresses != self.written.addresses {
                 patience = GRACE;
             }
             self.written = running.clone();

@@ -71,7 +71,7 @@ impl fmt::Display for Exit {
         match self {
             Exit::Stopped => f.write_str("stopped"),
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
-            Exit::GivenUp { by } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
+            Exit::GivenUp { by } => write!(f, "{}", host::Exit::<io::Error>::GivenUp { by: by.clone() }),
             Exit::Superseded { by } => {
                 write!(f, "{}", host::Exit::<io::Error>::Superseded { by: by.clone() })
             }
@@ -352,12 +352,20 @@ impl Driver {
                     return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
                 }
                 Err(exit) => {
+                    // A disk that hangs may keep this process from ever saying why it ends.
+                    let hangs = self
+                        .host
+                        .outside
+                        .store
+                        .as_ref()
+                        .is_some_and(|store| store.busy_for() > host::PATIENCE);
+                    if hangs || matches!(exit, Exit::CutOff { .. }) {
+                        tracing::warn!(node = %self.name, "ends as soon as its disk lets it: {exit}");
+                    }
                     if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
                         store.supersede(by);
                     }
                     let Exit::CutOff { record } = exit else { return exit };
-                    // A disk that hangs may keep this process from ever saying why it ends.
-                    tracing::warn!(node = %self.name, "was cut off, and ends as soon as its disk has noted that");
                     let ended = self.host.outside.store.map_or(Ok(()), |store| store.end_at(record));
                     return ended.map_or_else(Exit::Store, |()| exit);
                 }

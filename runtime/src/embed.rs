@@ -269,11 +269,10 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         let numbered = cluster.nodes.iter().zip(0..);
         let mut ended: Vec<NodeIndex> =
             numbered.filter(|(slot, _)| finished(slot)).map(|(_, i)| NodeIndex(i)).collect();
+        let mut given_up = Vec::new();
         for &node in &ended {
             let exit = cluster.crash(node);
-            if let Some(Exit::GivenUp { .. }) = exit {
-                supervisor.pardon(node);
-            }
+            given_up.extend(matches!(exit, Some(Exit::GivenUp { .. })).then_some(node));
             cluster.nodes[node.0 as usize].why_ended = exit.map(|exit| exit.to_string());
         }
         for order in supervisor.orders(now) {
@@ -292,7 +291,7 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
             }
         }
         for node in ended {
-            if let Some(Restart { after, .. }) = supervisor.ended(node, now) {
+            if let Some(Restart { after, .. }) = supervisor.ended(node, given_up.contains(&node), now) {
                 tracing::warn!(node = %cluster.deployment.node_name(node), "is started again in {after:?}");
             }
         }

@@ -217,7 +217,8 @@ impl NodeStats {
             let name = &peer.node;
             if peer.given_up {
                 let text = format!(
-                    "{name} fell too far behind, and messages to it were dropped: it must be restarted"
+                    "{name} fell too far behind, and messages to it are dropped until it has started anew: if it runs, it ends by itself \
+                     when the two meet"
                 );
                 say(name, text);
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
@@ -398,7 +399,7 @@ mod tests {
             stats.peers[0] = PeerStats { silent_ms: 3 * 60_000, connected: false, ..peer("b.0") };
             stats.peers[1].given_up = true;
         };
-        check(&gone, &[("b.0", "out of reach for 3 min"), ("b.1", "must be restarted")]);
+        check(&gone, &[("b.0", "out of reach for 3 min"), ("b.1", "until it has started anew")]);
         let waits = |stats: &mut NodeStats| {
             stats.lag_ms = 5000;
             stats.peers[1].awaited = true;

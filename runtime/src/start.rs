@@ -10,6 +10,7 @@ use crate::transport::channel::{Security, TlsError};
 use anabranch_core::host::{Config, STRANGERS, Speculates};
 use anabranch_core::log::RebuildError;
 use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
+use anabranch_core::session::directory::Directory;
 use anabranch_core::session::hello::Who;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
@@ -168,7 +169,7 @@ pub(crate) fn driver(
     let failed = |error| StartError::Store { node: name.clone(), error };
     // The log's thread is there before the loop that it wakes.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
-    let mut directory = deployment.directory()?;
+    let mut untold = Directory::default();
     let mut opened = match deployment.durability {
         Durability::Off => {
             let folder = deployment.node_dir(seat);
@@ -187,7 +188,7 @@ pub(crate) fn driver(
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
             let store = Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?;
             // This process may have stood still while the node was moved.
-            directory.merge(&is_here().map_err(failed)?);
+            untold = is_here().map_err(failed)?;
             Some(store)
         }
     };
@@ -245,7 +246,8 @@ pub(crate) fn driver(
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
     }
-    config.directory = directory;
+    config.directory = deployment.directory()?;
+    config.directory.merge(&untold);
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {
         tracing::info!(node = %name, "waits until it may join: `anabranch member add`");

@@ -34,9 +34,8 @@
 //! second, larger limit ends in *giving up*: the sender drops what waits and refuses the receiver's
 //! incarnation, which must end. To the protocol that is a crash of the receiver: it loses what was in flight
 //! to it. Dropping silently would not be: the receiver would live on without the messages. Hence
-//! [`Fate`]: after a drop, whichever incarnation comes first is refused, since it may have been
-//! alive at the time; what is sent after the refusal goes to its successor. One that was never met is told how long ago the drop was,
-//! and stays if it is younger: else a node that is down for long under load would never get back.
+//! [`Fate`]: after a drop, the incarnation that was known is refused; what is sent after the refusal
+//! goes to its successor. One that was never met is told how long ago the drop was, and ends unless it is younger: else a node that is down for long under load would never get back.
 
 mod attach;
 pub mod directory;

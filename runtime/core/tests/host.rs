@@ -404,6 +404,31 @@ fn a_burst_is_no_fault_of_its_receiver() {
     }
 }
 
+/// The sender of such a burst stands still: for a moment, or until its connections are broken.
+#[test]
+fn a_pause_of_the_sender_is_no_fault_of_its_receiver() {
+    for (sender, pause) in [(0, 4900), (0, 20_000), (2, 20_000)] {
+        let mut town = Town::new(Mock::new(Swells, &["front", "back", "other"]).shared(), &[1, 1, 1]);
+        (town.limits.queue_bytes, town.limits.pressure_bytes) = (3_000_000, 1_000_000);
+        (town.limits.batch_bytes, town.node_room) = (30_000, 30_000);
+        (0..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        town.pass(2000);
+        for number in 0..12 {
+            town.host(sender).ask(ASK, Req { session: 7, number }, b"ten bytes!").expect("a request");
+        }
+        town.pass(5);
+        town.still.push(sender);
+        town.pass(pause);
+        let now = town.now;
+        assert!(town.host(sender).peer(NodeIndex(1), now).queued > 3_000_000);
+        town.still.clear();
+        town.pass(7000);
+        let now = town.now;
+        assert_eq!(town.host(sender).counted().given_up, 0, "after {pause} ms");
+        assert_eq!((town.host(sender).peer(NodeIndex(1), now).queued, town.ended.len()), (0, 0));
+    }
+}
+
 /// Messages to a node are dropped while it is out of reach. A life that began before has missed them; for a later one they are lost in a crash.
 #[test]
 fn a_node_that_begins_after_a_drop_stays() {
@@ -411,7 +436,7 @@ fn a_node_that_begins_after_a_drop_stays() {
         let mut town = Town::new(Mock::new(Swells, &["front", "back", "other"]).shared(), &[1, 1, 1]);
         town.limits.queue_bytes = 1_000_000;
         (0..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
-        town.pass(50);
+        town.pass(2000);
         let (sender, receiver) = if receiver_dials { (0, 1) } else { (2, 1) };
         town.kill(receiver);
         town.apart = vec![(sender, receiver), (receiver, sender)];
@@ -432,6 +457,14 @@ fn a_node_that_begins_after_a_drop_stays() {
         assert_eq!(town.ended.is_empty(), later, "{:?}", town.ended);
         let now = town.now;
         assert_eq!(town.host(sender).peer(NodeIndex(receiver), now).connected, later);
+        // Whatever keeps the next life away, it was not given up.
+        town.hosts.retain(|(node, _)| *node != receiver);
+        town.start(receiver, 3, 300);
+        town.pass(2000);
+        town.kill(receiver);
+        town.pass(50);
+        let now = town.now;
+        assert!(!town.host(sender).peer(NodeIndex(receiver), now).given_up);
     }
 }
 

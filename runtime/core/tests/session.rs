@@ -7,6 +7,7 @@ use anabranch_core::session::hello::Refusal;
 use anabranch_core::session::stream::{Accept, Stream};
 use anabranch_core::session::{Fate, attach};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 struct Dice(StableHasher);
 impl Dice {
@@ -58,6 +59,8 @@ struct Tally {
     resumed: usize,
     crashes: usize,
     refused: usize,
+    /// Incarnations that began after a drop, and stayed.
+    spared: usize,
     contradictions: usize,
 }
 
@@ -191,7 +194,7 @@ impl World {
         }
         self.disconnect();
         let [dialler, acceptor] = &mut self.sides;
-        if acceptor.fate.admit(dialler.boot) == Err(Refusal::GivenUp) {
+        if acceptor.fate.admit(acceptor.peer, dialler.boot) == Err(Refusal::GivenUp) {
             self.tally.refused += 1;
             return self.crash(0);
         }
@@ -209,7 +212,7 @@ impl World {
             acceptor.stream.wrote(lost / 2);
             return self.disconnect();
         }
-        if dialler.fate.admit(acceptor.boot) == Err(Refusal::GivenUp) {
+        if dialler.fate.admit(dialler.peer, acceptor.boot) == Err(Refusal::GivenUp) {
             self.tally.refused += 1;
             return self.crash(1);
         }
@@ -219,13 +222,23 @@ impl World {
         );
         dialler.connected = true;
         self.tally.resumed += usize::from(resumed);
+        for (side, other) in [(0, 1), (1, 0)] {
+            let notice =
+                self.sides[side].fate.notice(self.sides[other].boot, Duration::from_millis(self.clock));
+            let Some(Refusal::Dropped { ago_ms }) = notice else { continue };
+            if self.clock - self.death[other] >= ago_ms {
+                self.tally.refused += 1;
+                return self.crash(other);
+            }
+            self.tally.spared += 1;
+        }
     }
 
     fn give_up(&mut self, who: usize) {
         let connected = self.sides[who].connected;
         let side = &mut self.sides[who];
         let peer = side.peer.filter(|_| connected);
-        side.fate.give_up(&mut side.stream, peer);
+        side.fate.give_up(&mut side.stream, peer, Duration::from_millis(self.clock));
         side.held.clear();
         self.disconnect();
         if connected {
@@ -301,11 +314,12 @@ fn live_incarnations_get_everything_once_and_in_order() {
         all.resumed += tally.resumed;
         all.crashes += tally.crashes;
         all.refused += tally.refused;
+        all.spared += tally.spared;
         all.contradictions += tally.contradictions;
     }
     // The test is worth something only if these happen.
     assert!(all.delivered > 100_000 && all.lost > 10_000, "{} {}", all.delivered, all.lost);
-    assert!(all.duplicates > 100, "{}", all.duplicates);
+    assert!(all.duplicates > 100 && all.spared > 100, "{} {}", all.duplicates, all.spared);
     assert!(all.contradictions < 1000, "{} of few late reads", all.contradictions);
     assert!(all.resumed > 1000 && all.crashes > 1000 && all.refused > 500, "{} {}", all.resumed, all.refused);
 }

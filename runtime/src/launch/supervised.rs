@@ -90,10 +90,8 @@ impl Supervised {
         }
         self.cluster.hear(patience, &mut |progress| tell(Event::Progress(progress)));
         for ended in self.cluster.take_ended() {
-            if std::mem::take(&mut self.cluster.nodes[ended.node.0 as usize].given_up) {
-                self.supervisor.pardon(ended.node);
-            }
-            let follows = self.supervisor.ended(ended.node, self.began.elapsed());
+            let given_up = std::mem::take(&mut self.cluster.nodes[ended.node.0 as usize].given_up);
+            let follows = self.supervisor.ended(ended.node, given_up, self.began.elapsed());
             match self.stopped.iter().position(|node| *node == ended.node) {
                 Some(at) => drop(self.stopped.swap_remove(at)),
                 None => tell(Event::Ended(ended, follows)),

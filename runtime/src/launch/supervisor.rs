@@ -91,18 +91,12 @@ impl Supervisor {
         orders
     }
 
-    /// Nothing is wrong with a node but that it has to start again.
-    pub fn pardon(&mut self, node: NodeIndex) {
-        let groups = self.groups.iter_mut().filter(|group| group.nodes.iter().any(|(n, _)| *n == node));
-        groups.for_each(|group| group.failures = 0);
-    }
-
     /// A node has ended, or could not be started. Says what follows, unless that was said of its group before.
-    pub fn ended(&mut self, node: NodeIndex, now: Duration) -> Option<Restart> {
+    pub fn ended(&mut self, node: NodeIndex, given_up: bool, now: Duration) -> Option<Restart> {
         let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node))?;
         group.nodes.iter_mut().filter(|(n, _)| *n == node).for_each(|(_, life)| *life = Life::Ended);
         let State::Up { since } = group.state else { return None };
-        if now.saturating_sub(since) >= RUNS_WELL {
+        if given_up || now.saturating_sub(since) >= RUNS_WELL {
             group.failures = 0;
         }
         let after = pause(group.failures);
@@ -135,7 +129,7 @@ mod tests {
 
     /// What follows from a node's end: the pause in seconds.
     fn ends(supervisor: &mut Supervisor, node: NodeIndex, now: u64) -> Option<u64> {
-        supervisor.ended(node, at(now)).map(|restart| restart.after.as_secs())
+        supervisor.ended(node, false, at(now)).map(|restart| restart.after.as_secs())
     }
 
     #[test]
@@ -172,13 +166,22 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_was_given_up_does_not_pause() {
+        let mut s = Supervisor::new([vec![A]]);
+        for (given_up, pause) in [(false, 0), (false, 1), (true, 0)] {
+            s.orders(at(u64::MAX / 2));
+            assert_eq!(s.ended(A, given_up, at(0)).map(|restart| restart.after), Some(at(pause)));
+        }
+    }
+
+    #[test]
     fn nodes_that_share_fate_start_when_all_have_ended() {
         let mut s = Supervisor::new([vec![A, C], vec![B]]);
         assert_eq!(s.orders(at(0)), [Start(A), Start(C), Start(B)]);
-        assert_eq!(s.ended(C, at(9)), Some(Restart { after: at(0), with: vec![A] }));
+        assert_eq!(s.ended(C, false, at(9)), Some(Restart { after: at(0), with: vec![A] }));
         assert_eq!(s.orders(at(9)), [Stop(A)]);
         assert_eq!(s.orders(at(99)), [], "one of the old ones still runs");
-        assert_eq!(s.ended(A, at(99)), None, "it was told to");
+        assert_eq!(s.ended(A, false, at(99)), None, "it was told to");
         assert_eq!(s.orders(at(99)), [Start(A), Start(C)]);
         // Both die by themselves: one restart, one failure.
         assert_eq!((ends(&mut s, A, 100), ends(&mut s, C, 100)), (Some(1), None));

@@ -94,6 +94,14 @@ impl World {
         op as usize >= self.calls[client].len()
     }
 
+    /// Whether a client may go on without an answer: after a crash, and wherever rules hear that clients go. An answer counts as soon as it
+    /// is given, so who goes while it is on its way does so before his request is taken.
+    fn may_give_up(&self, state: &State, client: usize) -> bool {
+        let asking = &state.clients[client];
+        let watched = |(request, _)| request == self.facts.get(asking.fact).rel;
+        !self.finished(client, asking.op) && (asking.doubt || self.system.protocol.watched().any(watched))
+    }
+
     /// All that may happen in a state, in a fixed order.
     pub fn moves(&mut self, state: &State, out: &mut Vec<Move>) {
         out.clear();
@@ -154,11 +162,11 @@ impl World {
             let patient = !asking.doubt && asking.repeats < most;
             // An answer counts as soon as it is given: who asks again while it is on its way does so before that.
             let hasty = patient && !quiet;
+            if self.may_give_up(state, client) {
+                out.push(Move::GiveUp { client: client as u32 });
+            }
             if (asking.doubt || patient) && !self.finished(client, asking.op) {
                 let client = client as u32;
-                if asking.doubt {
-                    out.push(Move::GiveUp { client });
-                }
                 let fact = asking.fact;
                 let rel = self.facts.get(fact).rel;
                 let relation = self.system.protocol.relation(rel);
@@ -348,7 +356,7 @@ impl World {
             }
             Move::GiveUp { client } => {
                 let client = *client as usize;
-                if !next.clients[client].doubt || self.finished(client, next.clients[client].op) {
+                if !self.may_give_up(state, client) {
                     return None;
                 }
                 if self.scope.histories {
@@ -356,7 +364,7 @@ impl World {
                     next.history = self.histories.change(next.history, |h| h.0[number].unknown = true);
                 }
                 self.proceed(&mut next, client);
-                Some(Moved { state: Ok(next), must: true, step: None })
+                Some(Moved { state: Ok(next), must: state.clients[client].doubt, step: None })
             }
             Move::AskAgain { client, to } => {
                 let quiet = self.quiet(state);

@@ -1,5 +1,6 @@
 //! Housekeeping a few times a second: signs of life, silence, give-ups, dialling, snapshots, and the end.
 
+use super::links::LAST_BACKOFF;
 use super::{Exit, Host, Limits, Outside, PATIENCE, Peer, With, waiting_helps};
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::Refusal;
@@ -43,6 +44,16 @@ impl<O: Outside> Host<O> {
         }
         self.snapshot_if_due();
         Ok(())
+    }
+
+    /// It goes on after it was stopped, or after a long tick. Nobody could take anything from it meanwhile. Each pause still
+    /// counts a little against others, so that a node whose every round is long does not keep messages for ever.
+    #[cold]
+    pub(super) fn awake(&mut self, now: Duration, paused: Duration) {
+        self.awake_at = now;
+        for peer in &mut self.peers {
+            (peer.moved_at, peer.little_at) = (now, peer.little_at + paused);
+        }
     }
 
     fn keep_met(&mut self, now: Duration) {
@@ -136,19 +147,21 @@ impl<O: Outside> Host<O> {
         let Peer { stream, boot, moved_at, little_at, .. } = &self.peers[peer as usize];
         let Limits { queue_bytes, pressure_bytes, .. } = self.config.limits;
         let connected = self.connection(peer).and(*boot);
-        // A burst may be of any length: no requests are taken while it lasts. The tick that made it may have been long, too.
-        let catches_up = connected.is_some()
-            && pressure_bytes < queue_bytes
-            && waiting_helps(now, self.awake_at.max(*moved_at), *little_at);
+        // Others have no connection with a node that has stood still, or has just begun, until they next dial it.
+        let moved_at = if connected.is_some() { *moved_at } else { self.awake_at + LAST_BACKOFF };
+        // A burst may be of any length: no requests are taken while it lasts.
+        let catches_up = pressure_bytes < queue_bytes && waiting_helps(now, moved_at, *little_at);
         if catches_up || stream.overdue() <= queue_bytes {
             return;
         }
         let state = &mut self.peers[peer as usize];
-        state.fate.give_up(&mut state.stream, connected);
-        state.dropped_at = now;
-        let link = state.link;
-        self.counters.given_up += 1;
-        tracing::error!(node = %self.name(), peer = %self.peer_name(peer), "fell too far behind: given up");
+        let (link, again) = (state.link, state.fate.is_given_up(state.boot));
+        state.fate.give_up(&mut state.stream, connected, now);
+        if !again {
+            self.counters.given_up += 1;
+            let (node, peer) = (self.name(), self.peer_name(peer));
+            tracing::error!(%node, %peer, "fell too far behind: what waits for it is dropped until it has started anew");
+        }
         self.forget_held(peer);
         if let Some(number) = link {
             if let (Some(Some(link)), Some(_)) = (self.links.get_mut(number), connected) {

@@ -15,7 +15,7 @@ use std::io;
 use std::time::Duration;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
-const LAST_BACKOFF: Duration = Duration::from_secs(1);
+pub(super) const LAST_BACKOFF: Duration = Duration::from_secs(1);
 /// Connections that there is room for beside one for each node and those of clients: nodes and tools come as strangers, too.
 pub const STRANGERS: usize = 64;
 /// While room lacks, the system's queue moves on by about one connection in this time. Linux keeps 4096 in it, so the last
@@ -254,10 +254,9 @@ impl<O: Outside> Host<O> {
     /// Tells a node, before any message, if some were dropped that it may have been there for.
     fn introduce_drop(&self, link: &mut Link<O::Sock>, now: Duration) {
         let With::Node(peer) = link.with else { return };
-        let state = &self.peers[peer as usize];
-        if state.judges == state.boot {
-            let ago_ms = now.saturating_sub(state.dropped_at).as_millis() as u64;
-            link.conn.push(Header::side(Kind::Reject), &Refusal::Dropped { ago_ms }.encode());
+        let Peer { fate, boot, .. } = &self.peers[peer as usize];
+        if let Some(notice) = boot.and_then(|boot| fate.notice(boot, now)) {
+            link.conn.push(Header::side(Kind::Reject), &notice.encode());
         }
     }
 
@@ -317,10 +316,7 @@ impl<O: Outside> Host<O> {
             }
         }
         let state = &mut self.peers[peer as usize];
-        if state.boot != Some(boot) && state.fate.hand_over() {
-            state.judges = Some(boot);
-        }
-        state.fate.admit(boot)?;
+        state.fate.admit(state.boot, boot)?;
         let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
         let stable = before.unwrap_or(Extent { record: 0, ..extent });
         state.life = Life { incarnation, boot, seat: self.config.directory.version(peer), stable };
@@ -341,7 +337,7 @@ impl<O: Outside> Host<O> {
         if attach(&mut state.boot, &mut state.stream, boot, knows_us, received) {
             return Ok(state.stream.received());
         }
-        state.fate.give_up(&mut state.stream, Some(boot));
+        state.fate.give_up(&mut state.stream, Some(boot), self.now);
         self.forget_held(peer);
         let peer = self.peer_name(peer);
         tracing::error!(node = %name, %peer, "disagrees on what was exchanged: it has to start again");

@@ -130,7 +130,7 @@ impl<O: Outside> Host<O> {
         }
         let absent = self.config.directory.is_absent(peer);
         let state = &mut self.peers[peer as usize];
-        state.absent = absent;
+        (state.absent, state.heard_at) = (absent, now);
         (state.backoff, state.refusal) = (Duration::ZERO, None);
         state.dial_at = self.config.dials(peer).then_some(now);
         self.house_at = now;
@@ -152,7 +152,7 @@ impl<O: Outside> Host<O> {
         }
         match state.boot {
             // Its process may live on, if nobody who decided had met it: it must not come back without what is dropped.
-            Some(boot) => state.fate.give_up(&mut state.stream, Some(boot)),
+            Some(boot) => state.fate.give_up(&mut state.stream, Some(boot), now),
             None => {
                 state.stream.drop_outgoing();
                 state.fate = Fate::default();

@@ -392,15 +392,12 @@ struct Peer {
     pressed: bool,
     /// Whether it was given up.
     fate: Fate,
-    /// When that was last, and the incarnation which has to judge whether it concerns it.
-    dropped_at: Duration,
-    judges: Option<u64>,
     /// What it has said to have received, and when that last grew, or little waited for it.
     acked: u64,
     moved_at: Duration,
     /// When little last waited for it.
     little_at: Duration,
-    /// When something last came from it, over a connection that is gone.
+    /// When something last came from it, over a connection that is gone; or when it took its seat.
     heard_at: Duration,
     /// When to dial next, and how long to wait after that.
     dial_at: Option<Duration>,
@@ -707,8 +704,9 @@ impl<O: Outside> Host<O> {
         clock_ms: u64,
         look: &mut L,
     ) -> Result<(), Exit<O::Error>> {
-        if now.saturating_sub(self.now) > self.config.pace.look + PATIENCE {
-            self.awake_at = now;
+        let paused = now.saturating_sub(self.now + self.config.pace.look + PATIENCE);
+        if !paused.is_zero() {
+            self.awake(now, paused);
         }
         (self.now, self.clock_ms) = (now, clock_ms);
         self.counters.rounds += 1;
@@ -943,7 +941,7 @@ impl<O: Outside> Host<O> {
             silent: now.saturating_sub(connection.map_or(peer.heard_at, |link| link.conn.last_heard)),
             queued: peer.stream.queued(),
             pressed: peer.pressed,
-            given_up: connection.is_none() && peer.fate != Fate::default(),
+            given_up: connection.is_none() && peer.fate.is_given_up(peer.boot),
             awaited: self.waits_for().any(|other| other == node.0),
             arbiter: arbiter.is_some_and(|arbiter| arbiter.other() == Some(node.0)),
             cut_off: arbiter.is_some_and(|arbiter| arbiter.has_cut_off(node.0)),

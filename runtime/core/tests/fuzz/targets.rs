@@ -158,10 +158,10 @@ fn streams(dice: &mut Dice) -> Outcome {
             6 => {
                 let theirs = dice.below(3) as u64;
                 let received = if dice.one_in(2) { dice.number() } else { dice.below(6) as u64 };
-                refused |= fate.admit(theirs).is_err()
+                refused |= fate.admit(boot, theirs).is_err()
                     || !attach(&mut boot, &mut stream, theirs, dice.one_in(2), received);
             }
-            7 => fate.give_up(&mut stream, boot.filter(|_| dice.one_in(2))),
+            7 => fate.give_up(&mut stream, boot.filter(|_| dice.one_in(2)), Default::default()),
             _ => assert!(stream.beat(false).ack == before),
         }
         assert!(stream.unwritten().len() <= stream.queued());

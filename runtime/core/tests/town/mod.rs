@@ -147,6 +147,8 @@ pub struct Town {
     pub durability: u64,
     /// So many bytes may wait for a client to read them; 0: any number.
     pub client_room: usize,
+    /// The same for a node.
+    pub node_room: usize,
     /// What nodes and clients know of the directory when they start.
     pub directory: Directory,
     /// Nodes that stay under group commit while others speculate.
@@ -190,6 +192,7 @@ impl Town {
             guests: usize::MAX,
             durability: 0,
             client_room: 0,
+            node_room: 0,
             directory,
             cut_off: None,
             breach: None,
@@ -333,6 +336,7 @@ impl Town {
             let ended = host.round(now, clock.as_millis() as u64, &mut ()).err();
             let reached = |(to, _): &(u32, Pipe)| !self.apart.contains(&(*node, *to));
             for (to, pipe) in std::mem::take(&mut host.outside.dialled).into_iter().filter(reached) {
+                pipe.halves.borrow_mut().iter_mut().for_each(|half| half.room = self.node_room);
                 self.wires.push(((*node, to), Rc::downgrade(&pipe.halves)));
                 dialled.push((to, pipe));
             }
