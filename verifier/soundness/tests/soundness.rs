@@ -20,6 +20,16 @@ fn accepted_rewrites_cannot_be_told_from_the_original() {
     assert_eq!(row(&twice).came[0], 2 * row(&report.table).came[0]);
 }
 
+/// Programs that were taken for different, since the base was not allowed what real clients do: to give up while rules watch, to
+/// repeat while a message is under way, and to wait on when a crash has lost an answer.
+#[test]
+fn clients_of_the_base_are_as_free_as_real_ones() {
+    let mut report = Report::default();
+    report
+        .run([402_160, 401_903, 401_615], true, &mut |failure| panic!("{}: {}", failure.seed, failure.text));
+    assert_eq!((report.programs, report.problems.len()), (3, 0), "{:?}", report.problems);
+}
+
 /// A generator whose programs the checks refuse tests nothing.
 #[test]
 fn most_programs_pass_the_checks() {

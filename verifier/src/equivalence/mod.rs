@@ -36,6 +36,7 @@ use crate::interp::MANY;
 use crate::random::Dice;
 use crate::world::local::endless;
 use crate::world::{History, Move, STEP, Scope, System, World};
+use anabranch_dsl::ir::RelationKind;
 use sample::{Runs, some_orders, whole_run};
 use shown::{Shown, Strongest};
 use shrink::shrink;
@@ -242,10 +243,10 @@ pub fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
     })
 }
 
-/// Compares; where something seems to differ once more, with more seeds for the base.
+/// Compares; where something seems to differ once more, with a wider scope for the base.
 fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Compared {
     let first = compare(worlds);
-    if !first.verdict.refuted() || !draw_more(&mut worlds.base) {
+    if !first.verdict.refuted() || !widen(&mut worlds.base) {
         return first;
     }
     let patience = worlds.base.patience;
@@ -260,11 +261,22 @@ fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Com
 /// By how much more seeds are tried in a doubtful case.
 const MORE: u32 = 8;
 
-/// Seeds are samples of what a tick may choose, and each search tries few. Before a choice tells two protocols apart, the base is
-/// given more. Says whether that may help: it does once, and where something is chosen.
-fn draw_more(base: &mut World) -> bool {
-    let more = Scope { seeds: 4 * MORE, ..base.scope.clone() };
-    base.seeded() && base.scope.seeds < more.seeds && base.again(more).is_ok()
+/// A scope has only some of what ticks may choose and clients may do. Before that tells two protocols apart, the base is given more.
+/// Says whether that may help: it does once at most.
+fn widen(base: &mut World) -> bool {
+    let mut wide = base.scope.clone();
+    if base.seeded() {
+        wide.seeds = wide.seeds.max(4 * MORE);
+    }
+    // A client repeats once all is quiet, which it is with a copy under way. The base may have a message of its own in that place.
+    if base.system.protocol.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(r) if r.resend))
+    {
+        wide.hasty = wide.hasty.max(wide.repeats);
+    }
+    // The crash of a part may lose the first of two answers.
+    wide.persistent |= wide.crashes > 0 && base.contradicted.is_some();
+    let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent);
+    width(&wide) != width(&base.scope) && base.again(wide).is_ok()
 }
 
 /// Compares all histories of two worlds, or if the derived protocol has too many those of random runs: as many as so many moves
@@ -370,14 +382,14 @@ impl Permitted {
     }
 
     /// Compares all histories of a derived system within the same scope; `states` bounds the search. Where something seems to
-    /// differ, the base is searched with more seeds, for this comparison and all later ones.
+    /// differ, the base is searched in a wider scope, for this comparison and all later ones.
     ///
     /// # Errors
     /// As [`World::new`].
     pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, String> {
         let mut derived = World::new(derived.clone(), scopes(&self.scope).1)?;
         let first = compare(&self.shows, &self.world, &mut derived, states);
-        if !first.verdict.refuted() || !draw_more(&mut self.world) {
+        if !first.verdict.refuted() || !widen(&mut self.world) {
             return Ok(first);
         }
         let more = Shows::of(&mut self.world, self.states.saturating_mul(MORE as usize));

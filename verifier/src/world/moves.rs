@@ -394,10 +394,22 @@ impl World {
         asking.doubt = false;
         asking.repeats = 0;
         let op = asking.op as usize;
-        asking.told.retain(|(earlier, _)| {
-            self.calls[client][op.min(self.calls[client].len())..].iter().any(|a| a.needs(*earlier))
-        });
+        // A persistent client may turn out to be waiting still.
+        let ahead = &self.calls[client][op - usize::from(self.scope.persistent)..];
+        asking.told.retain(|(earlier, _)| ahead.iter().any(|a| a.needs(*earlier)));
         self.ask(state, client);
+    }
+
+    /// Takes back that a client went on from an operation. No node has taken what it asked next.
+    fn wait_again(&mut self, state: &mut State, client: usize, number: usize) {
+        state.history = self.histories.change(state.history, |h| h.0[number].unknown = false);
+        let asking = &mut state.clients[client];
+        if !self.finished(client, asking.op) {
+            state.net.retain(|flight| self.messages.get(flight.message).fact != asking.fact);
+        }
+        asking.op -= 1;
+        asking.doubt = true;
+        (_, asking.fact) = self.asked(client, asking).expect("it was asked before");
     }
 
     /// If a fact is a row of a limited timer: the timer's place, and how many rows may fire.
@@ -606,6 +618,10 @@ impl World {
                 state.clients[client].doubt = false;
                 let lost = (number - self.offsets[client]) as u32;
                 state.clients[client].told.retain(|(operation, _)| *operation != lost);
+                if self.scope.persistent {
+                    self.wait_again(state, client, number);
+                    continue;
+                }
                 // What it asks now, it asks without that answer.
                 let asks = self.calls[client].get(state.clients[client].op as usize);
                 if asks.is_some_and(|ask| ask.needs(lost)) {

@@ -91,6 +91,8 @@ pub struct Scope {
     pub repeats: u32,
     /// How often a client that waits repeats such a request although something is under way, perhaps its answer.
     pub hasty: u32,
+    /// Whether a client whose answer a crash loses may go on waiting, for another answer. Else it gives up at once.
+    pub persistent: bool,
     /// A tick takes at most so many messages, requests and timer rows.
     pub together: usize,
     /// A message that a tick gives in several ways arrives at most so often.
@@ -117,6 +119,7 @@ impl Default for Scope {
             unhurried: false,
             repeats: 1,
             hasty: 0,
+            persistent: false,
             together: 1,
             copies: 2,
             seeds: 1,
