@@ -10,7 +10,7 @@ use anabranch::control::{AskError, Control};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Running, parse_duration};
-use anabranch::metrics::{DISK, NodeStats, PeerStats, size, time};
+use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, size, time};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
@@ -303,7 +303,10 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                 // Who waits for a disk that hangs keeps others waiting in turn.
                 let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && rows.iter().any(hangs);
                 let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
-                let own = stats.troubles().into_iter().filter(|t| !known(&t.with) && !follows(&t.with));
+                // Who is asked to take no requests does not know why; who asks does.
+                let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
+                let own = stats.troubles().into_iter();
+                let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
                 own.for_each(|t| say(t.text));
                 skewed(stats.clock_ms).into_iter().for_each(say);
             }
@@ -428,6 +431,18 @@ mod tests {
                 && waits.ends_with("; answers that rest on its last changes wait for it"),
             "{clock}; {waits}"
         );
+    }
+
+    #[test]
+    fn pressure_is_told_by_who_knows_its_cause() {
+        let mut rows =
+            [up("a.0", &[("b.0", true, 0)]), up("b.0", &[("a.0", true, 0), ("b.1", true, 9 << 20)])];
+        let [State::Up(asked), State::Up(asks)] = rows.each_mut().map(|row| &mut row.state) else {
+            panic!("up")
+        };
+        (asked.peers[0].pressed, asks.pressed) = (true, true);
+        let [(node, text)] = &troubles(&rows, &BTreeMap::new())[..] else { panic!("one") };
+        assert!(node == "b.0" && text.contains("b.1 is slow"), "{node}: {text}");
     }
 
     #[test]

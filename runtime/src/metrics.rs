@@ -13,6 +13,8 @@ const HANGS_MS: u64 = 5000;
 
 /// [`Trouble::with`] of a disk that hangs.
 pub const DISK: &str = "the disk";
+/// What the trouble is with when a node takes no requests.
+pub const REQUESTS: &str = "requests";
 
 /// A node's state as tools see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,24 +243,23 @@ impl NodeStats {
         match (self.pressed, slowest, self.peers.iter().find(|peer| peer.pressed)) {
             _ if self.full => {
                 let text = "it takes no requests, since it keeps `queue_bytes` of what is not certain: see which node is away, or whose disk is slow";
-                say("requests", text.into());
+                say(REQUESTS, text.into());
             }
             (true, Some(peer), _) if queued > disk.waiting_bytes => {
                 let (name, bytes) = (&peer.node, size(queued));
-                say("requests", format!("no requests are taken, since {name} is slow: {bytes} wait for it"));
+                say(REQUESTS, format!("no requests are taken, since {name} is slow: {bytes} wait for it"));
             }
             (true, ..) => {
                 let bytes = size(disk.waiting_bytes);
-                say(
-                    "requests",
-                    format!("no requests are taken, since its disk is slow: {bytes} wait for it"),
-                );
+                say(REQUESTS, format!("no requests are taken, since its disk is slow: {bytes} wait for it"));
             }
             (false, _, Some(peer)) => {
                 let name = &peer.node;
                 say(
-                    "requests",
-                    format!("no requests are taken, since {name} waits for something: see there"),
+                    REQUESTS,
+                    format!(
+                        "no requests are taken, since {name} waits for a slow node or disk: it names that, if it lasts"
+                    ),
                 );
             }
             (false, _, None) => {}

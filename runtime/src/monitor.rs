@@ -38,6 +38,11 @@ impl Board {
         now + EVERY
     }
 
+    /// What `/ready` says.
+    pub fn is_ready(&self) -> bool {
+        self.look().ready().is_ok()
+    }
+
     fn look(&self) -> Look {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {

@@ -30,6 +30,9 @@ impl Sock for Tcp {
         }
         Ok(up)
     }
+    fn other_end(&self) -> Option<std::net::SocketAddr> {
+        self.0.peer_addr().ok()
+    }
 }
 
 /// Whether a connect that was begun has succeeded, by the socket's pending error and its other end.

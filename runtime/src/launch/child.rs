@@ -3,6 +3,7 @@
 use super::spec::Spec;
 use crate::deploy::Deployment;
 use crate::driver::{Driver, Exit, Remote};
+use crate::monitor::Board;
 use crate::start::{self, StartError};
 use crate::{logs, monitor, store};
 use anabranch_core::node::{Protocol, Seat};
@@ -57,7 +58,7 @@ fn launched(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
         start::driver(&protocol, &deployment, seat, listener, peers, spec.incarnation, false, None)
             .map_err(|e| without_name(&e, &spec.seat))?;
     say("runs");
-    driver.with_board(board);
+    driver.with_board(board.clone());
     let remote = driver.remote();
     // Nothing more is said on standard input: its end means the node's.
     let stopper = remote.clone();
@@ -65,16 +66,16 @@ fn launched(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
         lines.for_each(drop);
         stopper.stop();
     });
-    when_ready(remote, || say("ready"));
+    when_ready(remote, board, || say("ready"));
     Ok(driver.run())
 }
 
-/// Tells when a node has met all others.
-fn when_ready(remote: Remote, tell: impl FnOnce() + Send + 'static) {
+/// Tells when a node has met all others, or is ready without some.
+fn when_ready(remote: Remote, board: Arc<Board>, tell: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
-        // Usually that is soon; if another node is down, it may be never.
+        // Usually that is soon; if most nodes are down, it may be never.
         let mut pause = Duration::from_millis(1);
-        while !remote.ready() {
+        while !remote.ready() && !board.is_ready() {
             std::thread::sleep(pause);
             pause = (pause * 5 / 4).min(Duration::from_millis(200));
         }
@@ -103,9 +104,9 @@ pub fn run_node(
     let listener = start::bind(&name, listen.unwrap_or(own))?;
     let mut driver =
         start::driver(&protocol, deployment, seat, listener, addresses, clock_incarnation(), false, None)?;
-    driver.with_board(board);
+    driver.with_board(board.clone());
     stop_on_signals(&driver)?;
-    when_ready(driver.remote(), || tracing::info!("ready: it has met all other nodes"));
+    when_ready(driver.remote(), board, || tracing::info!("ready"));
     Ok(driver.run())
 }
 

@@ -104,4 +104,7 @@ impl<S: Sock> Sock for Channel<S> {
     fn permits(&self, who: Who) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
     }
+    fn other_end(&self) -> Option<std::net::SocketAddr> {
+        self.socket.other_end()
+    }
 }

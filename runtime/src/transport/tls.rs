@@ -34,7 +34,7 @@ const AHEAD: usize = 256 << 10;
 /// Certificates that end within this time are complained of.
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
 const NOT_ENCRYPTED: &str =
-    "the other side does not encrypt: use one deployment file, with its `tls`, for all";
+    "the other side does not encrypt: if it belongs here, give it the same deployment file, with its `tls`";
 const CLOSED_EARLY: &str = "the other side closed the connection before it was encrypted: it stops, has too many \
                             connections, or its deployment file lacks `tls`";
 
@@ -58,7 +58,7 @@ impl Credentials {
     /// What there is to say if the certificate ends soon.
     pub fn warning(&self) -> Option<String> {
         (Duration::from_secs(UnixTime::now().as_secs()) + SOON > self.ends).then(|| {
-            "its certificate ends within 30 days, or has: run `anabranch certify` again, and restart one node after the other".into()
+            "its certificate ends within 30 days, or has: run `anabranch certify` again, and restart nodes and clients, one after the other".into()
         })
     }
 
@@ -355,7 +355,7 @@ fn explain(error: &rustls::Error) -> String {
 fn describe(fault: &CertificateError) -> String {
     match fault {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired: run `anabranch certify` again".to_string()
+            "has expired: run `anabranch certify` again, and restart whoever holds it".to_string()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: compare the clocks".to_string()

@@ -29,6 +29,10 @@ pub trait Sock {
     fn permits(&self, _who: Who) -> Result<(), Refusal> {
         Ok(())
     }
+    /// Where the other side is, for the log.
+    fn other_end(&self) -> Option<std::net::SocketAddr> {
+        None
+    }
 }
 
 /// What a read found.

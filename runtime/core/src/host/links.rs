@@ -130,14 +130,12 @@ impl<O: Outside> Host<O> {
         now: Duration,
     ) -> Result<(), Refusal> {
         let config = &self.config;
-        // With another layout its number means another node, and its certificate is not to blame.
-        if hello.layout == config.layout {
-            link.conn.sock.permits(hello.from)?;
-        }
         config.version.admits(&hello.version, hello.from)?;
+        // With another layout its number means another node, and its certificate is not to blame.
         if hello.layout != config.layout {
             return Err(Refusal::Layout);
         }
+        link.conn.sock.permits(hello.from)?;
         if hello.to != config.me {
             return Err(Refusal::Seat { meant: hello.to, is: config.me });
         }

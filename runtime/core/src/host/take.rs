@@ -481,13 +481,14 @@ impl<O: Outside> Host<O> {
         now: Duration,
     ) -> Result<(), Exit<O::Error>> {
         let mut by = None;
+        let at = link.conn.sock.other_end().map(tracing::field::display);
         match end {
             End::Closed => {}
             End::Malformed(reason) => {
                 self.counters.malformed += 1;
                 if self.may_complain(now) {
                     let so_far = self.counters.malformed;
-                    tracing::warn!(node = %self.name(), from = ?link.with, so_far, "connection closed: {reason}");
+                    tracing::warn!(node = %self.name(), from = ?link.with, at, so_far, "connection closed: {reason}");
                 }
                 if let With::Greeted(peer) = link.with {
                     self.note_refusal(peer, reason.clone());
@@ -505,7 +506,7 @@ impl<O: Outside> Host<O> {
                 if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
                     && self.may_complain(now)
                 {
-                    tracing::warn!(node = %self.name(), so_far = self.counters.refused, "handshake refused; the other side is told: {refusal}");
+                    tracing::warn!(node = %self.name(), at, so_far = self.counters.refused, "handshake refused; the other side is told: {refusal}");
                 }
                 link.conn.push(Header::side(Kind::Reject), &refusal.encode());
                 let _ = link.conn.flush(None, now);
