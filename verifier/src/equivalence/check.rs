@@ -8,6 +8,8 @@
 //! is gone through in all orders of events, too, or where it has too many in random ones, each held against all that the base
 //! shows.
 //!
+//! Where timers have to be held to a few firings, half of the budget goes to [long runs](super::long), in which they are not.
+//!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
 //!
 //! The budget is counted in what was looked at, not in time: a verdict is the same on every machine.
@@ -18,7 +20,8 @@
 
 use super::course::{Course, Turn};
 use super::late::late;
-use super::scopes::{Weather, layout, needed, sizes, timers, weathers};
+use super::long;
+use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
 use super::script::{Plan, across, owed, plans, script};
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, some_or_all};
 use crate::eval::items::schema;
@@ -126,6 +129,10 @@ pub struct Checked {
     pub crashes: bool,
     /// Timers fired a few times at most, since there is no end otherwise.
     pub limited: bool,
+    /// Long runs that were compared beside these.
+    pub long: usize,
+    /// The difference is one of long runs.
+    pub sampled: bool,
     /// Rules of the derived protocol that never gave anything: role and text.
     pub silent: Vec<String>,
     /// Among them are all that the rewrite has made: what it does was not seen.
@@ -198,6 +205,9 @@ impl Checked {
         }
         out += if self.crashes { ", with crashes" } else { ", without crashes" };
         out += if self.limited { ", each timer firing a few times at most" } else { "" };
+        if self.long > 0 {
+            out += &format!(", and {} long runs in which they fire freely", self.long);
+        }
         if let Some(why) = &self.breaks {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
         }
@@ -213,6 +223,7 @@ impl Checked {
                 Judgement::Vacuous => "vacuous",
             },
             "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
+            "long_runs": self.long,
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
@@ -223,6 +234,39 @@ impl Checked {
             "base_stops": self.breaks,
             "difference": self.different.as_ref().map(|found| found.talk.clone()),
         })
+    }
+
+    /// Compares long runs until so much was looked at. Every pair of requests has its turn, and one more follows now and then.
+    fn long_runs(
+        &mut self,
+        mut pair: Worlds,
+        requests: &Requests,
+        roles: &[usize],
+        wanted: &Wanted,
+        until: usize,
+    ) -> Result<(), String> {
+        while self.looked < until && self.different.is_none() {
+            let (mut dice, kinds) = (Dice::part(!wanted.seed, self.long as u64), requests.all.len());
+            let first = [Some(self.long % kinds), Some(self.long / kinds % kinds), None];
+            let plan =
+                Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
+            let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
+            let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
+            let outcome = long::compare(&mut pair, calls, wanted.crashes != Some(0), &mut dice)?;
+            self.count(asked, &outcome.answered);
+            self.long += 1;
+            self.looked += outcome.looked + FIXED;
+            (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, asked: impl IntoIterator<Item = String>, answered: &BTreeSet<String>) {
+        for request in asked {
+            let answered = answered.contains(&request);
+            let count = self.requests.entry(request).or_default();
+            *count = (count.0 + 1, count.1 + usize::from(answered));
+        }
     }
 
     fn add(&mut self, script: &[Vec<Call>], compared: Compared) {
@@ -236,11 +280,7 @@ impl Checked {
             Some(why) if why == endless() => Some(why),
             other => self.breaks.take().or(other),
         };
-        for call in script.iter().flatten() {
-            let count = self.requests.entry(call.request.clone()).or_default();
-            count.0 += 1;
-            count.1 += usize::from(compared.answered.contains(&call.request));
-        }
+        self.count(script.iter().flatten().map(|call| call.request.clone()), &compared.answered);
         match compared.verdict {
             Verdict::Matched => self.scripts.0 += 1,
             Verdict::NotMatched { why } => {
@@ -258,7 +298,11 @@ impl fmt::Display for Checked {
             Judgement::Matched => writeln!(f, "matched: no difference in {}", self.covered())?,
             Judgement::Different => match &self.different {
                 Some(found) => {
-                    writeln!(f, "DIFFERENT: what clients see here, the base never shows")?;
+                    let base = match self.sampled {
+                        true => format!("showed in none of {} runs of the same kind", long::SAMPLE),
+                        false => "never shows".into(),
+                    };
+                    writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
                     write!(f, "{}", found.talk)?;
                     writeln!(f, "how it came about:\n{}", found.story)?;
                 }
@@ -356,13 +400,15 @@ pub fn check(
     };
     let roles: Vec<usize> = requests.all.iter().map(|r| place(&r.name)).collect();
     let sizes = sizes(wanted, &base, &derived);
+    let sized = |size: &BTreeMap<String, u32>, base: &System, derived: &System| {
+        let sized =
+            |system: &System| system.clone().sized(layout(&system.protocol, size, &wanted.partitions));
+        Worlds::new(&Pair { base: sized(base), derived: sized(derived), scope: Scope::default() })
+    };
     let made = |(size, variant): (usize, usize), late: bool| {
-        let sized = |system: &System| {
-            system.clone().sized(layout(&system.protocol, &sizes[size], &wanted.partitions))
-        };
         let two = read(variant);
         let base = if late { two.late.as_ref()? } else { &two.base };
-        Some(Worlds::new(&Pair { base: sized(base), derived: sized(&two.derived), scope: Scope::default() }))
+        Some(sized(&sizes[size], base, &two.derived))
     };
     let worlds = |same| made(same, false).expect("each has a base");
     let states = (wanted.budget / 20).clamp(3000, 30_000);
@@ -382,6 +428,20 @@ pub fn check(
     let course = Course::new(plans(requests, wanted), weathers(&base, &needed, ends, wanted), wanted);
     checked.limited = !ends;
     drop(small);
+
+    let mut budget = wanted.budget;
+    if !ends && wanted.scripts.is_none() && wanted.clients.is_none_or(|clients| clients == 1) {
+        budget /= 2;
+        // Instances of each role, and the reading. Where a node is alone, no other makes up for it.
+        let kinds = [(2, 0), (1, 0), (3, 0), (2, 1 % all.len())];
+        for (size, reading) in kinds {
+            let size = each_role(wanted, &base, &derived, &|_| size);
+            let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
+            let until = checked.looked + budget / kinds.len();
+            checked.long_runs(pair, requests, &roles, wanted, until)?;
+        }
+    }
+    let long = std::mem::take(&mut checked.looked);
 
     let draws = if draws_apart(&base) { 2 } else { 1 };
     let scope = |clients: &[Vec<Call>], plan: Plan, weather: &Weather| Scope {
@@ -409,10 +469,10 @@ pub fn check(
     // What pairs do not answer, or cannot show, has the second half of the budget.
     let mut unanswered: Option<Vec<Plan>> = None;
     'scripts: for number in 0..wanted.scripts.unwrap_or(usize::MAX) {
-        if checked.looked >= wanted.budget || checked.different.is_some() {
+        if checked.looked >= budget || checked.different.is_some() {
             break;
         }
-        if unanswered.is_none() && wanted.requests.is_none() && checked.looked >= wanted.budget / 2 {
+        if unanswered.is_none() && wanted.requests.is_none() && checked.looked >= budget / 2 {
             let found = checked.unanswered();
             let kinds = 0..requests.all.len();
             let found: Vec<usize> = kinds.filter(|n| found.contains(&&*requests.all[*n].name)).collect();
@@ -488,6 +548,7 @@ pub fn check(
         checked.looked += compared.looked + FIXED;
         checked.add(&clients, compared);
     }
+    checked.looked += long;
     let silent = silent(all.iter().filter_map(OnceCell::get).map(|two| &two.derived));
     let mut made = (0..derived.rules.len()).filter(|rule| is_made(&base, &derived, *rule)).peekable();
     checked.unused = made.peek().is_some() && made.all(|rule| silent.contains(&rule));

@@ -17,6 +17,7 @@
 pub mod check;
 mod course;
 mod late;
+pub mod long;
 pub mod matching;
 pub mod planted;
 pub mod sample;

@@ -61,13 +61,7 @@ fn takes(p: &Protocol, whole: usize) -> bool {
 /// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, and two of those that take requests alone. What is
 /// asked for stays.
 pub fn sizes(wanted: &Wanted, base: &Protocol, derived: &Protocol) -> Vec<BTreeMap<String, u32>> {
-    let each = |size: &dyn Fn(bool) -> u32| -> BTreeMap<String, u32> {
-        let roles = [base, derived].into_iter().flat_map(|p| p.roles.iter().enumerate().map(move |r| (p, r)));
-        let whole = roles.filter(|(_, (_, role))| role.part_of.is_none());
-        let all = whole
-            .map(|(p, (i, role))| (role.name.clone(), p.permitted_instances(&role.name, size(takes(p, i)))));
-        all.chain(wanted.instances.clone()).collect()
-    };
+    let each = |size: &dyn Fn(bool) -> u32| each_role(wanted, base, derived, size);
     let mut all = vec![each(&|takes| if takes { 1 } else { 2 })];
     for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })] {
         if !all.contains(&other) {
@@ -75,6 +69,20 @@ pub fn sizes(wanted: &Wanted, base: &Protocol, derived: &Protocol) -> Vec<BTreeM
         }
     }
     all
+}
+
+/// A size for each role, by whether it takes requests.
+pub fn each_role(
+    wanted: &Wanted,
+    base: &Protocol,
+    derived: &Protocol,
+    size: &dyn Fn(bool) -> u32,
+) -> BTreeMap<String, u32> {
+    let roles = [base, derived].into_iter().flat_map(|p| p.roles.iter().enumerate().map(move |r| (p, r)));
+    let whole = roles.filter(|(_, (_, role))| role.part_of.is_none());
+    let all =
+        whole.map(|(p, (i, role))| (role.name.clone(), p.permitted_instances(&role.name, size(takes(p, i)))));
+    all.chain(wanted.instances.clone()).collect()
 }
 
 /// The names of a protocol's timers.

@@ -137,3 +137,29 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
         assert!(wrong.verdict.refuted(), "{to}: {wrong}");
     }
 }
+
+/// An answer takes more firings than any small scope has, and there is no end of them.
+#[test]
+fn what_takes_many_firings_is_compared_in_long_runs() {
+    use check::{Judgement, Wanted, of_sources};
+    let text = "protocol p; role node; request get() -> (n: u64) at node, resend;
+        at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
+        table open(r: Req); open(r) <= get(r);
+        on beat(), beats(n), if n > 9, open(r) { reply get(r, 7) <~; open(r) <-; } }";
+    let compared = |from: &str, to: &str| {
+        assert!(text.contains(from), "{from}");
+        let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+        let wanted = Wanted { budget: 100_000, ..Wanted::default() };
+        of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
+            .expect("two programs")
+    };
+    // Later is no difference.
+    let right = compared("n > 9", "n > 12");
+    assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
+    for (from, to, says) in
+        [("r, 7", "r, 8", "could only answer: 7"), ("n > 9", "n == 9", "is never answered")]
+    {
+        let wrong = compared(from, to);
+        assert!(wrong.sampled && wrong.to_string().contains(says), "{to}: {wrong}");
+    }
+}

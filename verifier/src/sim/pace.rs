@@ -33,25 +33,28 @@ const FIRINGS: [u64; 2] = [2_000, 20_000];
 /// What a duration is taken for that the text does not tell. With none, a run would have all its faults at its first moment.
 const UNTOLD_MS: u64 = 500;
 
+/// A timer's duration, as far as text and parameters tell it.
+pub(crate) fn delay_ms(protocol: &Protocol, params: &BTreeMap<String, Value>, delay: &Delay) -> u64 {
+    match delay {
+        Delay::Millis(ms) => *ms,
+        Delay::Param(name) => match (params.get(name), protocol.params.iter().find(|p| p.name == *name)) {
+            (Some(Value::Int(ms)), _) => u64::try_from(*ms).unwrap_or(0),
+            (Some(Value::Duration(d)), _) => d.as_millis() as u64,
+            (_, Some(param)) => match param.default {
+                Some(Constant::Millis(ms)) => ms,
+                _ => UNTOLD_MS,
+            },
+            _ => UNTOLD_MS,
+        },
+        // Only the rows tell.
+        Delay::Column(_) => UNTOLD_MS,
+    }
+}
+
 impl Pace {
     /// The times of a protocol's timers, with the parameters of a deployment.
     pub fn of(protocol: &Protocol, params: &BTreeMap<String, Value>) -> Pace {
-        let millis = |delay: &Delay| match delay {
-            Delay::Millis(ms) => *ms,
-            Delay::Param(name) => {
-                match (params.get(name), protocol.params.iter().find(|p| p.name == *name)) {
-                    (Some(Value::Int(ms)), _) => u64::try_from(*ms).unwrap_or(0),
-                    (Some(Value::Duration(d)), _) => d.as_millis() as u64,
-                    (_, Some(param)) => match param.default {
-                        Some(Constant::Millis(ms)) => ms,
-                        _ => UNTOLD_MS,
-                    },
-                    _ => UNTOLD_MS,
-                }
-            }
-            // Only the rows tell.
-            Delay::Column(_) => UNTOLD_MS,
-        };
+        let millis = |delay: &Delay| delay_ms(protocol, params, delay);
         let (mut delays, mut most_us) = (Vec::new(), u64::MAX);
         for relation in &protocol.relations {
             let RelationKind::Timer(timer) = &relation.kind else { continue };
