@@ -13,7 +13,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
-    let survey = Survey::take(protocol, &reached);
+    let mut survey = Survey::take(protocol, &reached);
     let name = deployment.node_name(index);
     // The lock of its folder tells only of this machine.
     if survey.runs(index) {

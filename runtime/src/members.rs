@@ -131,18 +131,22 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
-    /// What is the matter with another node that does what a part of this one's instance does, if one raises an alarm or does not answer. Of a deployment
+    /// What is the matter with another node that does what a part of this one's instance does, if one of them cannot be counted on. Of a deployment
     /// that is stopped nothing is known.
-    pub fn sick_fellow(&self, node: NodeIndex) -> Option<String> {
+    pub fn sick_fellow(&mut self, node: NodeIndex) -> Option<String> {
         if self.is_stopped() {
             return None;
         }
-        self.instance(node).into_iter().flat_map(|part| self.fellows(part)).find_map(|other| {
+        let fellows: Vec<NodeIndex> =
+            self.instance(node).into_iter().flat_map(|part| self.fellows(part)).collect();
+        fellows.into_iter().find_map(|other| {
             let name = self.deployment.node_name(other);
-            match self.stats(other) {
-                None => Some(format!("{name} does not answer")),
-                Some(stats) => stats.alarms.first().map(|alarm| format!("{name} raises an alarm: {alarm}")),
+            let Some(stats) = self.stats(other) else { return Some(format!("{name} does not answer")) };
+            if let Some(alarm) = stats.alarms.first() {
+                return Some(format!("{name} raises an alarm: {alarm}"));
             }
+            let well = self.works(other, node) && self.writes(other);
+            (!well).then(|| format!("{name} cannot write to its disk, or does not reach the others"))
         })
     }
 

@@ -502,7 +502,9 @@ impl Nodes {
         fs::create_dir_all(data)?;
         let mut file = OpenOptions::new().create(true).append(true).open(&self.path)?;
         let least = if least > 0 { format!(" {least}") } else { String::new() };
-        file.write_all(format!("{node}{least}\n").as_bytes())?;
+        // A full disk may have torn the last line.
+        let torn = fs::read(&self.path)?.last().is_some_and(|last| *last != b'\n');
+        file.write_all(format!("{}{node}{least}\n", if torn { "\n" } else { "" }).as_bytes())?;
         file.sync_all()?;
         File::open(data)?.sync_all()
     }

@@ -190,6 +190,39 @@ fn accounts_that_contradict_each_other_end_in_a_restart() {
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);
 }
 
+/// The system delivers what was written to a connection that has long been given up.
+#[test]
+fn greetings_that_come_late_change_nothing() {
+    let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
+    town.tapped = Some(Vec::new());
+    town.start(0, 1, 100);
+    town.start(1, 1, 101);
+    let client = town.client(7);
+    let answered =
+        |town: &mut Town| town.ask(client, b"?", 5000).is_some_and(|(done, _)| done.outcome.is_ok());
+    // The first greetings know nobody; those after a break say how far they were.
+    for _ in 0..2 {
+        assert!(answered(&mut town));
+        for (_, halves) in town.tapped.iter().flatten() {
+            halves.borrow_mut().iter_mut().for_each(|half| half.closed = true);
+        }
+        town.pass(100);
+    }
+    assert!(answered(&mut town));
+    town.pass(1000);
+    let (tapped, broken) = (town.tapped.take().expect("tapped"), town.host(0).counted().broken_links);
+    assert!(tapped.len() >= 6, "three of the node, and of the client");
+    for (node, halves) in tapped {
+        let (mut near, far) = pipe();
+        near.write(&[IoSlice::new(&halves.borrow()[1].first)]).expect("a pipe");
+        town.connect(node, far);
+        town.pass(5);
+        assert_eq!(near.read(&mut [0; 100]).ok(), Some(0), "closed without a word");
+        assert!(answered(&mut town));
+    }
+    assert_eq!((town.host(0).counted().broken_links, &town.ended[..]), (broken, &[][..]));
+}
+
 /// Machines forget sessions by the time that requests carry: nobody may turn it forward.
 #[test]
 fn a_client_from_the_future_is_not_heard() {

@@ -271,7 +271,7 @@ fn corruption_in_the_middle_names_segment_and_offset() {
     assert_eq!(
         error.to_string(),
         "`0000000000000001.log` is corrupt at byte 152: a record is damaged that a later one knows to have been durable; \
-         this node's durable state cannot be trusted: restore the folder from a copy, or give its state up with `anabranch \
+         this node's durable state cannot be trusted: restore the folder from a copy that lacks no write, or give its state up with `anabranch \
          replace`"
     );
     assert_eq!(disk.sizes(), before, "a refusal changes nothing");

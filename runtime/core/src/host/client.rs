@@ -138,6 +138,8 @@ pub struct Client<S> {
     directory: Directory,
     frame_bytes: usize,
     session: u64,
+    /// How often it has greeted.
+    greetings: u64,
     /// One request in so many is traced; 0: none.
     traced: u64,
     /// By tag.
@@ -251,6 +253,7 @@ impl<S: Sock> Client<S> {
             directory: Directory::default(),
             frame_bytes,
             session,
+            greetings: 0,
             traced: 0,
             kinds,
             remotes,
@@ -282,6 +285,7 @@ impl<S: Sock> Client<S> {
             layout_hash: self.layout_hash,
             frame_bytes: self.frame_bytes,
             session,
+            greetings: 0,
             traced: self.traced,
             directory: self.directory.clone(),
             kinds: self.kinds.clone(),

@@ -116,8 +116,23 @@ impl<O: Outside> Host<O> {
         };
         let link = self.links[number].as_mut().expect("the link is open");
         link.with = With::Greeted(peer);
-        link.conn.push(Header::side(Kind::Hello), &hello.encode());
+        link.conn.push(Header::greeting(&mut self.greetings), &hello.encode());
         self.flush(number, now);
+    }
+
+    /// The number of the last greeting that was taken from whoever sends this one, if he is known.
+    pub(super) fn last_greeting(&mut self, hello: &Hello) -> Option<&mut u64> {
+        let (boot, number) = match hello.from {
+            Who::Node(node) => {
+                self.peers.get_mut(node as usize).map(|peer| (peer.boot, &mut peer.greeting))?
+            }
+            Who::Client(session) => {
+                let client = self.clients[*self.sessions.get(&session)?].as_mut()?;
+                (client.boot, &mut client.greeting)
+            }
+            Who::Tool => return None,
+        };
+        (boot == Some(hello.boot)).then_some(number)
     }
 
     /// A stranger introduces itself on a link that is out of the table.
@@ -126,7 +141,7 @@ impl<O: Outside> Host<O> {
         &mut self,
         number: usize,
         link: &mut Link<O::Sock>,
-        hello: Hello,
+        hello: &Hello,
         now: Duration,
     ) -> Result<(), Refusal> {
         let config = &self.config;
@@ -365,6 +380,7 @@ impl<O: Outside> Host<O> {
             stream: Stream::default(),
             link: None,
             boot: None,
+            greeting: 0,
             seen: Vec::new(),
             seen_for: 0,
             banned: false,

@@ -386,6 +386,8 @@ struct Peer {
     link: Option<usize>,
     /// Its incarnation, once met.
     boot: Option<u64>,
+    /// The [number](crate::session::frame::Header::greeting) of the last greeting of that which was taken.
+    greeting: u64,
     /// The last life that was met, also before this node was restarted.
     life: Life,
     /// It asks for no more requests.
@@ -416,6 +418,7 @@ struct Client {
     stream: Stream,
     link: Option<usize>,
     boot: Option<u64>,
+    greeting: u64,
     /// Numbers of requests that may be repeated and were taken for the macro-step after so many, in order: in one a
     /// request is taken once.
     seen: Vec<u64>,
@@ -552,6 +555,8 @@ pub struct Host<O: Outside> {
     quiet_since: Duration,
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
+    /// How often it has greeted.
+    greetings: u64,
     ready: bool,
     /// When the world is told next what it knows of other nodes' lives, if that is more than [`Config::met`].
     met_at: Duration,
@@ -644,6 +649,7 @@ impl<O: Outside> Host<O> {
             began_at: now,
             quiet_since: now,
             awake_at: now,
+            greetings: 0,
             // A single node has nobody to meet.
             ready: alone,
             met_at: now,

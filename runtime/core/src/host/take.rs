@@ -214,7 +214,11 @@ impl<O: Outside> Host<O> {
                     link.conn.consume(used);
                     let hello = Hello::decode(&payload).ok_or(End::Refused(None, Refusal::Malformed))?;
                     let from = if let Who::Node(from) = hello.from { Some(from) } else { None };
-                    self.introduced(number, link, hello, now).map_err(|why| End::Refused(from, why))?;
+                    if self.last_greeting(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
+                        return Err(End::Closed);
+                    }
+                    self.introduced(number, link, &hello, now).map_err(|why| End::Refused(from, why))?;
+                    self.last_greeting(&hello).into_iter().for_each(|last| *last = header.ack);
                     self.flush_link(link, now).map_err(|_| End::Closed)?;
                     continue;
                 }

@@ -47,7 +47,7 @@ impl fmt::Display for OpenError {
             OpenError::Corrupt { file, offset, what } => write!(
                 f,
                 "`{file}` is corrupt at byte {offset}: {what}; this node's durable state cannot be trusted: restore the \
-                 folder from a copy, or give its state up with `anabranch replace`"
+                 folder from a copy that lacks no write, or give its state up with `anabranch replace`"
             ),
             OpenError::OtherFormat { file, found } => write!(
                 f,

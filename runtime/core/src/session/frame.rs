@@ -97,7 +97,7 @@ pub struct Header {
     pub more: bool,
     /// Position in the stream, from 1; 0 for frames that are not sequenced.
     pub seq: u64,
-    /// All frames of the other direction up to this one have arrived.
+    /// All frames of the other direction up to this one have arrived. Of a greeting: [its number](Header::greeting).
     pub ack: u64,
     /// The sender's log is stable up to this record, at least, when the frame leaves.
     pub stable: u64,
@@ -107,6 +107,13 @@ impl Header {
     /// Of a frame that belongs to no stream.
     pub fn side(kind: Kind) -> Header {
         Header { kind, pressed: false, more: false, seq: 0, ack: 0, stable: 0 }
+    }
+
+    /// Of a sender's next greeting, which is counted. The system may deliver one long after its connection was given up, and after later
+    /// ones: what it says of the stream is no longer true then. Tools, and versions that do not count, say 0.
+    pub fn greeting(count: &mut u64) -> Header {
+        *count += 1;
+        Header { ack: *count, ..Header::side(Kind::Hello) }
     }
 }
 

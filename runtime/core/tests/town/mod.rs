@@ -28,11 +28,15 @@ pub struct Half {
     broken: bool,
     /// So many bytes may wait to be read; 0: any number.
     pub room: usize,
+    /// What was written first.
+    pub first: Vec<u8>,
 }
+
+pub type Halves = Rc<RefCell<[Half; 2]>>;
 
 /// One end of a connection.
 pub struct Pipe {
-    pub halves: Rc<RefCell<[Half; 2]>>,
+    pub halves: Halves,
     pub side: usize,
 }
 
@@ -59,6 +63,9 @@ impl Sock for Pipe {
         let most = if half.room == 0 { all } else { half.room.saturating_sub(half.bytes.len()).min(all) };
         if most == 0 && all > 0 {
             return Err(ErrorKind::WouldBlock.into());
+        }
+        if half.first.is_empty() {
+            half.first.extend(from.iter().flat_map(|slice| slice.iter()));
         }
         half.bytes.extend(from.iter().flat_map(|slice| slice.iter()).take(most));
         Ok(most)
@@ -163,6 +170,8 @@ pub struct Town {
     pub apart: Vec<(u32, u32)>,
     /// Where nodes that start take themselves to be, if they tell.
     pub address: Option<std::net::SocketAddr>,
+    /// All connections that were made, and to whom, if a test wants them.
+    pub tapped: Option<Vec<(u32, Halves)>>,
     /// Connections between nodes.
     wires: Vec<((u32, u32), Weak<RefCell<[Half; 2]>>)>,
     /// By node; who was started again comes last.
@@ -186,6 +195,7 @@ impl Town {
         let (committing, apart) = (Vec::new(), Vec::new());
         Town {
             wires: Vec::new(),
+            tapped: None,
             protocol,
             layout,
             limits,
@@ -292,6 +302,7 @@ impl Town {
 
     pub fn connect(&mut self, node: u32, pipe: Pipe) {
         let now = self.now;
+        self.tapped.iter_mut().for_each(|all| all.push((node, pipe.halves.clone())));
         if let Some((_, host)) = self.hosts.iter_mut().find(|(n, _)| *n == node) {
             host.accept(now, |_, _| Ok(pipe)).expect("there is a pipe");
         }

@@ -36,7 +36,7 @@ impl<S: Sock> Client<S> {
                         peer_boot: remote.boot.unwrap_or(0),
                         received: remote.stream.received(),
                     };
-                    conn.push(Header::side(Kind::Hello), &hello.encode());
+                    conn.push(Header::greeting(&mut self.greetings), &hello.encode());
                     remote.phase = Phase::Greeted;
                     if conn.flush(None, now).is_err() {
                         return self.broken(node, now);
