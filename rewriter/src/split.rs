@@ -44,11 +44,14 @@ pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protoc
 
 /// A protocol in the order and numbering of its canonical text, read back from it: places are those of that text.
 pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
-    anabranch_dsl::print::reread(ir).map_err(|errors| {
-        let text: Vec<String> = errors.iter().map(|d| d.message.clone()).collect();
-        Against::new("checks", ir.place, format!("the result is no protocol: {}", text.join("; ")))
-            .help("this may be a fault of the rewriter: please report it with the protocol")
-    })
+    anabranch_dsl::print::reread(ir).map_err(|errors| no_protocol(ir, &errors))
+}
+
+/// What a rewrite has made does not pass the checks of the language.
+pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_dsl::diag::Diagnostic]) -> Against {
+    let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
+    Against::new("checks", p.place, format!("the result is no protocol: {}", text.join("; ")))
+        .help("this may be a fault of the rewriter: please report it with the protocol")
 }
 
 /// Whether a part can be called so.

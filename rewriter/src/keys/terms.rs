@@ -58,6 +58,7 @@ fn takes_its_type(e: &syn::Expr) -> bool {
                 syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
                 syn::Expr::MethodCall(m) => m.turbofish.is_none() && OPEN.iter().any(|name| m.method == name),
                 syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),
+                syn::Expr::Unary(u) => matches!(u.op, syn::UnOp::Not(_)) && untyped(&u.expr),
                 syn::Expr::Cast(c) => matches!(*c.ty, syn::Type::Infer(_)),
                 _ => false,
             };

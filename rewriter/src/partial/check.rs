@@ -10,7 +10,8 @@ use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    AggregateFn, Head, Place, Protocol, RelId, RelationKind, RoleId, Routing, RuleId, Schedule, Version,
+    AggregateFn, Atom, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule,
+    RuleId, Schedule, Version,
 };
 use std::collections::BTreeSet;
 
@@ -244,10 +245,12 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                     "partial",
                     "independent",
                     scope.place,
-                    format!("`{head}` depends on an aggregate over `{name}`, and has no key"),
-                    "what the sequencer keeps may not come of aggregates",
-                    &[(read.place, "taken together here".into())],
-                    "derive it from each row by itself",
+                    format!(
+                        "`{head}` has no key, and depends on `{name}`, which the sequencer does not have"
+                    ),
+                    "what the sequencer keeps may not come of aggregates, or of a timer's rows",
+                    &[(read.place, "read here".into())],
+                    "derive it from each row by itself; let a timer send a message to `me`, and act on that",
                 ));
             }
             return Err(refuse(
@@ -560,9 +563,59 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                         ));
                     }
                 }
+                kept(p, rule, d)?;
             }
             _ => {}
         }
+    }
+    Ok(())
+}
+
+/// A sealed rule runs in two halves: its atoms over what the sequencer has at the decision, and all else when the parts are together. In
+/// between nothing but the matches of the first half is kept, and that in memory.
+fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
+    let first = |a: &Atom| p.relation(a.rel).role.is_some() && !d.parts.contains(&a.rel);
+    let mut bound = BTreeSet::new();
+    for literal in &rule.body {
+        let (place, here, help) = match literal {
+            Literal::Atom(a) if first(a) && !a.negated => {
+                bound.extend(
+                    a.args.iter().filter_map(|x| if let Pattern::Var(v) = x { Some(&*v.name) } else { None }),
+                );
+                continue;
+            }
+            Literal::Atom(a)
+                if first(a) && !a.args.iter().flat_map(walk::pattern_vars).all(|v| bound.contains(v)) =>
+            {
+                (
+                    a.place,
+                    "asked at the decision, when its variables have no value yet",
+                    "negate only with variables that atoms of the sequencer before it bind",
+                )
+            }
+            Literal::NewJoin(_, place) => {
+                (*place, "new at the decision alone", "derive an event from it, and read that here")
+            }
+            _ => continue,
+        };
+        let message = "this cannot be kept until the parts are together";
+        return Err(refuse("sealing", "lookup", place, message, here, &[], help));
+    }
+    if let Head::Send { rel, .. } = &rule.head
+        && p.relation(*rel).delivery.logged
+    {
+        return Err(refuse(
+            "partial",
+            "durable",
+            rule.place,
+            format!(
+                "`{}` is logged, and would be sent later than the rest of its tick",
+                p.relation(*rel).name
+            ),
+            "a crash before the parts are together keeps one without the other",
+            &[],
+            "leave out `logged`, and let whoever needs it ask again",
+        ));
     }
     Ok(())
 }

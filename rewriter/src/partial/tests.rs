@@ -230,6 +230,16 @@ fn outputs_tell_the_key_or_are_sealed() {
     check(&node(&same), "k", Err(("partial.outputs", "all(b => count(k)) <= raise(b)")));
     let keyed = format!("{} told(k, n) @ p <~ set(k, _, b), all(b, n), peer(p);", sum("count(k)"));
     check(&node(&keyed), "k", Err(("sealing.keyless", "told(k, n)")));
+    // Nothing of the decision is left when the parts are together, but what atoms have matched.
+    let late = |body: &str| {
+        let tables = "table one(b: u64); one(b) <= raise(b); table other(b: u64); other(b) <= raise(b);";
+        node(&format!("{} {tables} raised(n) @ p <~ {body}, peer(p);", sum("count(k)")))
+    };
+    check(&late("raise(b), all(b, n), !one(b)"), "k", Ok(&["raised(n) @ p <~ complete("]));
+    check(&late("raise(b), all(b, n), !one(n)"), "k", Err(("sealing.lookup", "one(n)")));
+    check(&late("new (one(b), other(b)), all(b, n)"), "k", Err(("sealing.lookup", "one(b)")));
+    let logged = node(&sum("count(k)")).replace("n: u64) to peer;", "n: u64) to peer, logged;");
+    check(&logged, "k", Err(("partial.durable", "told_all(b")));
 }
 
 #[test]

@@ -75,15 +75,13 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
     for (n, step) in plan.steps.iter().enumerate() {
         // What the last step gave is printed already.
         let before = steps.last().map_or_else(|| print(base), |last| last.after.clone());
-        let rewritten = carry_out(&protocol, &step.rewrite).map_err(|refusal| Stuck {
-            step: n,
-            text: (n > 0).then(|| before.clone()),
-            refusal,
-        })?;
+        let stuck = |refusal| Stuck { step: n, text: (n > 0).then(|| before.clone()), refusal };
+        let rewritten = carry_out(&protocol, &step.rewrite).map_err(stuck)?;
         // Places of the next refusal are those of the text that it is shown with.
         let after = print(&rewritten.protocol);
-        protocol = anabranch_dsl::reparse(&after)
-            .unwrap_or_else(|errors| panic!("the text of a rewritten protocol is one: {errors:?}\n{after}"));
+        protocol = anabranch_dsl::reparse(&after).map_err(|errors| {
+            stuck(crate::split::no_protocol(&protocol, &errors).refuse(step.rewrite.name()))
+        })?;
         let justification = rewritten.justification;
         steps.push(Applied { rewrite: step.rewrite.clone(), justification, before, after });
     }

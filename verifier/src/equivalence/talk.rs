@@ -30,7 +30,11 @@ pub fn tell(
     let mut out = String::new();
     for line in &lines {
         match (&odd, line) {
-            (Some((operation, could)), Line::Told(told, _)) if operation == told => {
+            (Some((operation, could)), Line::Told(told, text)) if operation == told => {
+                // Else it is plain whose answer is meant.
+                if derived.scope.clients.len() > 1 {
+                    let _ = writeln!(out, "  {text}");
+                }
                 let width = base.len().max(own.len()) + 2;
                 let _ = writeln!(
                     out,
