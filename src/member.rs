@@ -10,7 +10,7 @@ use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch::members::{Change, ChangeError, Survey};
+use anabranch::members::{Change, ChangeError, Survey, membership};
 use serde_json::json;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -128,8 +128,7 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     }
 }
 
-/// Has a protocol that counts members, and not seats, count one more or one less. Its request `membership` takes a list of addresses for each
-/// role that it counts, and whether they are to. Gives whether it counts this role so.
+/// Has a protocol that counts members, and not seats, count one more or one less. Gives whether it counts this role so.
 fn count(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -139,13 +138,7 @@ fn count(
     let seat = deployment.layout().seat(node).expect("a node of the layout");
     let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
     let list = Schema::List(Box::new(Schema::Addr(role)));
-    let requests = protocol.requests();
-    let Some(request) = requests.iter().find(|request| request.name == "membership") else {
-        return Ok(false);
-    };
-    if !request.args.iter().any(|(_, schema)| *schema == list) {
-        return Ok(false);
-    }
+    let Some(request) = membership(protocol, role) else { return Ok(false) };
     let own = Value::Addr(role, seat.instance);
     let argument = |(_, schema): &(&str, Schema)| match schema {
         Schema::Bool => Value::Bool(joins),

@@ -26,6 +26,12 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              first, or start {name} with its folder; if that is lost for certain, say `--force`"
         )));
     }
+    if survey.is_one_of_two(index) && !args.force {
+        return Err(CommandError::failure(format!(
+            "{name} stays as it is, since it is one of only two that vote: without its state the protocol may stand for good\n  help: start it \
+             with its folder, and `member add` a third one first; if that is lost for certain, say `--force`"
+        )));
+    }
     let seat = deployment.layout().seat(index).expect("an index of this layout");
     let kept = replace(protocol, &deployment, seat).map_err(|error| match error {
         ReplaceError::Nothing { .. } | ReplaceError::InLog { .. } => CommandError::usage(error.to_string()),

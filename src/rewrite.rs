@@ -123,7 +123,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         // It was seen that it is not so.
         (Judgement::Matched, Some(on_trust)) if checked.contradicts.is_some() => {
             let message = format!(
-                "the result rests on this: {on_trust}; but `{}` answers one twice, and differently: nothing is written\n  help: let what \
+                "the result rests on this: {on_trust}; but `{}` was seen to answer a request twice, and differently: nothing is written\n  help: let what \
                  remembers the request be gone once it is answered",
                 base.name
             );

@@ -374,8 +374,23 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     if !troubles.is_empty() {
         out += "\n";
     }
+    // What several nodes say, but for how long it has lasted, is said once.
+    let gist = |text: &str| match text
+        .split_once(" for ")
+        .and_then(|(what, rest)| Some((what, rest.split_once(": ")?.1)))
+    {
+        Some((what, why)) if what.ends_with("out of reach") => format!("{what}{why}"),
+        _ => text.to_string(),
+    };
+    let mut said: Vec<(String, &str)> = Vec::new();
     for (node, text) in troubles {
-        out += &format!("{node}: {text}\n");
+        match said.iter_mut().find(|(_, before)| gist(before) == gist(text)) {
+            Some((nodes, _)) => *nodes += &format!(", {node}"),
+            None => said.push((node.clone(), text)),
+        }
+    }
+    for (nodes, text) in said {
+        out += &format!("{nodes}: {text}\n");
     }
     out
 }
@@ -478,6 +493,12 @@ p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
 b.1: it ended, and is started again and again, which helps when this is mended: no space is left
 ";
         assert_eq!(text, expect);
+
+        let cut = [up("a.0", &[("b.0", false, 0)]), up("a.1", &[("b.0", false, 0)]), up("b.0", &[])];
+        assert!(
+            screen("p", &cut, &troubles(&cut, &BTreeMap::new()))
+                .contains("\na.0, a.1: b.0 has been out of reach")
+        );
 
         // In the middle of an upgrade.
         let mut newer = up("b.0", &[]);

@@ -313,6 +313,13 @@ fn nodes_are_replaced_one_after_the_other() {
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
     assert!(refused("replica.1").contains("replica.0 does not answer"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
+    // One of two has nobody to recover from.
+    let two = deployment("replaced_of_two", "").join("multi_paxos.toml");
+    let roles = ["proposer", "acceptor", "replica"].map(|name| format!("[roles.{name}]\ninstances = 2\n"));
+    std::fs::write(&two, format!("protocol = \"multi_paxos\"\n{}", roles.concat())).unwrap();
+    let replace = |node| run(&["replace", two.to_str().unwrap(), node]);
+    assert!(text(&replace("acceptor.1").stderr).contains("one of only two"));
+    assert!(replace("proposer.1").status.success());
 }
 
 /// On a second machine, which here is another folder.

@@ -43,10 +43,10 @@ pub enum Exit {
     Stopped,
     /// The program broke one of its own rules.
     Broken(Broken),
-    /// It fell so far behind that another node dropped messages to it.
+    /// Messages were dropped, which has to be a crash of their receiver or of their sender.
     GivenUp {
-        /// The node that did so.
-        by: String,
+        /// The node that dropped them; `None` if this one did.
+        by: Option<String>,
     },
     /// It was started again since, somewhere else.
     Superseded {

@@ -6,7 +6,8 @@ use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::store;
-use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::data::Schema;
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -57,6 +58,15 @@ impl std::error::Error for ChangeError {}
 
 /// A node that does not answer within so long is out of reach.
 const ANSWER: Duration = Duration::from_secs(3);
+
+/// Of a protocol that counts members of a role (or of the role that it is a part of), and not seats: its request `membership`. That takes a list of
+/// addresses for each role that is counted, and whether they are to be.
+pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
+    let list =
+        Schema::List(Box::new(Schema::Addr(protocol.role_infos()[usize::from(role)].whole.unwrap_or(role))));
+    let counts = |request: &RequestInfo| request.args.iter().any(|(_, schema)| *schema == list);
+    protocol.requests().into_iter().find(|request| request.name == "membership").filter(counts)
+}
 
 /// Which nodes there are and where, as those say that can be reached.
 pub struct Survey<'a> {
@@ -148,6 +158,14 @@ impl<'a> Survey<'a> {
             let well = self.works(other, node) && self.writes(other);
             (!well).then(|| format!("{name} cannot write to its disk, or does not reach the others"))
         })
+    }
+
+    /// Whether a node is one of two that vote. The other is no majority, so it cannot give this one its state back.
+    pub fn is_one_of_two(&self, node: NodeIndex) -> bool {
+        let role = self.deployment.layout().seat(node).expect("a node of the layout").role;
+        let votes =
+            self.deployment.asks_majority(self.protocol, role) || membership(self.protocol, role).is_some();
+        votes && self.fellows(node).len() == 1
     }
 
     fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {

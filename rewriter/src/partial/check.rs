@@ -648,10 +648,18 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     };
     // The parts are added up, or compared, as they are.
     let head = anabranch_dsl::strata::head_exprs(&rule.head);
-    if !head.into_iter().any(|e| walk::aggregate(e).is_some()) {
+    if !head.iter().any(|e| walk::aggregate(e).is_some()) {
         return apart(
             "each partition would compute this with its own part",
             "derive the aggregate alone, and compute with it in what is sent",
+        );
+    }
+    // A group is one of the head's variables, and parts are put together by its columns.
+    let is_column = |var: &String| head.iter().any(|e| e.var.as_ref() == Some(var));
+    if !head.iter().filter(|e| walk::aggregate(e).is_none()).flat_map(|e| &e.vars).all(is_column) {
+        return apart(
+            "two groups may have the same columns, and would be taken for one",
+            "bind what it groups by with `let`, and write that variable into the head",
         );
     }
     match aggregate.function {

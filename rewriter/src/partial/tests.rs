@@ -209,6 +209,12 @@ fn outputs_tell_the_key_or_are_sealed() {
     check(&node(&sum("max(v)")), "k", Ok(&["all_total(step_number, b, max(max_2))"]));
     check(&node(&sum("count(v)")), "k", Err(("sealing.aggregate", "count(v)")));
     check(&node(&sum("first_gap(v)")), "k", Err(("sealing.aggregate", "first_gap(v)")));
+    let parity = |head: &str, body: &str| {
+        let rule = format!("event all(odd: u64, n: u64); all({head}, count(k)) <= raise(_), kv(k, v){body};");
+        node(&format!("{RAISE} {rule} raised(n) @ p <~ raise(_), all(0, n), peer(p);"))
+    };
+    check(&parity("v % 2", ""), "k", Err(("sealing.aggregate", "count(k)")));
+    check(&parity("odd", ", let odd = v % 2"), "k", Ok(&["all_total"]));
     // Without the key an event is one row, and may be in each partition.
     for (columns, head, expect) in [
         ("v", "count()", None),

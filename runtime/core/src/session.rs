@@ -36,6 +36,7 @@
 //! to it. Dropping silently would not be: the receiver would live on without the messages. Hence
 //! [`Fate`]: after a drop, the incarnation that was known is refused; what is sent after the refusal
 //! goes to its successor. One that was never met is told how long ago the drop was, and ends unless it is younger: else a node that is down for long under load would never get back.
+//! If most nodes of a role would have to end, the sender does instead: its crash loses the same messages.
 
 mod attach;
 pub mod directory;

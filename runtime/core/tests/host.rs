@@ -501,6 +501,47 @@ fn a_node_that_begins_after_a_drop_stays() {
     }
 }
 
+/// Sends much to every node of the second role.
+#[derive(Clone)]
+struct Shouts;
+impl Behaviour for Shouts {
+    fn request(&mut self, cx: &mut Cx<'_>, _: Req, args: &[u8]) {
+        for instance in 0..3 {
+            let to = cx.node(1, instance);
+            cx.send(to, &args.repeat(100_000));
+        }
+    }
+    fn message(&mut self, _: &mut Cx<'_>, _: &[u8]) {}
+}
+
+/// Whoever is alone ends: a receiver that takes nothing, or a sender from whom most take nothing.
+#[test]
+fn a_node_that_is_cut_off_ends_no_majority() {
+    // Whether connections break before the drop, the sender, who takes nothing, and who ends.
+    for (broken, sender, away, ends) in
+        [(true, 0, &[1, 2, 3][..], 0), (true, 4, &[1, 3], 4), (false, 0, &[1, 2, 3], 0), (true, 0, &[2], 2)]
+    {
+        let mut town = Town::new(Mock::new(Shouts, &["front", "back", "other"]).shared(), &[1, 3, 1]);
+        (town.limits.queue_bytes, town.limits.pressure_bytes) = (1_000_000, 500_000);
+        (0..5).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        town.pass(2000);
+        away.iter().for_each(|node| town.part(sender, *node));
+        town.pass(if broken { 7000 } else { 0 });
+        for number in 0..3 {
+            town.host(sender).ask(ASK, Req { session: 7, number }, b"ten bytes!").expect("a request");
+        }
+        town.pass(2000);
+        town.apart.clear();
+        town.pass(7000);
+        assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [ends], "{:?}", town.ended);
+        town.start(ends, 2, 200);
+        town.pass(2000);
+        let now = town.now;
+        assert!((1..4).all(|node| town.host(sender).peer(NodeIndex(node), now).connected));
+        assert_eq!(town.ended.len(), 1);
+    }
+}
+
 /// A service asks on behalf of many clients at once, and reads as fast as it can. Only who reads nothing is dropped.
 #[test]
 fn a_client_may_ask_for_more_than_it_can_read_at_once() {

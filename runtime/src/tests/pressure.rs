@@ -120,7 +120,7 @@ fn a_hopeless_receiver_is_given_up_and_restarted() {
         client.poll(Duration::from_millis(20), &mut done).expect("poll");
     }
     match cluster.crash(NodeIndex(1)) {
-        Some(Exit::GivenUp { by }) => assert_eq!(by, "front.0"),
+        Some(Exit::GivenUp { by: Some(by) }) => assert_eq!(by, "front.0"),
         other => panic!("{other:?}"),
     }
     // What is still on its way may have the next life given up, too.

@@ -27,7 +27,7 @@ impl<O: Outside> Host<O> {
             if self.stopping.is_none() && self.peers[peer as usize].dial_at.is_some_and(|at| at <= now) {
                 self.dial(peer, now);
             }
-            self.give_up(peer, now);
+            self.give_up(peer, now)?;
         }
         for number in 0..self.links.len() {
             self.beat(number, now);
@@ -142,7 +142,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Drops what waits for a node that fell too far behind, and that incarnation of it. What waits for a log is not its fault.
-    fn give_up(&mut self, peer: u32, now: Duration) {
+    fn give_up(&mut self, peer: u32, now: Duration) -> Result<(), Exit<O::Error>> {
         self.drop_for_absent(peer, now);
         let Peer { stream, boot, moved_at, little_at, .. } = &self.peers[peer as usize];
         let Limits { queue_bytes, pressure_bytes, .. } = self.config.limits;
@@ -152,7 +152,10 @@ impl<O: Outside> Host<O> {
         // A burst may be of any length: no requests are taken while it lasts.
         let catches_up = pressure_bytes < queue_bytes && waiting_helps(now, moved_at, *little_at);
         if catches_up || stream.overdue() <= queue_bytes {
-            return;
+            return Ok(());
+        }
+        if connected.is_some() && self.is_outnumbered(peer) {
+            return Err(Exit::GivenUp { by: None });
         }
         let state = &mut self.peers[peer as usize];
         let (link, again) = (state.link, state.fate.is_given_up(state.boot));
@@ -170,6 +173,23 @@ impl<O: Outside> Host<O> {
             }
             self.close(number, now);
         }
+        Ok(())
+    }
+
+    /// Whether most nodes of a peer's role, and more than one, are far behind. A crash of the sender accounts for dropped messages as well as one of each
+    /// receiver, and a node whose own link is bad must not end a majority.
+    pub(super) fn is_outnumbered(&self, peer: u32) -> bool {
+        let roles = &self.config.roles;
+        let all = self
+            .peers
+            .iter()
+            .zip(roles)
+            .filter(|(other, role)| !other.absent && **role == roles[peer as usize]);
+        let is_behind = |Peer { fate, boot, stream, .. }: &Peer| {
+            fate.is_given_up(*boot) || stream.overdue() > self.config.limits.queue_bytes / 2
+        };
+        let behind = all.clone().filter(|(other, _)| is_behind(other)).count();
+        behind > 1 && 2 * behind > all.count()
     }
 
     /// Asks for an orderly end: see [`Host::drained`].

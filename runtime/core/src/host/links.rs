@@ -328,6 +328,12 @@ impl<O: Outside> Host<O> {
                 return Err(Refusal::GivenUp);
             }
         }
+        let state = &self.peers[peer as usize];
+        self.yields |=
+            state.boot == Some(boot) && state.fate.is_given_up(state.boot) && self.is_outnumbered(peer);
+        if self.yields {
+            return Err(Refusal::Stopping);
+        }
         let state = &mut self.peers[peer as usize];
         state.fate.admit(state.boot, boot)?;
         let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
@@ -460,7 +466,7 @@ impl<O: Outside> Host<O> {
         self.refused(&refusal);
         let by = self.peer_name(peer).to_string();
         match refusal {
-            Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by }),
+            Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by: Some(by) }),
             Refusal::Superseded => return Err(Exit::Superseded { by }),
             _ => {}
         }

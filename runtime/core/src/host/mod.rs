@@ -238,6 +238,8 @@ fn too_much_to_log() -> Broken {
 pub struct Config {
     /// Names of all nodes, by number.
     pub names: Arc<[String]>,
+    /// The role of each node.
+    pub roles: Vec<u16>,
     /// Its own number.
     pub me: u32,
     /// The deployment's id; 0 if it has none.
@@ -319,6 +321,7 @@ impl Config {
         let me = layout.index(seat).0;
         Config {
             names,
+            roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
             me,
             deployment: 0,
             version: Version::new(protocol, Who::Node(me)),
@@ -351,10 +354,10 @@ impl Config {
 pub enum Exit<E> {
     /// The program broke one of its own rules.
     Broken(Broken),
-    /// It fell so far behind that another node dropped messages to it.
+    /// Messages were dropped, which has to be a crash of their receiver or of their sender.
     GivenUp {
-        /// The node that did so.
-        by: String,
+        /// The node that dropped them; `None` if this one did.
+        by: Option<String>,
     },
     /// The node was started again since, somewhere else, or it was removed or moved.
     Superseded {
@@ -557,6 +560,8 @@ pub struct Host<O: Outside> {
     awake_at: Duration,
     /// How often it has greeted.
     greetings: u64,
+    /// It has met one of many nodes that it has dropped messages for, and ends [in their place](Host::is_outnumbered).
+    yields: bool,
     ready: bool,
     /// When the world is told next what it knows of other nodes' lives, if that is more than [`Config::met`].
     met_at: Duration,
@@ -650,6 +655,7 @@ impl<O: Outside> Host<O> {
             quiet_since: now,
             awake_at: now,
             greetings: 0,
+            yields: false,
             // A single node has nobody to meet.
             ready: alone,
             met_at: now,
@@ -717,6 +723,9 @@ impl<O: Outside> Host<O> {
         (self.now, self.clock_ms) = (now, clock_ms);
         self.counters.rounds += 1;
         self.take_all(now, look)?;
+        if self.yields {
+            return Err(Exit::GivenUp { by: None });
+        }
         if !self.news.is_empty() {
             self.take_news(now)?;
         }
@@ -1001,7 +1010,10 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
-            Exit::GivenUp { by } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
+            Exit::GivenUp { by: Some(by) } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
+            Exit::GivenUp { by: None } => f.write_str(
+                "most nodes of a role have not taken what it sent them, so its own link may be at fault: it drops that; to be restarted",
+            ),
             Exit::Superseded { by } if by == DEPLOYMENT => f.write_str(
                 "this node was removed, or goes on at another address (`anabranch member`): stop whatever starts it here again. If it is to \
                  take a seat that another node had before, run `anabranch replace` for it first",

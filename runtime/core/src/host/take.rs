@@ -510,7 +510,10 @@ impl<O: Outside> Host<O> {
                 if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
                     && self.may_complain(now)
                 {
-                    tracing::warn!(node = %self.name(), at, so_far = self.counters.refused, "handshake refused; the other side is told: {refusal}");
+                    let from = peer
+                        .and_then(|peer| self.config.names.get(peer as usize))
+                        .map(tracing::field::display);
+                    tracing::warn!(node = %self.name(), at, from, so_far = self.counters.refused, "handshake refused; the other side is told: {refusal}");
                 }
                 link.conn.push(Header::side(Kind::Reject), &refusal.encode());
                 let _ = link.conn.flush(None, now);
