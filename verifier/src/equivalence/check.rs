@@ -434,10 +434,10 @@ pub fn check(
         budget /= 2;
         // Instances of each role, and the reading. Where a node is alone, no other makes up for it.
         let kinds = [(2, 0), (1, 0), (3, 0), (2, 1 % all.len())];
-        for (size, reading) in kinds {
+        for (turn, (size, reading)) in (1..).zip(kinds) {
             let size = each_role(wanted, &base, &derived, &|_| size);
             let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
-            let until = checked.looked + budget / kinds.len();
+            let until = turn * budget / kinds.len();
             checked.long_runs(pair, requests, &roles, wanted, until)?;
         }
     }

@@ -23,8 +23,13 @@ pub const SAMPLE: usize = 200;
 /// How often the derived protocol must show it again, and in how many runs.
 const AGAIN: usize = 2;
 const TRIES: usize = 24;
-/// A run of more moves is not judged.
-const MOVES: usize = 20_000;
+/// A run of more moves is not judged, nor one with more rows at a node, in flight, or values in a row: each state is kept.
+const MOVES: usize = 6000;
+const ROWS: usize = 500;
+/// Nor is a difference, if it takes more macro-steps to make sure of it.
+const STEPS: usize = 60_000;
+/// To show again that a client waits, the derived protocol gets so many times as long as the base had.
+const GRACE: usize = 3;
 /// A message takes up to so long: far less than any timer.
 const HOP: usize = 100;
 /// No bound that a run reaches.
@@ -58,7 +63,7 @@ enum Ending {
     Waits,
     /// A rule broke.
     Broken(String),
-    /// It took too many moves.
+    /// It grew too large.
     Unfinished,
 }
 
@@ -107,7 +112,7 @@ pub(super) fn compare(
         Outline { seed: dice.word(), longest, calm, crash: (may_crash && dice.percent(70)).then_some(crash) };
 
     let mut outcome = Outcome::default();
-    let ours = run(derived, &outline, dice, &mut outcome.looked);
+    let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
     derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
     if let Some(usual) = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked) {
         outcome.different = Some(difference(derived, &base.system.protocol.name, ours, usual));
@@ -128,9 +133,12 @@ fn odd(
     if matches!(ending, Ending::Unknown | Ending::Unfinished) {
         return None;
     }
-    let mut usual = None;
+    let (mut usual, most) = (None, base.effort().0 + STEPS);
     for number in 0..SAMPLE {
-        match run(base, outline, dice, looked).ending {
+        if base.effort().0 > most {
+            return None;
+        }
+        match run(base, outline, 1, dice, looked).ending {
             theirs if theirs.like(ending) => return None,
             Ending::Answered(shown) if *usual.get_or_insert_with(|| shown.clone()) == shown => {}
             Ending::Unknown if !matches!(ending, Ending::Answered(_)) => {}
@@ -138,7 +146,10 @@ fn odd(
         }
         // What is rare in both is not worth the whole sample.
         if number == SAMPLE / 25 {
-            let again = (0..TRIES).filter(|_| run(derived, outline, dice, looked).ending.like(ending));
+            let most = derived.effort().0 + STEPS;
+            let next =
+                || (derived.effort().0 < most).then(|| run(derived, outline, GRACE, dice, looked).ending);
+            let again = std::iter::from_fn(next).take(TRIES).filter(|again| again.like(ending));
             if again.take(AGAIN).count() < AGAIN {
                 return None;
             }
@@ -214,8 +225,18 @@ fn due(
     Some(now.max(earliest) + 1 + dice.below(HOP))
 }
 
-/// One run: of all that may happen, what is due first.
-fn run(world: &mut World, outline: &Outline, dice: &mut Dice, looked: &mut usize) -> Run {
+/// How many values these are, with all inside of them.
+fn size(values: &[Value]) -> usize {
+    let inside = |value: &Value| match value {
+        Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => size(items),
+        Value::Option(Some(item)) => size(std::slice::from_ref(item)),
+        _ => 0,
+    };
+    values.len() + values.iter().map(inside).sum::<usize>()
+}
+
+/// One run: of all that may happen, what is due first. It may take `times` as long as usual.
+fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, looked: &mut usize) -> Run {
     let mut state = world.first();
     let (mut way, mut moves) = (Vec::new(), Vec::new());
     let mut agenda: FxHashMap<Move, Option<usize>> = FxHashMap::default();
@@ -226,14 +247,17 @@ fn run(world: &mut World, outline: &Outline, dice: &mut Dice, looked: &mut usize
     let (mut now, mut asked) = (0, thinks(0));
     // How often the client has seen something, and the last time and move at which it did.
     let (mut seen, mut last) = (0, (0, 0));
-    let mut crashes_at = None;
+    let (mut crashes_at, mut known) = (None, world.facts.all().len());
     let ending = loop {
         if state.clients[0].op as usize == world.calls[0].len() {
             let history = world.history(state.history);
             let known = history.0.iter().all(|operation| operation.told.is_some());
             break if known { Ending::Answered(Shown::of(world, history)) } else { Ending::Unknown };
         }
-        if way.len() == MOVES {
+        let large = |local: &u32| world.locals.key(*local).rows.len() > ROWS;
+        let swollen = world.facts.all()[known..].iter().any(|fact| size(&fact.row) > ROWS);
+        known = world.facts.all().len();
+        if way.len() == times * MOVES || swollen || state.net.len() > ROWS || state.locals.iter().any(large) {
             break Ending::Unfinished;
         }
         world.brief = true;
@@ -241,10 +265,10 @@ fn run(world: &mut World, outline: &Outline, dice: &mut Dice, looked: &mut usize
         world.brief = false;
         let mut before = std::mem::take(&mut agenda);
         for what in &moves {
-            let known = before.remove(what);
+            let planned = before.remove(what);
             agenda.insert(
                 what.clone(),
-                known.unwrap_or_else(|| due(world, &state, outline, what, [now, asked], dice)),
+                planned.unwrap_or_else(|| due(world, &state, outline, what, [now, asked], dice)),
             );
         }
         let mut next = moves.iter().filter_map(|what| Some((agenda[what]?, what))).min();
@@ -256,7 +280,7 @@ fn run(world: &mut World, outline: &Outline, dice: &mut Dice, looked: &mut usize
             let all: Vec<&Move> = moves.iter().filter(hits).collect();
             (next, crashes_at) = (Some((at, *dice.pick(&all))), None);
         }
-        let patience = last.0.max(asked).max(outline.calm) + 5 * outline.longest / 2;
+        let patience = last.0.max(asked).max(outline.calm) + times * 5 * outline.longest / 2;
         let Some((time, what)) = next.filter(|(time, _)| *time < patience) else { break Ending::Waits };
         now = time.max(now);
         agenda.remove(what);

@@ -145,19 +145,25 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
     for chosen in moves {
         let Some(next) = world.make(&state, chosen).and_then(|moved| moved.state.ok()) else { break };
         let (before, after) = (world.history(state.history).clone(), world.history(next.history).clone());
-        for client in 0..state.clients.len() {
-            let first = world.offsets[client];
-            let asking = &state.clients[client];
-            let now = first + asking.op as usize;
-            if after.0.get(now).is_some_and(|o| o.taken && !before.0[now].taken)
-                && !world.has_asked_all(client, asking.op)
-            {
-                let fact = world.facts.get(asking.fact);
-                let args: Vec<String> =
-                    fact.row[1..].iter().map(|v| plainly(&named(world, v, &mut ids))).collect();
-                let request = &world.system.protocol.relation(fact.rel).name;
-                out.push(Line::Else(format!("client {} asks {request}({})", client + 1, args.join(", "))));
+        let flights = if let Move::Tick { flights, .. } = chosen { &flights[..] } else { &[] };
+        let mut asked: Vec<_> = flights.iter().map(|flight| *world.messages.get(flight.message)).collect();
+        asked.sort_unstable();
+        asked.dedup();
+        for message in asked {
+            let (fact, client) =
+                (world.facts.get(message.fact), (message.from as usize).checked_sub(world.seats.len()));
+            let (Some(client), Some(Value::Req(req))) = (client, fact.row.first()) else { continue };
+            let op = req.number as usize - 1;
+            if before.0[world.offsets[client] + op].taken {
+                continue;
             }
+            let args: Vec<String> =
+                fact.row[1..].iter().map(|v| plainly(&named(world, v, &mut ids))).collect();
+            let request = format!("{}({})", world.system.protocol.relation(fact.rel).name, args.join(", "));
+            out.push(Line::Else(match state.clients[client].op as usize == op {
+                true => format!("client {} asks {request}", client + 1),
+                false => format!("{request}, which client {} has given up, arrives", client + 1),
+            }));
         }
         for (number, (was, is)) in before.0.iter().zip(&after.0).enumerate() {
             let client = world.offsets.partition_point(|first| *first <= number);
@@ -192,10 +198,6 @@ fn told(world: &World, operation: &Operation, ids: &mut BTreeMap<Id, i128>) -> T
 }
 
 impl World {
-    fn has_asked_all(&self, client: usize, op: u32) -> bool {
-        op as usize >= self.calls[client].len()
-    }
-
     /// An operation with its client.
     fn operation_name(&self, number: usize) -> String {
         let client = self.offsets.partition_point(|first| *first <= number);

@@ -154,7 +154,7 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
             .expect("two programs")
     };
     // Later is no difference.
-    let right = compared("n > 9", "n > 12");
+    let right = compared("n > 9", "n > 14");
     assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
     for (from, to, says) in
         [("r, 7", "r, 8", "could only answer: 7"), ("n > 9", "n == 9", "is never answered")]

@@ -87,6 +87,12 @@ impl Reading {
         crate::draw::hash(std::slice::from_ref(term), self.number << 8 | salt)
     }
 
+    /// A text that stands for a symbol. Texts of texts would double in length each time.
+    fn text(&self, term: &Value) -> String {
+        let text = format!("{term:?}");
+        if text.len() > 500 { format!("#{:016x}", self.exact(term, 8)) } else { text }
+    }
+
     /// What this reading answers to a question.
     pub fn says(&self, term: &Value) -> bool {
         match self.number {
@@ -110,8 +116,8 @@ impl Reading {
                 Value::Int(i128::from(self.hash(term, 2) % size))
             }
             Ty::Duration => Value::Duration(std::time::Duration::from_millis(self.hash(term, 2) % 61)),
-            Ty::Str => Value::str(&format!("{term:?}")),
-            Ty::Bytes => Value::Bytes(Bytes::from(format!("{term:?}").into_bytes())),
+            Ty::Str => Value::str(&self.text(term)),
+            Ty::Bytes => Value::Bytes(Bytes::from(self.text(term).into_bytes())),
             Ty::Addr(role) => Value::Addr(*role, 0),
             Ty::Id => {
                 Value::Id(Id { route: self.exact(term, 3) as u32, node: 0, serial: self.exact(term, 4) })
@@ -159,6 +165,26 @@ impl Reading {
             }
             _ => value,
         }
+    }
+}
+
+/// The instance that an address names. A symbol whose type nothing has told is drawn as [`Reading::draw`] would.
+pub(crate) fn instance(value: &Value) -> u32 {
+    match value {
+        Value::Addr(_, instance) => *instance,
+        other if is_symbol(other) => 0,
+        other => panic!("an address was expected, not {other:?}"),
+    }
+}
+
+/// The same for a request's identity: a symbol is that of no client.
+pub(crate) fn request(value: &Value) -> Req {
+    match value {
+        Value::Req(req) => *req,
+        other if is_symbol(other) => {
+            Req { session: u64::MAX, number: crate::draw::hash(std::slice::from_ref(other), 5) }
+        }
+        other => panic!("a request's identity was expected, not {other:?}"),
     }
 }
 

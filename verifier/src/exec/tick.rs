@@ -6,7 +6,7 @@ use super::apply::merge;
 use super::pipe::{Emitted, delete_key};
 use super::store::project;
 use crate::engine::{Answer, Answered, Facts, Input, Outcome, Row, Sent, endless};
-use anabranch_core::id::Req;
+use crate::eval::symbol::{instance, request};
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 use anabranch_dsl::plan::*;
@@ -376,18 +376,4 @@ fn as_set<T: Ord + std::fmt::Debug>(list: Vec<T>, what: &str) -> BTreeSet<T> {
     let set: BTreeSet<T> = list.into_iter().collect();
     assert_eq!(set.len(), n, "a {what} is sent twice: {set:?}");
     set
-}
-
-fn instance(value: &Value) -> u32 {
-    match value {
-        Value::Addr(_, instance) => *instance,
-        other => panic!("an address was expected, not {other:?}"),
-    }
-}
-
-fn request(value: &Value) -> Req {
-    match value {
-        Value::Req(req) => *req,
-        other => panic!("a request's identity was expected, not {other:?}"),
-    }
 }

@@ -6,6 +6,7 @@ use super::head::rows;
 use super::table::{Conflict, is_lattice, key_of};
 use super::ways::{Ways, add};
 use crate::engine::{Answer, Answered, Facts, Row, Sent};
+use crate::eval::symbol;
 use anabranch_core::code::forgets;
 use anabranch_core::data::StableHasher;
 use anabranch_core::node::Broken;
@@ -168,15 +169,9 @@ impl Program {
 }
 
 fn instance(value: Option<Value>) -> u32 {
-    match value {
-        Some(Value::Addr(_, instance)) => instance,
-        other => panic!("an address was expected, not {other:?}"),
-    }
+    symbol::instance(&value.expect("an address"))
 }
 
 fn request(value: Option<Value>) -> anabranch_core::id::Req {
-    match value {
-        Some(Value::Req(req)) => req,
-        other => panic!("a request's identity was expected, not {other:?}"),
-    }
+    symbol::request(&value.expect("a request's identity"))
 }

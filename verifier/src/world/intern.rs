@@ -115,6 +115,10 @@ impl Facts {
         self.opaque || self.symmetric.iter().any(Option::is_some)
     }
 
+    /// In the order in which they were first met.
+    pub fn all(&self) -> &[Fact] {
+        &self.cut
+    }
     pub fn get(&self, number: u32) -> &Fact {
         &self.cut[number as usize]
     }
