@@ -220,7 +220,7 @@ impl NodeStats {
             if peer.given_up {
                 let text = format!(
                     "{name} fell too far behind, and messages to it are dropped until it has started anew: if it runs, it ends by itself \
-                     when the two meet"
+                     when the two meet; or this node does, if that holds of most of a role"
                 );
                 say(name, text);
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {

@@ -526,7 +526,8 @@ anabranch::protocol! {
             kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <= if slot - n < at_once.max(1);
         }
         // A tick has all its outcomes in memory, and hears nobody. So slots that came too early come again in their turn.
-        chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)), log(later, v);
+        chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
+            log(later, v);
         chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         view weight(bytes: u64);
@@ -590,8 +591,16 @@ anabranch::protocol! {
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
         relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
-        on fetch(r, from), kv.next(n), if from < n {
-            chosen(slot, v) @ r <~ for slot in from..n.min(from + 20_000), log(slot, v);
+        // Slots are not sent again while the other gets on: a slow link would fill up with copies.
+        table sent(to: replica, upto: u64);
+        event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
+        others(r, from) <= fetch(r, from);
+        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
+        sent(r, _) <- idle(r, _);
+        sent(r, upto) <- progress(r, n), sent(r, upto), if n >= upto;
+        on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
+            chosen(slot, v) @ r <~ !covered(r, from), for slot in from..end, log(slot, v);
+            sent(r, end) <+ !covered(r, from);
             kv.save(r) <= !log(from, _);
         }
 

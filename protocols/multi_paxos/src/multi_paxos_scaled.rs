@@ -463,6 +463,8 @@ anabranch::protocol! {
         var past(older: u64, old: u64, last: u64) = (0, 0, 0);
         table late(by: replica);
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
+        table sent(to: replica, upto: u64);
+        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
         table images(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
         event give(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
         timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
@@ -510,8 +512,13 @@ anabranch::protocol! {
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
         relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
-        on fetch(r, from), kv.next(n), if from < n {
-            chosen(slot, v) @ r <~ for slot in from..n.min(from + 20_000), log(slot, v);
+        event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
+        others(r, from) <= fetch(r, from);
+        sent(r, _) <- idle(r, _);
+        sent(r, upto) <- progress(r, n), sent(r, upto), if n >= upto;
+        on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
+            chosen(slot, v) @ r <~ !covered(r, from), for slot in from..end, log(slot, v);
+            sent(r, end) <+ !covered(r, from);
             kv.save(r) <= !log(from, _);
         }
 

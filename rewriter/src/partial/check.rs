@@ -331,12 +331,11 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
         let relation = p.relation(rel);
         let RelationKind::Timer(timer) = &relation.kind else { continue };
         if d.shared.contains(&rel) {
-            let leads = uses.scopes.iter().any(|s| {
+            let read = uses.scopes.iter().any(|s| {
                 s.closure.reads.iter().any(|r| r.rel == rel)
-                    && (s.rule.is_some_and(|(id, _)| d.kinds[&id] != Kind::Sequencer)
-                        || s.writes.is_some_and(|w| d.copied.contains(&w) || d.seen.contains(&w)))
+                    && s.rule.is_some_and(|(id, _)| d.kinds[&id] != Kind::Sequencer)
             });
-            if leads {
+            if read || d.leads.contains(&rel) {
                 return Err(refuse(
                     "partial",
                     "timer",

@@ -36,6 +36,8 @@ pub struct Division {
     pub copied: BTreeSet<RelId>,
     /// Events of the sequencer that partitions see.
     pub seen: BTreeSet<RelId>,
+    /// All of the sequencer that partitions may notice, at any distance.
+    pub leads: BTreeSet<RelId>,
     /// Inputs of the sequencer that partitions may notice: they wait for a step.
     pub stepped: BTreeSet<RelId>,
     /// Routings of the partitions' relations.
@@ -105,6 +107,7 @@ impl Division {
             parts,
             copied: BTreeSet::new(),
             seen: BTreeSet::new(),
+            leads: BTreeSet::new(),
             stepped: BTreeSet::new(),
             routings,
         };
@@ -172,7 +175,8 @@ impl Division {
                 break;
             }
         }
-        self.stepped = leads.into_iter().filter(|r| is_input(p.relation(*r))).collect();
+        self.stepped = leads.iter().copied().filter(|r| is_input(p.relation(*r))).collect();
+        self.leads = leads;
     }
 
     /// The role as the partitions have it: what the sequencer has is the same everywhere.

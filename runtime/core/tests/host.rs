@@ -542,6 +542,44 @@ fn a_node_that_is_cut_off_ends_no_majority() {
     }
 }
 
+/// Nor does one that began while it was cut off, and has never met them.
+#[test]
+fn a_node_that_begins_cut_off_ends_no_majority() {
+    let mut town = Town::new(Mock::new(Shouts, &["front", "back"]).shared(), &[1, 3]);
+    (town.limits.queue_bytes, town.limits.pressure_bytes) = (1_000_000, 500_000);
+    (1..4).for_each(|node| town.part(0, node));
+    (0..4).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    town.pass(3000);
+    for number in 0..3 {
+        town.host(0).ask(ASK, Req { session: 7, number }, b"ten bytes!").expect("a request");
+    }
+    town.pass(2000);
+    town.apart.clear();
+    town.pass(7000);
+    assert!(matches!(&town.ended[..], [(0, _)]), "{:?}", town.ended);
+}
+
+/// A node on a slow link may be restarted again and again.
+#[test]
+fn a_slow_node_is_not_waited_for_in_each_life() {
+    let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
+    (town.limits.pressure_bytes, town.limits.batch_bytes, town.node_room) = (500_000, 1000, 1000);
+    town.start(0, 1, 100);
+    for (life, after, waited_for) in [(1, 0, true), (2, 0, false), (3, 61_000, true)] {
+        town.pass(after);
+        town.start(1, life, 200 + life);
+        town.pass(1500);
+        for number in 0..3 {
+            town.host(0).ask(ASK, Req { session: life, number }, b"ten bytes!").expect("a request");
+        }
+        let before = town.host(0).counted().pressed_rounds;
+        town.pass(50);
+        assert_eq!(town.host(0).counted().pressed_rounds > before, waited_for, "life {life}");
+        town.kill(1);
+        town.pass(50);
+    }
+}
+
 /// A service asks on behalf of many clients at once, and reads as fast as it can. Only who reads nothing is dropped.
 #[test]
 fn a_client_may_ask_for_more_than_it_can_read_at_once() {

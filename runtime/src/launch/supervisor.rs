@@ -27,6 +27,8 @@ struct Group {
     state: State,
     /// How often it ended in a row without having run well.
     failures: u32,
+    /// Whether it was given up when it last ended. Once is no failure of its own.
+    given_up: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,6 +69,7 @@ impl Supervisor {
             nodes: nodes.into_iter().map(|node| (node, Life::Ended)).collect(),
             state: State::Down { until: Duration::ZERO },
             failures: 0,
+            given_up: false,
         };
         Supervisor { groups: groups.into_iter().map(group).collect() }
     }
@@ -96,7 +99,8 @@ impl Supervisor {
         let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node))?;
         group.nodes.iter_mut().filter(|(n, _)| *n == node).for_each(|(_, life)| *life = Life::Ended);
         let State::Up { since } = group.state else { return None };
-        if given_up || now.saturating_sub(since) >= RUNS_WELL {
+        let again = std::mem::replace(&mut group.given_up, given_up);
+        if given_up && !again || now.saturating_sub(since) >= RUNS_WELL {
             group.failures = 0;
         }
         let after = pause(group.failures);
@@ -166,9 +170,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_given_up_does_not_pause() {
+    fn a_node_that_was_given_up_does_not_pause_the_first_time() {
         let mut s = Supervisor::new([vec![A]]);
-        for (given_up, pause) in [(false, 0), (false, 1), (true, 0)] {
+        for (given_up, pause) in [(false, 0), (false, 1), (true, 0), (true, 1), (true, 2)] {
             s.orders(at(u64::MAX / 2));
             assert_eq!(s.ended(A, given_up, at(0)).map(|restart| restart.after), Some(at(pause)));
         }

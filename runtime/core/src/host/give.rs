@@ -1,6 +1,6 @@
 //! Handing out what ticks produced: into streams, held until the log is stable, then one write each.
 
-use super::{Exit, Held, Host, Link, Outside, With, waiting_helps};
+use super::{Exit, Held, Host, Link, NOT_AGAIN, Outside, With, waiting_helps};
 use crate::code::append;
 use crate::log::push_tick;
 use crate::node::{Answer, Batch};
@@ -413,7 +413,8 @@ impl<O: Outside> Host<O> {
             if queued <= limit || queued - peer.stream.under_way() <= limit {
                 (peer.moved_at, peer.little_at) = (now, now);
             } else {
-                slow |= waiting_helps(now, peer.moved_at, peer.little_at);
+                let again = peer.lagged_at.is_some_and(|at| now < at + NOT_AGAIN);
+                slow |= !again && waiting_helps(now, peer.moved_at, peer.little_at);
             }
         }
         self.counters.queued_peak = self.counters.queued_peak.max(longest as u64);

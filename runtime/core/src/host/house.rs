@@ -163,7 +163,7 @@ impl<O: Outside> Host<O> {
         if !again {
             self.counters.given_up += 1;
             let (node, peer) = (self.name(), self.peer_name(peer));
-            tracing::error!(%node, %peer, "fell too far behind: what waits for it is dropped until it has started anew");
+            tracing::error!(%node, %peer, "a peer fell too far behind: what waits for it is dropped until one of the two has started anew");
         }
         self.forget_held(peer);
         if let Some(number) = link {

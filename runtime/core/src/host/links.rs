@@ -328,9 +328,7 @@ impl<O: Outside> Host<O> {
                 return Err(Refusal::GivenUp);
             }
         }
-        let state = &self.peers[peer as usize];
-        self.yields |=
-            state.boot == Some(boot) && state.fate.is_given_up(state.boot) && self.is_outnumbered(peer);
+        self.yields |= self.peers[peer as usize].fate.is_given_up(Some(boot)) && self.is_outnumbered(peer);
         if self.yields {
             return Err(Refusal::Stopping);
         }
@@ -435,8 +433,13 @@ impl<O: Outside> Host<O> {
             With::Node(peer) => {
                 self.counters.broken_links += 1;
                 self.met_at = now;
-                self.peers[peer as usize].heard_at = link.conn.last_heard;
-                lost(peer, &mut self.peers[peer as usize]);
+                let state = &mut self.peers[peer as usize];
+                state.heard_at = link.conn.last_heard;
+                if state.stream.overdue() > config.limits.pressure_bytes || state.fate.is_given_up(state.boot)
+                {
+                    state.lagged_at = Some(now);
+                }
+                lost(peer, state);
             }
             With::Client(slot) => {
                 self.guests -= 1;

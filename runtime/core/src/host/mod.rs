@@ -77,6 +77,9 @@ pub const PATIENCE: Duration = Duration::from_millis(500);
 /// Nor does whoever has too much to do for so long on end: it is slower than the others.
 const CATCHES_UP: Duration = Duration::from_secs(5);
 
+/// See [`Peer::lagged_at`].
+const NOT_AGAIN: Duration = Duration::from_secs(60);
+
 /// Whether it is worth waiting for one that last made progress at `moved_at`, and last had little to do at `little_at`.
 fn waiting_helps(now: Duration, moved_at: Duration, little_at: Duration) -> bool {
     now.saturating_sub(moved_at) < PATIENCE && now.saturating_sub(little_at) < CATCHES_UP
@@ -402,6 +405,8 @@ struct Peer {
     moved_at: Duration,
     /// When little last waited for it.
     little_at: Duration,
+    /// When a connection with it last ended while much waited for it. It is not waited for again soon, or each of its lives would hold everybody up.
+    lagged_at: Option<Duration>,
     /// When something last came from it, over a connection that is gone; or when it took its seat.
     heard_at: Duration,
     /// When to dial next, and how long to wait after that.
