@@ -84,7 +84,7 @@ fn odd(
     // The last one first: what came before it is most often innocent. One that waits for ever holds up those after it.
     let mut places: Vec<usize> = (0..shown.0.len()).rev().filter(|i| shown.0[*i].told.is_some()).collect();
     places.sort_by_key(|i| std::cmp::Reverse(shown.0[*i].after.count_ones()));
-    silent.into_iter().chain(places).find_map(|i| {
+    let instead = |shown: &Shown, i: usize, complete: bool| {
         let mut could = BTreeSet::new();
         for history in permitted {
             let mut other = shown.clone();
@@ -100,6 +100,19 @@ fn odd(
             }
         }
         (!could.is_empty()).then(|| (i, could.into_iter().take(4).collect()))
+    };
+    let alone = silent.iter().chain(&places).find_map(|i| instead(shown, *i, complete));
+    // Of several wrong answers the first: the history is cut off behind it.
+    alone.or_else(|| {
+        let (mut cut, mut first) = (shown.clone(), None);
+        for i in places {
+            if permitted.iter().any(|history| history.permits(&cut, false)) {
+                break;
+            }
+            first = instead(&cut, i, false);
+            cut.0[i].told = None;
+        }
+        first
     })
 }
 
