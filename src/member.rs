@@ -81,6 +81,11 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     }
     if let Change::Add(_) = wanted {
         count(protocol, &deployment, node, true)?;
+        // It may have waited for this.
+        let now = Survey::take(protocol, &deployment);
+        for (one, change, text) in steps.iter_mut().filter(|(one, ..)| now.runs(*one)) {
+            *text = outcome(&now, *one, *change);
+        }
     }
     late.retain(|other| steps.iter().all(|(one, ..)| one != other));
     let late: Vec<String> = late.into_iter().map(|node| deployment.node_name(node)).collect();
@@ -135,29 +140,50 @@ fn count(
     node: NodeIndex,
     joins: bool,
 ) -> Result<bool> {
-    let seat = deployment.layout().seat(node).expect("a node of the layout");
-    let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
-    let list = Schema::List(Box::new(Schema::Addr(role)));
-    let Some(request) = membership(protocol, role) else { return Ok(false) };
-    let own = Value::Addr(role, seat.instance);
-    let argument = |(_, schema): &(&str, Schema)| match schema {
-        Schema::Bool => Value::Bool(joins),
-        _ => Value::List((*schema == list).then(|| own.clone()).into_iter().collect()),
-    };
-    let arguments: Vec<Value> = request.args.iter().map(argument).collect();
-    let asked = runtime()?.block_on(async {
-        let client = Client::connect(protocol, deployment).await.map_err(|error| error.to_string())?;
-        match client.with_timeout(2 * PATIENCE).call(request.name, &arguments).await {
-            Ok(_) => Ok(true),
-            Err(CallError::Refused(Value::Str(why))) => Err(why.to_string()),
-            Err(error) => Err(error.to_string()),
-        }
-    });
-    asked.map_err(|why| {
+    members(protocol, deployment, node, Some(joins)).map(|members| members.is_some()).map_err(|why| {
         let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
         let help = "run this again when that is mended";
         CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
     })
+}
+
+/// The instances of a node's role that count, if the protocol counts members; after the node has joined or left them, if that is said.
+pub fn members(
+    protocol: &'static dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+    joins: Option<bool>,
+) -> std::result::Result<Option<Vec<u32>>, String> {
+    let seat = deployment.layout().seat(node).expect("a node of the layout");
+    let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
+    let list = Schema::List(Box::new(Schema::Addr(role)));
+    let Some(request) = membership(protocol, role) else { return Ok(None) };
+    let own = joins.map(|_| Value::Addr(role, seat.instance));
+    let argument = |(_, schema): &(&str, Schema)| match schema {
+        Schema::Bool => Value::Bool(joins.unwrap_or(true)),
+        _ => Value::List(own.iter().filter(|_| *schema == list).cloned().collect()),
+    };
+    let arguments: Vec<Value> = request.args.iter().map(argument).collect();
+    let patience = if joins.is_some() { 2 * PATIENCE } else { PATIENCE };
+    let answer = runtime().map_err(|error| error.message)?.block_on(async {
+        let client = Client::connect(protocol, deployment).await.map_err(|error| error.to_string())?;
+        client.with_timeout(patience).call(request.name, &arguments).await.map_err(|error| match error {
+            CallError::Refused(Value::Str(why)) => why.to_string(),
+            error => error.to_string(),
+        })
+    })?;
+    Ok(Some(instances(&answer, role)))
+}
+
+/// The instances of a role whose addresses stand in a value.
+fn instances(value: &Value, role: u16) -> Vec<u32> {
+    match value {
+        Value::Addr(of, instance) if *of == role => vec![*instance],
+        Value::Tuple(items) | Value::List(items) => {
+            items.iter().flat_map(|item| instances(item, role)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn resolve(text: &str) -> Result<SocketAddr> {

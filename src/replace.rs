@@ -4,6 +4,8 @@ use crate::Protocols;
 use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
+use crate::member::members;
+use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, replace};
 use serde_json::json;
@@ -20,16 +22,12 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let help = "if its state is to be given up, stop it, and run this on its machine";
         return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
     }
-    if let Some(why) = survey.sick_fellow(index).filter(|_| !args.force) {
+    if !args.force
+        && let Some((why, first)) = hindrance(protocol, &mut survey, index)
+    {
         return Err(CommandError::failure(format!(
-            "{name} stays as it is, since {why}\n  help: too many nodes without their state may stop the protocol for good. Mend that \
-             first, or start {name} with its folder; if that is lost for certain, say `--force`"
-        )));
-    }
-    if survey.is_one_of_two(index) && !args.force {
-        return Err(CommandError::failure(format!(
-            "{name} stays as it is, since it is one of only two that vote: without its state the protocol may stand for good\n  help: start it \
-             with its folder, and `member add` a third one first; if that is lost for certain, say `--force`"
+            "{name} stays as it is, since {why}\n  help: too many nodes without their state may stop the protocol for good. Start {name} \
+             with its folder, or {first} first; if the folder is lost for certain, say `--force`"
         )));
     }
     let seat = deployment.layout().seat(index).expect("an index of this layout");
@@ -47,4 +45,26 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Why the others may be unable to give a node its state back, and what mends that.
+fn hindrance(
+    protocol: &'static dyn Protocol,
+    survey: &mut Survey,
+    node: NodeIndex,
+) -> Option<(String, &'static str)> {
+    if let Some(why) = survey.sick_fellow(node) {
+        return Some((why, "mend that"));
+    }
+    // Who runs need not count, and who counts need not have a seat.
+    let asked = (!survey.is_stopped()).then(|| members(protocol, survey.deployment(), node, None));
+    let members = match asked.transpose() {
+        Ok(members) => members.flatten(),
+        Err(why) => return Some((format!("no leader says who votes ({why})"), "mend what `status` says")),
+    };
+    let (others, majority) = survey.lacks_majority(node, members.as_deref())?;
+    Some((
+        format!("a majority is {majority}, and without it {others} would vote"),
+        "`member add` another one",
+    ))
 }

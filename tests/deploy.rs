@@ -318,8 +318,36 @@ fn nodes_are_replaced_one_after_the_other() {
     let roles = ["proposer", "acceptor", "replica"].map(|name| format!("[roles.{name}]\ninstances = 2\n"));
     std::fs::write(&two, format!("protocol = \"multi_paxos\"\n{}", roles.concat())).unwrap();
     let replace = |node| run(&["replace", two.to_str().unwrap(), node]);
-    assert!(text(&replace("acceptor.1").stderr).contains("one of only two"));
+    assert!(text(&replace("acceptor.1").stderr).contains("a majority is 2, and without it 1"));
     assert!(replace("proposer.1").status.success());
+}
+
+#[test]
+fn replace_asks_who_counts() {
+    let file = deployment("replaced_of_members", "").join("multi_paxos.toml");
+    let path = file.to_str().unwrap();
+    let roles = "[roles.proposer]\ninstances = 1\naddresses = [\"127.84.3.1:7000\"]\n\
+                 [roles.replica]\ninstances = 1\naddresses = [\"127.84.3.2:7000\"]\n\
+                 [roles.acceptor]\ninstances = 3\naddresses = [\"127.84.3.3:7000\", \"127.84.3.3:7001\", \"127.84.3.3:7002\"]\n";
+    std::fs::write(&file, format!("protocol = \"multi_paxos\"\n{roles}[params]\nacceptors = 2\n")).unwrap();
+    let start = |node| Running(Command::new(BIN).args(["node", path, node]).spawn().unwrap());
+    let _others = ["proposer.0", "replica.0", "acceptor.0"].map(start);
+    let (counts, idle) = (start("acceptor.1"), start("acceptor.2"));
+    let all_ready = || assert!(run(&["status", path, "--wait", "5min"]).status.success());
+    // A leader may need longer than the command waits.
+    let refusal = |node| loop {
+        let said = text(&run(&["replace", path, node]).stderr);
+        if !said.contains("no leader says") {
+            break said;
+        }
+    };
+    all_ready();
+    drop(counts);
+    assert!(refusal("acceptor.1").contains("a majority is 2, and without it 1"));
+    let _counts = start("acceptor.1");
+    all_ready();
+    drop(idle);
+    assert_eq!(refusal("acceptor.2"), "");
 }
 
 /// On a second machine, which here is another folder.

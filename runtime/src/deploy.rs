@@ -233,8 +233,10 @@ impl Deployment {
     /// node's last records cannot. So such roles stay under group commit, and so do those with machines, unless the deployment says otherwise.
     pub fn speculates(&self, protocol: &dyn Protocol) -> Vec<bool> {
         let role = |(number, role): (usize, &RoleDeployment)| {
-            let replicated =
-                || runs_machine(protocol.text(), &role.name) || self.counts(protocol, number as u16);
+            let replicated = || {
+                runs_machine(protocol.text(), &role.name)
+                    || anabranch_core::node::votes(protocol, number as u16)
+            };
             let speculates = self.durability == Durability::Speculative
                 && match role.durability {
                     Some(own) => own == Durability::Speculative,
@@ -261,21 +263,6 @@ impl Deployment {
         let mut hasher = anabranch_core::data::StableHasher::new(self.syncs.cut_off.is_some().into());
         nodes.into_iter().for_each(|speculates| hasher.word(speculates.into()));
         hasher.finish() | 2
-    }
-
-    /// Whether votes of a role are counted, or of the one that it is a part of: those of all instances, or of members, of which the
-    /// protocol has lists.
-    fn counts(&self, protocol: &dyn Protocol, role: u16) -> bool {
-        let whole = protocol.role_infos()[usize::from(role)].whole.unwrap_or(role);
-        let members = format!("Vec<{}>", protocol.roles()[usize::from(whole)]);
-        self.asks_majority(protocol, role) || protocol.text().contains(&members)
-    }
-
-    /// Whether the protocol asks for a majority of a role's instances, or of the role's that it is a part of.
-    pub(crate) fn asks_majority(&self, protocol: &dyn Protocol, role: u16) -> bool {
-        let whole = protocol.role_infos()[usize::from(role)].whole;
-        let mut asked = [Some(role), whole].into_iter().flatten();
-        asked.any(|role| asks_majority(protocol.text(), protocol.roles()[usize::from(role)]))
     }
 
     /// The layout that nodes see.
@@ -373,12 +360,6 @@ impl Deployment {
     pub fn node_dir(&self, seat: Seat) -> PathBuf {
         self.data_dir.join(self.seat_name(seat))
     }
-}
-
-/// Whether a protocol's canonical text asks how many instances of a role are a majority.
-fn asks_majority(text: &str, role: &str) -> bool {
-    let whole_word = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
-    text.match_indices(&format!("{role}.majority()")).any(|(at, _)| whole_word(at))
 }
 
 /// Whether the rules of a role declare a machine.

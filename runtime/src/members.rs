@@ -7,7 +7,7 @@ use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -160,12 +160,24 @@ impl<'a> Survey<'a> {
         })
     }
 
-    /// Whether a node is one of two that vote. The other is no majority, so it cannot give this one its state back.
-    pub fn is_one_of_two(&self, node: NodeIndex) -> bool {
-        let role = self.deployment.layout().seat(node).expect("a node of the layout").role;
-        let votes =
-            self.deployment.asks_majority(self.protocol, role) || membership(self.protocol, role).is_some();
-        votes && self.fellows(node).len() == 1
+    /// Of a node that votes: how many others do, and how many a majority is, if they are too few to give it its state back. `members` are the
+    /// instances that the protocol counts, if it does and has said so.
+    pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {
+        let layout = self.deployment.layout();
+        let seat = |node| layout.seat(node).expect("a node of the layout");
+        let role = seat(node).role;
+        let others = self.fellows(node).into_iter().map(|other| seat(other).instance);
+        let (others, all) = match members {
+            Some(members) if members.contains(&seat(node).instance) => {
+                (others.filter(|other| members.contains(other)).count(), members.len())
+            }
+            None if membership(self.protocol, role).is_some() => (others.len(), others.len() + 1),
+            None if asks_majority(self.protocol, role) => {
+                (others.len(), layout.roles[usize::from(role)].instances as usize)
+            }
+            _ => return None,
+        };
+        (others <= all / 2).then_some((others, all / 2 + 1))
     }
 
     fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {
@@ -404,7 +416,7 @@ impl<'a> Survey<'a> {
             nodes.all(|other| other != node.0 && !directory.is_absent(other))
         };
         let rest = (0..instances).filter(whole).count() as u32;
-        let needs = match deployment.asks_majority(*protocol, role) {
+        let needs = match asks_majority(*protocol, role) {
             true if rest <= instances / 2 => "a majority of them",
             false if rest == 0 => "one",
             _ => return Ok(()),

@@ -373,6 +373,24 @@ pub struct RoleInfo {
     pub shares_fate: bool,
 }
 
+/// Whether the protocol asks for a majority of a role's instances, or of the role's that it is a part of.
+pub fn asks_majority(protocol: &dyn Protocol, role: u16) -> bool {
+    let (text, whole) = (protocol.text(), protocol.role_infos()[usize::from(role)].whole);
+    let whole_word = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+    [Some(role), whole].into_iter().flatten().any(|role| {
+        let asked = format!("{}.majority()", protocol.roles()[usize::from(role)]);
+        text.match_indices(&asked).any(|(at, _)| whole_word(at))
+    })
+}
+
+/// Whether votes of a role are counted, or of the one that it is a part of: those of all instances, or of members, of which the
+/// protocol has lists.
+pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
+    let whole = protocol.role_infos()[usize::from(role)].whole.unwrap_or(role);
+    let members = format!("Vec<{}>", protocol.roles()[usize::from(whole)]);
+    asks_majority(protocol, role) || protocol.text().contains(&members)
+}
+
 /// Nodes that share fate: the parts and partitions of one instance whose roles say so. They are one incarnation:
 /// when one of them ends, all are stopped, and none runs again before all have stopped (a *barrier*), since what a
 /// half that has not noticed says to a client cannot be taken back. Nodes in none of the groups restart by

@@ -559,6 +559,38 @@ fn a_node_that_begins_cut_off_ends_no_majority() {
     assert!(matches!(&town.ended[..], [(0, _)]), "{:?}", town.ended);
 }
 
+/// Nodes that stutter, or whose disks do, and catch up each time. They set the pace only where they are needed.
+#[test]
+fn a_slow_minority_does_not_set_the_pace() {
+    let votes = "back.majority()";
+    let cases = [(votes, &[3][..], false), (votes, &[2, 3], true), ("", &[3], true)];
+    for (disk, (text, slow, waited_for)) in
+        [false, true].into_iter().flat_map(|disk| cases.map(|case| (disk, case)))
+    {
+        let mut town = Town::new(Mock { text, ..Mock::new(Shouts, &["front", "back"]) }.shared(), &[1, 3]);
+        (town.limits.pressure_bytes, town.limits.batch_bytes, town.node_room) = (200_000, 10_000, 100_000);
+        (0..4).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        let client = town.client(7);
+        town.pass(2000);
+        let mut early = 0;
+        // Each 450 ms they stand for 400.
+        for step in 0..200 {
+            let stands = step % 9 < 8;
+            if disk {
+                slow.iter().for_each(|node| town.host(*node).outside.hangs_with = usize::from(stands) << 20);
+            } else {
+                town.still = slow.iter().copied().filter(|_| stands).collect();
+            }
+            let (now, before) = (town.now, town.host(0).counted().requests_in);
+            town.clients[client].submit(ASK, b"x", None, step, Duration::from_secs(60), now);
+            town.pass(50);
+            early += u64::from(town.host(0).counted().requests_in > before);
+        }
+        assert!(if waited_for { early < 120 } else { early > 160 }, "{disk}, {text}, {slow:?}: {early}");
+        assert!(town.ended.is_empty());
+    }
+}
+
 /// A node on a slow link may be restarted again and again.
 #[test]
 fn a_slow_node_is_not_waited_for_in_each_life() {

@@ -72,6 +72,7 @@ pub struct Mock<B> {
     pub behaviour: B,
     pub fingerprint: u64,
     pub roles: &'static [&'static str],
+    pub text: &'static str,
     pub resend: bool,
     /// All roles are parts of the first and share its fate.
     pub fate: bool,
@@ -81,7 +82,16 @@ pub struct Mock<B> {
 
 impl<B: Behaviour> Mock<B> {
     pub fn new(behaviour: B, roles: &'static [&'static str]) -> Mock<B> {
-        Mock { behaviour, fingerprint: 42, roles, resend: false, fate: false, by: None, params: Vec::new() }
+        Mock {
+            behaviour,
+            fingerprint: 42,
+            roles,
+            text: "",
+            resend: false,
+            fate: false,
+            by: None,
+            params: Vec::new(),
+        }
     }
     pub fn shared(self) -> Arc<dyn Protocol> {
         Arc::new(self)
@@ -93,7 +103,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
         "mock"
     }
     fn text(&self) -> &'static str {
-        ""
+        self.text
     }
     fn fingerprint(&self) -> u64 {
         self.fingerprint

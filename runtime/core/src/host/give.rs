@@ -1,6 +1,6 @@
 //! Handing out what ticks produced: into streams, held until the log is stable, then one write each.
 
-use super::{Exit, Held, Host, Link, NOT_AGAIN, Outside, With, waiting_helps};
+use super::{Exit, Held, Host, Link, Outside, PATIENCE, SPARED, With, waiting_helps};
 use crate::code::append;
 use crate::log::push_tick;
 use crate::node::{Answer, Batch};
@@ -407,14 +407,19 @@ impl<O: Outside> Host<O> {
         // Once pressed, the queues must fall to half before it ends.
         let limit = if self.pressed { limit / 2 } else { limit };
         let (mut longest, mut slow) = (0, false);
-        for peer in self.peers.iter_mut().filter(|peer| peer.link.is_some()) {
-            let queued = peer.stream.queued();
-            longest = longest.max(queued);
-            if queued <= limit || queued - peer.stream.under_way() <= limit {
+        for number in 0..self.peers.len() {
+            let peer = &mut self.peers[number];
+            if peer.link.is_none() {
+                continue;
+            }
+            longest = longest.max(peer.stream.queued());
+            let much = peer.lacks_more_than(limit);
+            if !much {
                 (peer.moved_at, peer.little_at) = (now, now);
-            } else {
-                let again = peer.lagged_at.is_some_and(|at| now < at + NOT_AGAIN);
-                slow |= !again && waiting_helps(now, peer.moved_at, peer.little_at);
+            }
+            let since = peer.waited_since.take();
+            if much || peer.pressed {
+                slow |= self.bears_with(number, since, now) && much;
             }
         }
         self.counters.queued_peak = self.counters.queued_peak.max(longest as u64);
@@ -428,6 +433,48 @@ impl<O: Outside> Host<O> {
         // So is a node that cannot forget what it took, since another one's log is behind.
         self.behind = unstable > limit || self.is_full();
         slow || self.behind && waiting_helps(now, self.stable_at, self.little_at)
+    }
+
+    /// Whether a node that is slow, or says that it is pressed, is waited for. That counts against it if others can do without it.
+    #[cold]
+    fn bears_with(&mut self, number: usize, since: Option<Duration>, now: Duration) -> bool {
+        let (spare, passed_over) = (self.is_spare(number), self.is_passed_over(number, now));
+        let votes = self.config.votes[usize::from(self.config.roles[number])];
+        let peer = &mut self.peers[number];
+        if passed_over || !votes && peer.has_lagged(now) || !waiting_helps(now, peer.moved_at, peer.little_at)
+        {
+            return false;
+        }
+        if spare {
+            // A pause of this node is no fault of that one.
+            let waited = since.map_or(Duration::ZERO, |since| now.saturating_sub(since).min(PATIENCE));
+            (peer.owes_until, peer.waited_since) = (peer.owes_until.max(now) + SPARED * waited, Some(now));
+            if peer.owes_until > now + Duration::from_secs(SPARED.into()) {
+                peer.lagged_at = Some(now);
+                let (node, peer) = (self.name(), self.peer_name(number as u32));
+                tracing::warn!(%node, %peer, "a peer is slower than the others of its role, and is not waited for during the next minute: look at its link, disk and CPU");
+            }
+        }
+        true
+    }
+
+    /// Whether a node has been slow lately, and others can do without it.
+    pub(super) fn is_passed_over(&self, number: usize, now: Duration) -> bool {
+        self.peers[number].has_lagged(now) && self.is_spare(number)
+    }
+
+    /// Whether a node votes, and most of its role keep up.
+    fn is_spare(&self, number: usize) -> bool {
+        let super::Config { roles, votes, me, limits, .. } = &self.config;
+        let all =
+            (0..roles.len()).filter(|&other| roles[other] == roles[number] && !self.peers[other].absent);
+        let keeps_up = |&other: &usize| {
+            let peer = &self.peers[other];
+            let well =
+                peer.link.is_some() && !peer.pressed && !peer.lacks_more_than(limits.pressure_bytes / 2);
+            other != number && (well || other == *me as usize)
+        };
+        votes[usize::from(roles[number])] && 2 * all.clone().filter(keeps_up).count() > all.count()
     }
 
     /// Whether it keeps as much as it may of what is not certain.

@@ -16,7 +16,8 @@
 //! **Pressure.** Messages between nodes are always taken, so cycles of messages cannot block. What is throttled is
 //! the source: while any receiver is slow, or the disk, the node before it says so to all others (*pressed*), and no node
 //! takes requests. That lasts only as long as it helps: a receiver or a disk that makes no progress for half a second, or has not
-//! caught up after five, and a node that was not heard for a while, hold nobody up. If too much waits for such a receiver, it
+//! caught up after five, and a node that was not heard for a while, hold nobody up. Nor does a minority of a role that votes, for more than a
+//! tenth of the time: catching up between pauses, it would set the pace of all. If too much waits for such a receiver, it
 //! is given up: what waits for it is dropped, and its incarnation is refused from then on, which is a crash of the receiver as
 //! far as the protocol can tell. However long a single message is, that is no falling behind.
 
@@ -46,7 +47,7 @@ pub use trace::{Input, Span};
 
 use crate::id::Req;
 use crate::node::{
-    Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow, fate_of,
+    Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow, fate_of, votes,
 };
 use crate::session::Fate;
 use crate::session::directory::Directory;
@@ -79,6 +80,8 @@ const CATCHES_UP: Duration = Duration::from_secs(5);
 
 /// See [`Peer::lagged_at`].
 const NOT_AGAIN: Duration = Duration::from_secs(60);
+/// A node that others can do without is waited for during one in so many seconds, and for no more than that one at a stretch.
+const SPARED: u32 = 10;
 
 /// Whether it is worth waiting for one that last made progress at `moved_at`, and last had little to do at `little_at`.
 fn waiting_helps(now: Duration, moved_at: Duration, little_at: Duration) -> bool {
@@ -243,6 +246,8 @@ pub struct Config {
     pub names: Arc<[String]>,
     /// The role of each node.
     pub roles: Vec<u16>,
+    /// By role: whether it [votes], and so gets on without a minority.
+    pub votes: Vec<bool>,
     /// Its own number.
     pub me: u32,
     /// The deployment's id; 0 if it has none.
@@ -325,6 +330,7 @@ impl Config {
         Config {
             names,
             roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
+            votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
             me,
             deployment: 0,
             version: Version::new(protocol, Who::Node(me)),
@@ -405,8 +411,13 @@ struct Peer {
     moved_at: Duration,
     /// When little last waited for it.
     little_at: Duration,
-    /// When a connection with it last ended while much waited for it. It is not waited for again soon, or each of its lives would hold everybody up.
+    /// When a connection with it last ended while much waited for it, or it was waited for too often. It is not waited for again soon, or each of
+    /// its lives would hold everybody up.
     lagged_at: Option<Duration>,
+    /// Since when it is waited for though others could do without it, as far as that is not in `owes_until` yet.
+    waited_since: Option<Duration>,
+    /// When it will have made up for that: see [`SPARED`].
+    owes_until: Duration,
     /// When something last came from it, over a connection that is gone; or when it took its seat.
     heard_at: Duration,
     /// When to dial next, and how long to wait after that.
@@ -418,6 +429,18 @@ struct Peer {
     absent: bool,
     /// How far its clock was ahead of this node's when they last met, if it said so.
     ahead_ms: Option<i64>,
+}
+
+impl Peer {
+    /// Whether more than so many bytes wait for it that are not under way.
+    fn lacks_more_than(&self, bytes: usize) -> bool {
+        let queued = self.stream.queued();
+        queued > bytes && queued - self.stream.under_way() > bytes
+    }
+
+    fn has_lagged(&self, now: Duration) -> bool {
+        self.lagged_at.is_some_and(|at| now < at + NOT_AGAIN)
+    }
 }
 
 /// A client, connected or gone a short while ago.

@@ -95,7 +95,9 @@ impl<O: Outside> Host<O> {
     pub(super) fn admits(&self, now: Duration) -> bool {
         let asks = |peer: usize| {
             let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
-            self.peers[peer].pressed && self.connection(peer as u32).is_some_and(lately)
+            self.peers[peer].pressed
+                && self.connection(peer as u32).is_some_and(lately)
+                && !self.is_passed_over(peer, now)
         };
         !self.pressed
             && !self.behind
