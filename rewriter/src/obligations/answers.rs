@@ -97,7 +97,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
         let text = anabranch_dsl::print::rule_text(p, rule);
         out.push(Assumption::Answers { rule: text });
     }
-    let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(p, &p.rules[id.index()]);
+    let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(c, &p.rules[id.index()]);
     if c.runs.keys().any(|id| elsewhere(id) && is_local(c, *id)) {
         out.push(Assumption::Other("functions that rules call make up no `Req`".into()));
         let asked = p
@@ -124,7 +124,7 @@ pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
 fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
     let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
     let there =
-        |id: RuleId| a.node != Node::Partition || at_home(c.p, &c.p.rules[id.index()]) || is_local(c, id);
+        |id: RuleId| a.node != Node::Partition || at_home(c, &c.p.rules[id.index()]) || is_local(c, id);
     a == b && kept && there(one) && there(other)
 }
 
@@ -227,7 +227,7 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
 
 /// Whether a rule knows of the request from the node that took it. What a partition derives stays in it, so such answers to
 /// one request all come from one partition; a request that travels in messages may be answered from several.
-fn at_home(p: &Protocol, rule: &Rule) -> bool {
+fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
     fn body(p: &Protocol, body: &[Literal], var: &str, request: RelId, seen: &mut Seen) -> bool {
         let atoms = anabranch_dsl::check::walk::atoms(body);
         atoms.into_iter().filter(|(a, _)| !a.negated).any(|(a, _)| {
@@ -258,7 +258,8 @@ fn at_home(p: &Protocol, rule: &Rule) -> bool {
     }
     let Some((req, _)) = answer(rule) else { return false };
     let (Some(var), Some(request)) = (&req.var, rule.head.relation()) else { return false };
-    body(p, &rule.body, var, request, &mut Seen::new())
+    // What a sequencer took is nobody's among the partitions.
+    !(c.sequenced && c.taken.contains_key(&request)) && body(c.p, &rule.body, var, request, &mut Seen::new())
 }
 
 /// Columns that were looked at.

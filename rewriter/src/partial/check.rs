@@ -41,8 +41,10 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     let led = led(p, d);
     // A view holds in its partition whatever has changed it.
     let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
+    let taken =
+        d.shared.iter().filter(|rel| is_input(p.relation(**rel))).map(|rel| (*rel, Node::Moves)).collect();
     let cutting =
-        Cutting { sequenced: true, ..Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id))) };
+        Cutting { sequenced: true, taken, ..Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id))) };
     obligations::check(&cutting).map_err(refuse)?;
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;
@@ -458,20 +460,24 @@ fn applied(
             }
         }
         // Whichever half comes last makes it new: a step does, or the partition's own tick.
-        let mut edges = scope.closure.reads.iter().filter(|r| r.version == Version::New);
-        if edges.clone().any(|r| d.shared.contains(&r.rel))
-            && let Some(read) = edges.find(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel))
+        // All that stands in a `new (..)` counts, what is looked up, too.
+        let edges = scope.closure.reads.iter().filter(|r| r.version == Version::New || r.named.is_some());
+        let (shared, own): (Vec<_>, Vec<_>) =
+            edges.filter(|r| !uses.same.contains(&r.rel)).partition(|r| d.shared.contains(&r.rel));
+        if let Some(read) = shared.first()
+            && d.kinds[&id] != Kind::Sequencer
+            && (!own.is_empty() || !shared.iter().any(|r| r.drives(p)))
         {
             return Err(refuse(
                 "partial",
                 "view",
                 rule.place,
                 format!(
-                    "this becomes new with `{}`, and with what the sequencer has",
+                    "this becomes new with `{}`, which the sequencer has, and with more",
                     p.relation(read.rel).name
                 ),
-                "a step would tell of one of the two only",
-                &[(read.place, "its rows lie in partitions".into())],
+                "a step would not tell of all, and a copy is brought anew after a crash",
+                &[(read.place, "state of the sequencer".into())],
                 "write a rule for each: one with `new` of what has the key, which compares with the rest, and one the other way round",
             ));
         }

@@ -11,7 +11,8 @@
 //! - `replicated`, `deferred`: what partitions read of the sequencer is in tables that only grow, and a step takes one
 //!   tick: the sequencer neither deletes, nor replaces, nor defers.
 //! - `view`: partitions compare with copies in rules that have an event. A copy is brought anew after a crash, and a
-//!   view over it would become new again. Nor is there a `new (..)` over a copy and what has the key, which either can make true.
+//!   view over it would become new again. Nor is there a `new (..)` over a copy and what has the key, which either can make true, be the copy
+//!   only looked up.
 //! - `durable`: a step leads to nothing durable at the partitions, at any distance, deletions by `forget` excepted: a crash between the
 //!   decision and its application would keep half of a tick.
 //! - `timer`: the sequencer's timers lead to nothing that partitions notice; those of the partitions repeat.

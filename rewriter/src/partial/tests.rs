@@ -181,6 +181,24 @@ fn copies_only_grow_and_have_no_views() {
     check(&node(&view), "k", Err(("partial.view", "fresh(k, v)")));
     let event = format!("{RAISE} told(k, v) @ p <~ set(k, _, _), kv(k, v), top(t), if v >= t, peer(p);");
     check(&node(&event), "k", Ok(&["set_now"]));
+    for copy in ["top(t), if v >= t", "if top[].is_some_and(|t| v >= t)"] {
+        let joined = format!("{RAISE} told(k, v) @ p <~ new (kv(k, v), {copy}), peer(p);");
+        check(&node(&joined), "k", Err(("partial.view", "told(k, v) @ p <~ new")));
+    }
+}
+
+/// Each partition knows of it, so several may answer.
+#[test]
+fn a_request_of_the_sequencer_is_at_home_in_no_partition() {
+    let watched = |answers: &str| {
+        let rules = format!("table waiting(r: Req); waiting(r) <= watch(r); {answers}");
+        node(&rules).replace("role peer;", "role peer; request watch() -> (k: u64) at node;")
+    };
+    let two = "reply watch(r, 0) <~ get(0), waiting(r); reply watch(r, 1) <~ get(1), waiting(r);";
+    check(&watched(two), "k", Err(("partial.answers", "reply watch")));
+    let p = parse(&watched("reply watch(r, k) <~ get(k), waiting(r);"));
+    let assumed = partial(&p, role(&p, "node"), "k", "order").unwrap().justification.assumptions;
+    assert!(assumed.iter().any(|a| matches!(a, crate::verdict::Assumption::Answers { .. })), "{assumed:?}");
 }
 
 #[test]
