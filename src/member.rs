@@ -13,7 +13,7 @@ use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, Survey, membership};
 use serde_json::json;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long nodes may take to hear of a change.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -64,8 +64,10 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         steps.push((one, change, outcome(&survey, one, change)));
     }
     let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
+    let mut members = None;
     if wanted == Change::Remove {
-        uncounted = !count(protocol, &deployment, node, false)?;
+        members = count(protocol, &deployment, node, false)?;
+        uncounted = members.is_none();
         if !uncounted {
             note = "\n  note: it does not count any more: run this again, or `member add` to have it count";
             survey = Survey::take(protocol, &deployment);
@@ -80,9 +82,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         late = survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?;
     }
     if let Change::Add(_) = wanted {
-        count(protocol, &deployment, node, true)?;
-        // It may have waited for this.
-        let now = Survey::take(protocol, &deployment);
+        let all: Vec<NodeIndex> = steps.iter().map(|(one, ..)| *one).collect();
+        let now = admit(protocol, &deployment, node, &all)?;
         for (one, change, text) in steps.iter_mut().filter(|(one, ..)| now.runs(*one)) {
             *text = outcome(&now, *one, *change);
         }
@@ -106,11 +107,40 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
                 "to the protocol it is a node that is down: if anything needs all nodes of its role, it fails, or waits, until `member add` fills the seat"
             );
         }
+        if let Some(left @ 1..=2) = members {
+            println!("only {left} of its role count now, which bear no loss: `member add` another one");
+        }
         if !late.is_empty() {
             println!("out of reach, and told when they are back: {}", late.join(", "));
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Has an instance count that has got its seats, where the protocol counts members. One that does not run would be a fault that the others
+/// have to bear, and after `replace` it could not make up for another one.
+fn admit(
+    protocol: &'static dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+    instance: &[NodeIndex],
+) -> Result<Survey<'static>> {
+    let role = deployment.layout().seat(node).expect("a node of the layout").role;
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let survey = Survey::take(protocol, deployment);
+        if membership(protocol, role).is_none() || instance.iter().all(|one| survey.runs(*one)) {
+            return count(protocol, deployment, node, true).map(|_| survey);
+        }
+        if Instant::now() >= until {
+            return Err(CommandError::failure(format!(
+                "{} has its seat, and is not made to count, since it does not run\n  help: start it, after `anabranch replace` if the seat had \
+                 a node before, and run this again",
+                deployment.node_name(node)
+            )));
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 /// What there is to say of a node once a change is made, from how things are before.
@@ -133,18 +163,20 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     }
 }
 
-/// Has a protocol that counts members, and not seats, count one more or one less. Gives whether it counts this role so.
+/// Has a protocol that counts members, and not seats, count one more or one less. Gives how many of the role count then, if it does.
 fn count(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
     joins: bool,
-) -> Result<bool> {
-    members(protocol, deployment, node, Some(joins)).map(|members| members.is_some()).map_err(|why| {
-        let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
-        let help = "run this again when that is mended";
-        CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
-    })
+) -> Result<Option<usize>> {
+    members(protocol, deployment, node, Some(joins)).map(|members| members.map(|all| all.len())).map_err(
+        |why| {
+            let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
+            let help = "run this again when that is mended";
+            CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
+        },
+    )
 }
 
 /// The instances of a node's role that count, if the protocol counts members; after the node has joined or left them, if that is said.

@@ -39,6 +39,11 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         Format::Json => println!("{}", json!({ "node": name, "kept": kept })),
         Format::Text => {
             println!("{name} begins without its state when it is started next");
+            if survey.is_stopped() {
+                println!(
+                    "no node was reached, so it is not known whether the others can do without that state"
+                );
+            }
             if let Some(kept) = kept {
                 println!("what was in its folder: {}", kept.display());
             }

@@ -323,12 +323,13 @@ fn nodes_are_replaced_one_after_the_other() {
 }
 
 #[test]
-fn replace_asks_who_counts() {
+fn who_runs_need_not_count_and_who_counts_must_run() {
     let file = deployment("replaced_of_members", "").join("multi_paxos.toml");
     let path = file.to_str().unwrap();
     let roles = "[roles.proposer]\ninstances = 1\naddresses = [\"127.84.3.1:7000\"]\n\
                  [roles.replica]\ninstances = 1\naddresses = [\"127.84.3.2:7000\"]\n\
-                 [roles.acceptor]\ninstances = 3\naddresses = [\"127.84.3.3:7000\", \"127.84.3.3:7001\", \"127.84.3.3:7002\"]\n";
+                 [roles.acceptor]\ninstances = 4\nspare = 1\n\
+                 addresses = [\"127.84.3.3:7000\", \"127.84.3.3:7001\", \"127.84.3.3:7002\", \"127.84.3.3:7003\"]\n";
     std::fs::write(&file, format!("protocol = \"multi_paxos\"\n{roles}[params]\nacceptors = 2\n")).unwrap();
     let start = |node| Running(Command::new(BIN).args(["node", path, node]).spawn().unwrap());
     let _others = ["proposer.0", "replica.0", "acceptor.0"].map(start);
@@ -341,6 +342,10 @@ fn replace_asks_who_counts() {
             break said;
         }
     };
+    all_ready();
+    let out = run(&["member", "add", path, "acceptor.3"]);
+    assert!(text(&out.stderr).contains("since it does not run"), "{}", text(&out.stderr));
+    while !run(&["member", "remove", path, "acceptor.3"]).status.success() {}
     all_ready();
     drop(counts);
     assert!(refusal("acceptor.1").contains("a majority is 2, and without it 1"));

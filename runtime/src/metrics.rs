@@ -8,6 +8,8 @@ use std::fmt::{Display, Write as _};
 
 /// What takes longer than this is worth a word.
 const SLOW_MS: u64 = 2000;
+/// So many bytes wait only for a node that is far behind.
+const FAR_BEHIND: u64 = 32 << 20;
 /// A disk that is busy with one write for so long hangs.
 const HANGS_MS: u64 = 5000;
 
@@ -236,6 +238,11 @@ impl NodeStats {
                         "answers have waited for {time} until {name} says that its log is safe: see there"
                     ),
                 );
+            } else if peer.connected && peer.queued_bytes >= FAR_BEHIND && !self.pressed && !self.full {
+                say(
+                    name,
+                    format!("{name} is far behind, and not waited for: look at its link, disk and CPU"),
+                );
             }
         }
         let slowest = self.peers.iter().filter(|peer| peer.connected).max_by_key(|peer| peer.queued_bytes);
@@ -246,8 +253,17 @@ impl NodeStats {
                 say(REQUESTS, text.into());
             }
             (true, Some(peer), _) if queued > disk.waiting_bytes => {
+                let alike = self.peers.iter().filter(|peer| peer.connected && 2 * peer.queued_bytes > queued);
+                let alike: Vec<&str> = alike.map(|peer| &*peer.node).collect();
                 let (name, bytes) = (&peer.node, size(queued));
-                say(REQUESTS, format!("no requests are taken, since {name} is slow: {bytes} wait for it"));
+                let why = match alike.len() {
+                    1 => format!("{name} is slow: {bytes} wait for it"),
+                    _ => format!(
+                        "up to {bytes} wait for each of {}: its own link may be slow",
+                        alike.join(", ")
+                    ),
+                };
+                say(REQUESTS, format!("no requests are taken, since {why}"));
             }
             (true, ..) => {
                 let bytes = size(disk.waiting_bytes);
@@ -395,6 +411,12 @@ mod tests {
             stats.pressed = true;
         };
         check(&slow, &[("requests", "since b.1 is slow: 9 MiB")]);
+        let all = |stats: &mut NodeStats| {
+            slow(stats);
+            stats.peers[0].queued_bytes = 8 << 20;
+        };
+        check(&all, &[("requests", "each of b.0, b.1: its own link")]);
+        check(&|stats| stats.peers[1].queued_bytes = 40 << 20, &[("b.1", "far behind")]);
         check(&|stats| stats.peers[0].pressed = true, &[("requests", "since b.0 waits")]);
         let gone = |stats: &mut NodeStats| {
             stats.peers[0] = PeerStats { silent_ms: 3 * 60_000, connected: false, ..peer("b.0") };

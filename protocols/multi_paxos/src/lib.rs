@@ -368,6 +368,9 @@ anabranch::protocol! {
         event stalls(b, low) <= audit(b), settled(low), stood(b, low, n), if n > low;
         event yields(b) <= stalls(b, _);
         yields(b) <= audit(b), !paced(_);
+        // Behind a slow link something still gets through, and repeats fill it up. His last probe waits there with them.
+        event heeded(b => count(a)) <= audit(b), able(a);
+        yields(b) <= audit(b), stood(b, ..), settled(low), next(b, n), if n > low && heeded[b].unwrap_or(0) < b.3;
         gave_way(b) <+ yields(b);
         timer retry(b: Ballot) after 500ms while gave_way(b);
         // It may be that no leader does better. One whose ballot outlasts two audits does.

@@ -237,12 +237,21 @@ anabranch::protocol! {
         event stalls(b, low) <= audit(b), settled(low), stood(b, low, n), if n > low;
         event yields(b) <= stalls(b, _);
         yields(b) <= audit(b), !paced(_);
-        gave_way(b) <+ yields(b);
 
         table stalled(=> settled: u64);
-        stalled(low) <+ stalls(_, low);
-
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        table waiting(req: Req => command: Command);
+        view backlog(bytes: u64);
+        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
+        table reporting(by: replica);
+        timer step(req: Req) every 100ms while turn(req);
+        timer patience(req: Req) after 10s while wishes(req, ..);
+        table able(by: acceptor);
+        event heeded(b => count(a)) <= audit(b), able(a);
+        yields(b) <= audit(b), stood(b, ..), settled(low), next(b, n),
+            if n > low && heeded[b].unwrap_or(0) < b.3;
+        gave_way(b) <+ yields(b);
+        stalled(low) <+ stalls(_, low);
         stalled(_) <- lasts(_);
         alarm(String::from("commands wait, and no majority of replicas executes them: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
@@ -250,9 +259,6 @@ anabranch::protocol! {
         event taken(req, c) <= submit(req, c), serving(_);
         taken(req, c) <= again(req, c), serving(_);
         event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);
-
-        table waiting(req: Req => command: Command);
-        view backlog(bytes: u64);
         backlog(sum(c.weight())) <= waiting(_, c);
         waiting(req, c) <= submit(req, c), !serving(_), !old crowded(_);
         redirect submit(req, b.2) <~ submit(req, _), !serving(_), old crowded(_), top(b);
@@ -279,13 +285,9 @@ anabranch::protocol! {
             if r.iter().max() <= Some(&replica.at(replica.len() - 1));
         refuse membership(req, String::from("the deployment has no such seats")) <~ membership(req, ..),
             !possible(req);
-
-        table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
         wishes(req, a, r, c) <= membership(req, a, r, c), possible(req);
         view turn(min(req)) <= wishes(req, ..);
         view there(b, collect(a)) <= remembers(b, 0, a);
-
-        table reporting(by: replica);
         reporting(r) <= pace(r, ..);
         view pacing(collect(r)) <= reporting(r);
         on new (turn(_), running(b)) {
@@ -293,7 +295,6 @@ anabranch::protocol! {
             reporting(_) <-;
         }
 
-        timer step(req: Req) every 100ms while turn(req);
         on step(req), wishes(req, a, r, c), serving(b), members(m), newest(n), if m.0 == b.0 && n.0 <= m.0,
             let to = (m.0, toward(&m.1, &a, c), toward(&m.2, &r, c)),
             let few = to.1.len() < m.1.len().min(fewest as usize)
@@ -308,7 +309,6 @@ anabranch::protocol! {
             wishes(req, ..) <- if to == m || few;
         }
 
-        timer patience(req: Req) after 10s while wishes(req, ..);
         event vain(req) <= patience(req);
         vain(req) <= yields(_), wishes(req, ..);
         on vain(req) {
@@ -322,7 +322,6 @@ anabranch::protocol! {
             wishes(req, ..) <-;
         }
 
-        table able(by: acceptor);
         able(a) <= remembered(_, 0, a);
         able(_) <- audit(_);
         probe(b, low) @ a <~ audit(b), settled(low), acceptor(a);

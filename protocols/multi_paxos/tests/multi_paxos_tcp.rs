@@ -357,3 +357,11 @@ fn what_waits_for_a_leader_is_bounded() {
         check_counter(&client, 20).await;
     });
 }
+
+#[test]
+fn a_leader_behind_a_slow_link_gives_way() {
+    anabranch::transcript::check(
+        anabranch_multi_paxos::multi_paxos::protocol(),
+        "tests/slow_leader.transcript",
+    );
+}

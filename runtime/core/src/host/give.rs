@@ -449,10 +449,10 @@ impl<O: Outside> Host<O> {
             // A pause of this node is no fault of that one.
             let waited = since.map_or(Duration::ZERO, |since| now.saturating_sub(since).min(PATIENCE));
             (peer.owes_until, peer.waited_since) = (peer.owes_until.max(now) + SPARED * waited, Some(now));
-            if peer.owes_until > now + Duration::from_secs(SPARED.into()) {
+            if peer.owes_until > now + SPARED * PATIENCE {
                 peer.lagged_at = Some(now);
                 let (node, peer) = (self.name(), self.peer_name(number as u32));
-                tracing::warn!(%node, %peer, "a peer is slower than the others of its role, and is not waited for during the next minute: look at its link, disk and CPU");
+                tracing::warn!(%node, %peer, "a peer has held requests up, and is not waited for during the next minute: it is slow, or waits for one that is");
             }
         }
         true

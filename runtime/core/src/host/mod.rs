@@ -80,7 +80,7 @@ const CATCHES_UP: Duration = Duration::from_secs(5);
 
 /// See [`Peer::lagged_at`].
 const NOT_AGAIN: Duration = Duration::from_secs(60);
-/// A node that others can do without is waited for during one in so many seconds, and for no more than that one at a stretch.
+/// A node that others can do without is waited for during one in so many seconds, and for [`PATIENCE`] at a stretch.
 const SPARED: u32 = 10;
 
 /// Whether it is worth waiting for one that last made progress at `moved_at`, and last had little to do at `little_at`.
