@@ -56,6 +56,9 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
         return Ok(Exit::Ok);
     }
+    if matches!(args.verb, MemberVerb::Remove { .. }) {
+        survey.watch();
+    }
     // Nothing is begun unless the rest can follow.
     let mut steps = Vec::new();
     for one in all {

@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::members::Survey;
-use anabranch::replace::{ReplaceError, replace};
+use anabranch::replace::{ReplaceError, has_state, replace};
 use serde_json::json;
 
 /// Runs the command.
@@ -39,11 +39,6 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         Format::Json => println!("{}", json!({ "node": name, "kept": kept })),
         Format::Text => {
             println!("{name} begins without its state when it is started next");
-            if survey.is_stopped() {
-                println!(
-                    "no node was reached, so it is not known whether the others can do without that state"
-                );
-            }
             if let Some(kept) = kept {
                 println!("what was in its folder: {}", kept.display());
             }
@@ -60,6 +55,11 @@ fn hindrance(
 ) -> Option<(String, &'static str)> {
     if let Some(why) = survey.sick_fellow(node) {
         return Some((why, "mend that"));
+    }
+    let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
+    if survey.is_stopped() && has_state(survey.deployment(), seat) {
+        let why = "its folder is not empty, and no node of this deployment answers: nobody says that they can do without it";
+        return Some((why.into(), "start the others, or see whether this is the right file,"));
     }
     // Who runs need not count, and who counts need not have a seat.
     let asked = (!survey.is_stopped()).then(|| members(protocol, survey.deployment(), node, None));

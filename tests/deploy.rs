@@ -302,7 +302,7 @@ fn nodes_are_replaced_one_after_the_other() {
     std::fs::write(&file, format!("protocol = \"multi_paxos\"\ninsecure = true\n{roles}")).unwrap();
     assert!(run(&["replace", path, "acceptor.0"]).status.success());
     // Alone, it never recovers.
-    let _node = Running(Command::new(BIN).args(["node", path, "acceptor.0"]).spawn().unwrap());
+    let node = Running(Command::new(BIN).args(["node", path, "acceptor.0"]).spawn().unwrap());
     while !text(&run(&["status", path]).stdout).contains("it was replaced") {}
     let refused = |node| {
         let out = run(&["replace", path, node]);
@@ -320,6 +320,9 @@ fn nodes_are_replaced_one_after_the_other() {
     let replace = |node| run(&["replace", two.to_str().unwrap(), node]);
     assert!(text(&replace("acceptor.1").stderr).contains("a majority is 2, and without it 1"));
     assert!(replace("proposer.1").status.success());
+    // Nobody runs who could say that the folder is not needed.
+    drop(node);
+    assert!(refused("acceptor.0").contains("its folder is not empty"));
 }
 
 #[test]

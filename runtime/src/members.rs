@@ -74,14 +74,21 @@ pub struct Survey<'a> {
     deployment: Deployment,
     directory: Directory,
     answers: BTreeMap<NodeIndex, Result<(Control, NodeStats), AskError>>,
+    /// Who has heard whom during [`Survey::watch`].
+    heard: Option<BTreeSet<(NodeIndex, NodeIndex)>>,
 }
 
 impl<'a> Survey<'a> {
     /// Asks all nodes at once, and then those of which they say that they are elsewhere.
     pub fn take(protocol: &'a dyn Protocol, deployment: &Deployment) -> Survey<'a> {
         let directory = deployment.directory().unwrap_or_default();
-        let mut survey =
-            Survey { protocol, deployment: deployment.clone(), directory, answers: BTreeMap::new() };
+        let mut survey = Survey {
+            protocol,
+            deployment: deployment.clone(),
+            directory,
+            answers: BTreeMap::new(),
+            heard: None,
+        };
         let mut tried = BTreeSet::new();
         loop {
             survey.deployment.follow(&survey.directory);
@@ -93,7 +100,9 @@ impl<'a> Survey<'a> {
                 asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
             if nodes.is_empty() {
                 survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
-                survey.refresh();
+                if survey.answers.values().any(Result::is_err) {
+                    survey.refresh();
+                }
                 return survey;
             }
             let deployment = &survey.deployment;
@@ -115,14 +124,43 @@ impl<'a> Survey<'a> {
 
     /// What nodes said before another one was waited for is old: they had just heard of one that was stopped a moment before.
     fn refresh(&mut self) {
-        if self.answers.values().any(Result::is_err) {
-            for answer in self.answers.values_mut() {
-                let Ok((control, stats)) = answer else { continue };
-                match control.stats() {
-                    Ok(now) => *stats = now,
-                    Err(error) => *answer = Err(error),
-                }
+        for answer in self.answers.values_mut() {
+            let Ok((control, stats)) = answer else { continue };
+            match control.stats() {
+                Ok(now) => *stats = now,
+                Err(error) => *answer = Err(error),
             }
+        }
+    }
+
+    /// Waits until all nodes that answer have heard each other once more, or some seconds. They call a link broken only after a while, and
+    /// nothing should be given up on the strength of one that has just been cut.
+    pub fn watch(&mut self) {
+        if self.heard.is_some() {
+            return;
+        }
+        let (began, mut heard) = (Instant::now(), BTreeSet::new());
+        loop {
+            let since = began.elapsed();
+            self.refresh();
+            let running: Vec<NodeIndex> = self.present().filter(|&node| self.runs(node)).collect();
+            let pairs = running.iter().flat_map(|&one| running.iter().map(move |&other| (one, other)));
+            let mut all = true;
+            for (one, other) in pairs.filter(|(one, other)| one != other) {
+                let name = self.deployment.node_name(other);
+                let mut peers = self.stats(one).into_iter().flat_map(|stats| &stats.peers);
+                if peers.any(|peer| {
+                    peer.node == name && peer.connected && u128::from(peer.silent_ms) < since.as_millis()
+                }) {
+                    heard.insert((one, other));
+                }
+                all &= heard.contains(&(one, other));
+            }
+            if all || since >= ANSWER {
+                self.heard = Some(heard);
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(100));
         }
     }
 
@@ -147,6 +185,7 @@ impl<'a> Survey<'a> {
         if self.is_stopped() {
             return None;
         }
+        self.watch();
         let fellows: Vec<NodeIndex> =
             self.instance(node).into_iter().flat_map(|part| self.fellows(part)).collect();
         fellows.into_iter().find_map(|other| {
@@ -189,12 +228,13 @@ impl<'a> Survey<'a> {
         let Some(stats) = self.stats(node) else { return false };
         let troubles = stats.troubles();
         let troubled = |with: &str| troubles.iter().any(|trouble| trouble.with == with);
-        let others: Vec<&NodeStats> = self
-            .present()
-            .filter(|other| ![node, without].contains(other))
-            .filter_map(|other| self.stats(other))
-            .collect();
-        !troubled(DISK) && 2 * others.iter().filter(|other| troubled(&other.node)).count() <= others.len()
+        let others: Vec<NodeIndex> =
+            self.present().filter(|&other| ![node, without].contains(&other) && self.runs(other)).collect();
+        let unheard = |pair| self.heard.as_ref().is_some_and(|heard| !heard.contains(&pair));
+        let cut = |&&other: &&NodeIndex| {
+            troubled(&self.deployment.node_name(other)) || unheard((node, other)) || unheard((other, node))
+        };
+        !troubled(DISK) && 2 * others.iter().filter(cut).count() <= others.len()
     }
 
     /// Whether a node's disk takes a write, which one that has nothing to do does not know. If not, it counts as out of reach.
@@ -312,6 +352,9 @@ impl<'a> Survey<'a> {
         change: Change,
         patience: Duration,
     ) -> Result<Vec<NodeIndex>, ChangeError> {
+        if change == Change::Remove {
+            self.watch();
+        }
         self.check(node, change)?;
         let address = match change {
             Change::Add(address) | Change::Move(address) => Some(address),

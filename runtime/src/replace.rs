@@ -62,6 +62,13 @@ impl From<DiskError> for ReplaceError {
     }
 }
 
+/// Whether there is something in a node's folder that [`replace`] would give up, and that the node may yet go on with.
+pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
+    let folder = deployment.node_dir(seat);
+    let filled = || storage::open_disk(&folder).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
+    folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
+}
+
 /// Prepares a node's folder for a start without the state that it had, and those of the nodes that share its fate. None of them
 /// may run. What is still in a folder is moved into a folder within it; gives where to, for the node itself.
 pub fn replace(

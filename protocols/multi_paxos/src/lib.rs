@@ -401,7 +401,16 @@ anabranch::protocol! {
             redirect submit(req, b.2) <~;
             again(req, c) @ b.2 <~;                  // the client may not reach him
             waiting(req, _) <-;
+            handed(b, n) <+ furthest(n);
         }
+        // A leader may be heard, and get nothing long. Who has handed commands on, and then hears that nothing is executed, stands.
+        var furthest(slot: Max<u64>);
+        furthest(n) <= pace(_, n, _);
+        table handed(=> to: Ballot, furthest: u64);
+        timer unserved(to: Ballot, slot: u64) every 2s while handed(to, slot), top(to), furthest(slot);
+        table deaf(=> leader: Ballot, furthest: u64);
+        deaf(b, n) <+ unserved(b, n);
+        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
         event assign(b, index(req), req, v) <= ready(b, req, v);
         on assign(b, i, req, v), next(b, n) {
             propose(b, n + i, v) <=;

@@ -242,6 +242,10 @@ anabranch::protocol! {
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
         table waiting(req: Req => command: Command);
         view backlog(bytes: u64);
+        var furthest(slot: Max<u64>);
+        table handed(=> to: Ballot, furthest: u64);
+        timer unserved(to: Ballot, slot: u64) every 2s while handed(to, slot), top(to), furthest(slot);
+        table deaf(=> leader: Ballot, furthest: u64);
         table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
         table reporting(by: replica);
         timer step(req: Req) every 100ms while turn(req);
@@ -272,8 +276,12 @@ anabranch::protocol! {
             redirect submit(req, b.2) <~;
             again(req, c) @ b.2 <~;
             waiting(req, _) <-;
+            handed(b, n) <+ furthest(n);
         }
 
+        furthest(n) <= pace(_, n, _);
+        deaf(b, n) <+ unserved(b, n);
+        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
         event assign(b, index(req), req, v) <= ready(b, req, v);
         on assign(b, i, req, v), next(b, n) {
             propose(b, n + i, v) <=;

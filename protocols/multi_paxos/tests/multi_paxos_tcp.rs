@@ -359,9 +359,11 @@ fn what_waits_for_a_leader_is_bounded() {
 }
 
 #[test]
+fn a_leader_that_gets_no_commands_is_replaced() {
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/deaf_leader.transcript");
+}
+
+#[test]
 fn a_leader_behind_a_slow_link_gives_way() {
-    anabranch::transcript::check(
-        anabranch_multi_paxos::multi_paxos::protocol(),
-        "tests/slow_leader.transcript",
-    );
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/slow_leader.transcript");
 }

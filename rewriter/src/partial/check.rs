@@ -234,7 +234,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 format!("`{}` would be needed at the sequencer", p.relation(read.rel).name),
                 "it lies at the partitions",
                 &[],
-                "read the role's instances directly",
+                "let the sequencer's rules read inputs, parameters and the role's instances alone",
             ));
         }
         let foreign =
