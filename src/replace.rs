@@ -5,7 +5,7 @@ use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
-use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::node::{NodeIndex, Protocol, votes};
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, has_state, replace};
 use serde_json::json;
@@ -57,19 +57,18 @@ fn hindrance(
         return Some((why, "mend that"));
     }
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
-    if survey.is_stopped() && has_state(survey.deployment(), seat) {
-        let why = "its folder is not empty, and no node of this deployment answers: nobody says that they can do without it";
+    if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
+        let why = "no node of this deployment answers, so none says that they can do without its state";
         return Some((why.into(), "start the others, or see whether this is the right file,"));
     }
     // Who runs need not count, and who counts need not have a seat.
-    let asked = (!survey.is_stopped()).then(|| members(protocol, survey.deployment(), node, None));
-    let members = match asked.transpose() {
-        Ok(members) => members.flatten(),
+    let members = match members(protocol, survey.deployment(), node, None) {
+        Ok(members) => members,
         Err(why) => return Some((format!("no leader says who votes ({why})"), "mend what `status` says")),
     };
     let (others, majority) = survey.lacks_majority(node, members.as_deref())?;
     Some((
         format!("a majority is {majority}, and without it {others} would vote"),
-        "`member add` another one",
+        "have another one count, which takes a majority with this one,",
     ))
 }

@@ -300,7 +300,10 @@ fn nodes_are_replaced_one_after_the_other() {
     };
     let roles = [("proposer", 1), ("acceptor", 2), ("replica", 3)].map(role).concat();
     std::fs::write(&file, format!("protocol = \"multi_paxos\"\ninsecure = true\n{roles}")).unwrap();
-    assert!(run(&["replace", path, "acceptor.0"]).status.success());
+    assert!(
+        text(&run(&["replace", path, "acceptor.0"]).stderr).contains("no node of this deployment answers")
+    );
+    assert!(run(&["replace", path, "acceptor.0", "--force"]).status.success());
     // Alone, it never recovers.
     let node = Running(Command::new(BIN).args(["node", path, "acceptor.0"]).spawn().unwrap());
     while !text(&run(&["status", path]).stdout).contains("it was replaced") {}
@@ -313,16 +316,10 @@ fn nodes_are_replaced_one_after_the_other() {
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
     assert!(refused("replica.1").contains("replica.0 does not answer"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
-    // One of two has nobody to recover from.
-    let two = deployment("replaced_of_two", "").join("multi_paxos.toml");
-    let roles = ["proposer", "acceptor", "replica"].map(|name| format!("[roles.{name}]\ninstances = 2\n"));
-    std::fs::write(&two, format!("protocol = \"multi_paxos\"\n{}", roles.concat())).unwrap();
-    let replace = |node| run(&["replace", two.to_str().unwrap(), node]);
-    assert!(text(&replace("acceptor.1").stderr).contains("a majority is 2, and without it 1"));
-    assert!(replace("proposer.1").status.success());
-    // Nobody runs who could say that the folder is not needed.
+    // Who does not vote may be replaced while all are stopped, if nothing is given up by that.
     drop(node);
-    assert!(refused("acceptor.0").contains("its folder is not empty"));
+    assert!(run(&["replace", path, "proposer.1"]).status.success());
+    assert!(refused("proposer.1").contains("no node of this deployment answers"));
 }
 
 #[test]

@@ -116,10 +116,12 @@ fn nodes_are_killed_and_come_back() {
     let status =
         || Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("the command starts");
     assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("its state is gone")));
+    // The others may not have a leader yet.
+    let replace =
+        || Command::new(BIN).args(["kv", "replace"]).arg(&lost).output().expect("the command starts");
+    let replaced = (0..20).map(|_| replace()).find(|out| out.status.success()).expect("it is replaced");
     kill("-TERM", &running.0.id().to_string());
     running.0.wait().expect("it ends");
-    let replaced = Command::new(BIN).args(["kv", "replace"]).arg(&lost).output().expect("the command starts");
-    assert!(replaced.status.success(), "{}", String::from_utf8_lossy(&replaced.stderr));
     assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 begins without its state"));
 
     // A node whose port is taken is down, and no more than that.

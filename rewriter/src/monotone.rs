@@ -215,6 +215,11 @@ fn stored(
 fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     maps_only_counts(s, id)?;
+    if walk::aggregates(rule) && rule.head.relation().is_some_and(|head| s.relation(head).is_table()) {
+        return Err(Against::new("aggregate", rule.place, "a table would keep values that the original skips")
+            .here("aggregated over what has arrived so far")
+            .help("count in a view, and keep that a threshold is reached; or write each value into a `Max` or `Min`"));
+    }
     growing.rule(id)?;
     if let Head::Now { rel, .. } = &rule.head {
         growing.relation(*rel).map_err(|why| why.label(rule.place, "what crosses is kept by this rule"))?;

@@ -200,7 +200,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Of a node that votes: how many others do, and how many a majority is, if they are too few to give it its state back. `members` are the
-    /// instances that the protocol counts, if it does and has said so.
+    /// instances that the protocol counts, if it does.
     pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {
         let layout = self.deployment.layout();
         let seat = |node| layout.seat(node).expect("a node of the layout");
@@ -210,9 +210,8 @@ impl<'a> Survey<'a> {
             Some(members) if members.contains(&seat(node).instance) => {
                 (others.filter(|other| members.contains(other)).count(), members.len())
             }
-            None if membership(self.protocol, role).is_some() => (others.len(), others.len() + 1),
             None if asks_majority(self.protocol, role) => {
-                (others.len(), layout.roles[usize::from(role)].instances as usize)
+                (others.count(), layout.roles[usize::from(role)].instances as usize)
             }
             _ => return None,
         };

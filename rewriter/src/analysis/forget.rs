@@ -1,6 +1,6 @@
 //! Deletions that take nothing away which could still matter.
 //!
-//! *Spent*: `r(k, ..) <- new d(k)`, d an insert-only table that everything read from r ends in. Once `d(k)` holds, the
+//! *Spent*: `r(k, ..) <- new d(k)`, d an insert-only table without lattices that everything read from r ends in. Once `d(k)` holds, the
 //! rows of r for k lead to nothing new, whenever they arrive.
 //!
 //! *Answered*: a view joins r with what settles it and negates a tombstone; its edges answer, raise the tombstone and
@@ -201,6 +201,11 @@ fn spent(
             ),
         ));
     }
+    if s.relation(by).columns.iter().any(|column| column.lattice.is_some()) {
+        let message =
+            format!("the value in `{}` may yet grow by the rows of `{}` that go", s.name(by), s.name(rel));
+        return Err(not(trigger.place, message));
+    }
     let (key, by_key) = key_of(s, id, trigger)?;
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
@@ -385,13 +390,13 @@ fn answered(
             return Err(not(atom.place, format!("`{}` is not joined on the key", s.name(m.rel))));
         };
         assume(s, m.rel, &key, &format!("`{}` answers once for each", s.name(view)), &mut assumptions);
-        if m.rel != rel {
-            // The other halves may go with the answer too: the tombstone keeps what comes again from answering.
-            let mut growing = Growing::new(s);
-            growing.harmless.extend(together);
-            growing.relation(m.rel)?;
-        }
     }
+    // But for its tombstone it is a join like any other. Its halves may go with the answer, and in no other way.
+    let mut growing = Growing::new(s);
+    growing.harmless.extend(together);
+    let mut halves = join.body.clone();
+    halves.retain(|literal| !matches!(literal, Literal::Atom(a) if a.negated));
+    growing.body(joins, &halves)?;
     let reads_row = |r: &RuleId| *r != joins && *r != id && !deletes(s.rule(*r), rel);
     if let Some(other) = walk::readers(s.p, rel).into_iter().find(reads_row) {
         return Err(not(

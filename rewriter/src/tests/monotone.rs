@@ -293,6 +293,13 @@ reply ask(r, true) <~ ask(r, _);";
         "forgets",
         "told(t) @ sink.at(0) <~ new more",
     );
+    // What says so is not final.
+    let grows = spent
+        .replace("committed(t: u64)", "committed(t: u64, by: Max<u64>)")
+        .replace(", !committed(t)", "")
+        .replace("committed(t) <+ new enough(t)", "committed(t, v.index()) <= enough(t), votes(t, v)")
+        .replace("new committed(t)", "new committed(t, _)");
+    against(&grows, heads, "forgets", "committed(t, _)");
     // The key is not carried.
     against(
         &spent.replace("committed(t) <+ new enough(t)", "committed(t + 1) <+ new enough(t)"),
@@ -321,6 +328,15 @@ asked(r, t) <- new answer(r, t);"
     assert_eq!(assumed(&out), ["`asked` has one row for each (t), ever: `answer` answers once for each"]);
     // Without the tombstone, or with a key that is not joined.
     against(&program.replace(", !done(t);", ";"), &heads, "forgets", "answer(r, t) <=");
+    // The answer's own deletion excuses no other one.
+    against(&format!("{program} asked(_, t) <- vote(t, _), if t > 9;"), &heads, "forgets", "asked(_, t)");
+    // The original answers with the last value of its tick.
+    let valued = program
+        .replace("view answer(r, t) <= committed(t),", "table best(t: u64, by: Max<u64>); best(t, v.index()) <= vote(t, v); view answer(r, t, v) <= best(t, v),")
+        .replace("answer(r, _)", "answer(r, _, 1)")
+        .replace("answer(_, t)", "answer(_, t, _)")
+        .replace("answer(r, t);", "answer(r, t, _);");
+    against(&valued, &[&heads[..], &["best"]].concat(), "exported-lattice", "v");
     // Forgetting at the decision loses the answer.
     against(
         &program.replace("asked(r, t) <- new answer(r, t);", "asked(_, t) <- new committed(t);"),
@@ -328,6 +344,16 @@ asked(r, t) <- new answer(r, t);"
         "forgets",
         "committed(t) <=",
     );
+}
+
+#[test]
+fn no_table_keeps_an_aggregate() {
+    for aggregate in ["count(v)", "max(v.index())"] {
+        let rules = format!(
+            "table votes(t: u64, by: voter); votes(t, v) <= vote(t, v); reply ask(r, true) <~ ask(r, _);
+            table seen(t: u64, n: u64); seen(t, {aggregate}) <= votes(t, v), asked(_, t); value(n) @ sink.at(0) <~ new seen(_, n);");
+        against(&rules, &["votes", "seen", "value"], "aggregate", "seen(t, ");
+    }
 }
 
 #[test]
