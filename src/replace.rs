@@ -22,6 +22,12 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let help = "if its state is to be given up, stop it, and run this on its machine";
         return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
     }
+    if let Some(other) = survey.survivor(index) {
+        let help = "stop it: both begin without their state, and together";
+        return Err(CommandError::failure(format!(
+            "{other} runs, and shares the fate of {name}\n  help: {help}"
+        )));
+    }
     if !args.force
         && let Some((why, first)) = hindrance(protocol, &mut survey, index)
     {
@@ -53,16 +59,17 @@ fn hindrance(
     survey: &mut Survey,
     node: NodeIndex,
 ) -> Option<(String, &'static str)> {
-    if let Some(why) = survey.sick_fellow(node) {
-        return Some((why, "mend that"));
-    }
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
     if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
         let why = "no node of this deployment answers, so none says that they can do without its state";
         return Some((why.into(), "start the others, or see whether this is the right file,"));
     }
     // Who runs need not count, and who counts need not have a seat.
-    let members = match members(protocol, survey.deployment(), node, None) {
+    let members = members(protocol, survey.deployment(), node, None);
+    if let Some(why) = survey.sick_fellow(node, members.as_ref().ok().and_then(Option::as_deref)) {
+        return Some((why, "mend that"));
+    }
+    let members = match members {
         Ok(members) => members,
         Err(why) => return Some((format!("no leader says who votes ({why})"), "mend what `status` says")),
     };

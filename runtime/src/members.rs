@@ -7,7 +7,7 @@ use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority, fate_of};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -179,16 +179,26 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
+    /// One that answers of those that share a node's fate: it would go on with what it knows of the node's earlier life.
+    pub fn survivor(&self, node: NodeIndex) -> Option<String> {
+        let mut group = fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node).into_iter();
+        group.find(|&other| other != node && self.runs(other)).map(|other| self.deployment.node_name(other))
+    }
+
     /// What is the matter with another node that does what a part of this one's instance does, if one of them cannot be counted on. Of a deployment
-    /// that is stopped nothing is known.
-    pub fn sick_fellow(&mut self, node: NodeIndex) -> Option<String> {
+    /// that is stopped nothing is known. Where the protocol has named its `members`, others do not matter.
+    pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
         if self.is_stopped() {
             return None;
         }
         self.watch();
         let fellows: Vec<NodeIndex> =
             self.instance(node).into_iter().flat_map(|part| self.fellows(part)).collect();
-        fellows.into_iter().find_map(|other| {
+        let layout = self.deployment.layout();
+        let counts = |other: &NodeIndex| {
+            members.zip(layout.seat(*other)).is_none_or(|(members, seat)| members.contains(&seat.instance))
+        };
+        fellows.into_iter().filter(counts).find_map(|other| {
             let name = self.deployment.node_name(other);
             let Some(stats) = self.stats(other) else { return Some(format!("{name} does not answer")) };
             if let Some(alarm) = stats.alarms.first() {
@@ -488,6 +498,9 @@ impl<'a> Survey<'a> {
             Change::Move(_) if self.runs(node) || heard => Err(format!(
                 "{name} runs\n  help: see by `status` that the others can do without it, stop it, and move it then"
             )),
+            Change::Move(_) => self.survivor(node).map_or(Ok(()), |other| {
+                Err(format!("{other} runs, and shares the fate of {name}\n  help: stop it, move both, and start them together"))
+            }),
             _ => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Deletions that take nothing away which could still matter.
 //!
-//! *Spent*: `r(k, ..) <- new d(k)`, d an insert-only table without lattices that everything read from r ends in. Once `d(k)` holds, the
+//! *Spent*: `r(k, ..) <- new d(k)`, d an insert-only table of keys alone that everything read from r ends in. Once `d(k)` holds, the
 //! rows of r for k lead to nothing new, whenever they arrive.
 //!
 //! *Answered*: a view joins r with what settles it and negates a tombstone; its edges answer, raise the tombstone and
@@ -91,6 +91,16 @@ pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
             }
         }
     }
+    // Each was judged on the word of the others.
+    for (id, _, by) in &candidates {
+        let mut others = candidates.iter().filter(|(_, _, other)| other == by);
+        if let Some(why) = others.find_map(|(other, ..)| out.against.get(other)).cloned()
+            && out.rules.remove(id)
+        {
+            out.against.insert(*id, why);
+            out.answers.remove(by);
+        }
+    }
     out
 }
 
@@ -175,6 +185,10 @@ fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec
     }
 }
 
+fn apart(s: &Sides<'_>, rel: RelId) -> String {
+    format!("`{}` has a key, under which rows may meet that the deletion kept apart", s.name(rel))
+}
+
 type Found = (Spent, Vec<RelId>, Vec<Assumption>);
 
 fn spent(
@@ -201,18 +215,24 @@ fn spent(
             ),
         ));
     }
-    if s.relation(by).columns.iter().any(|column| column.lattice.is_some()) {
-        let message =
-            format!("the value in `{}` may yet grow by the rows of `{}` that go", s.name(by), s.name(rel));
+    let (key, by_key) = key_of(s, id, trigger)?;
+    if (0..s.relation(by).columns.len()).any(|column| !by_key.contains(&column)) {
+        let message = format!(
+            "`{}` holds more than the key, and what that is depends on which rows come first",
+            s.name(by)
+        );
         return Err(not(trigger.place, message));
     }
-    let (key, by_key) = key_of(s, id, trigger)?;
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
     let mut todo = vec![rel];
     let mut growing = Growing::new(s);
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
+        let counts = walk::writers(s.p, read).iter().any(|writer| walk::aggregates(s.rule(*writer)));
+        if s.relation(read).key.is_some() && !counts {
+            return Err(not(s.relation(read).place, apart(s, read)));
+        }
         if let Some(timer) = walk::timers_on(s.p, read).first() {
             return Err(not(
                 s.relation(*timer).place,
@@ -264,15 +284,7 @@ fn spent(
     if at.get(&by).is_some_and(|places| *places != by_key) {
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
-    let mut assumptions = Vec::new();
-    assume(
-        s,
-        by,
-        &by_key,
-        &format!("it says once and for all that `{}` is spent", s.name(rel)),
-        &mut assumptions,
-    );
-    Ok((Spent { by, key, by_key }, Vec::new(), assumptions))
+    Ok((Spent { by, key, by_key }, Vec::new(), Vec::new()))
 }
 
 /// Where the columns of a read relation stand unchanged in the head.
@@ -376,6 +388,8 @@ fn answered(
     }
     // The view joins on the key, and is the only reader.
     let mut assumptions = Vec::new();
+    let (deleted, by_key) = key_of(s, id, trigger)?;
+    let vague = || not(rule.place, "the deletion does not go by the key".into());
     for m in walk::body_mentions(&join.body) {
         let atom = match (m.form, m.atom) {
             (Form::Atom { negated: false, version: Version::Now, .. }, Some(atom)) if !s.is_static(m.rel) => {
@@ -390,6 +404,15 @@ fn answered(
             return Err(not(atom.place, format!("`{}` is not joined on the key", s.name(m.rel))));
         };
         assume(s, m.rel, &key, &format!("`{}` answers once for each", s.name(view)), &mut assumptions);
+        if m.rel != rel {
+            continue;
+        }
+        if !key.iter().zip(&view_key).all(|pair| deleted.iter().zip(&by_key).any(|fixed| fixed == pair)) {
+            return Err(vague());
+        }
+        if s.relation(rel).key.is_some_and(|length| key.iter().any(|column| *column >= length)) {
+            return Err(not(s.relation(rel).place, apart(s, rel)));
+        }
     }
     // But for its tombstone it is a join like any other. Its halves may go with the answer, and in no other way.
     let mut growing = Growing::new(s);
@@ -422,12 +445,11 @@ fn answered(
             ));
         }
     }
-    let (key, by_key) = key_of(s, id, trigger)?;
     if !view_key.iter().all(|k| by_key.contains(k)) {
-        return Err(not(rule.place, "the deletion does not go by the key".into()));
+        return Err(vague());
     }
     let done_key = (0..s.relation(done).columns.len()).collect();
-    Ok((Spent { by: done, key, by_key: done_key }, vec![view], assumptions))
+    Ok((Spent { by: done, key: deleted, by_key: done_key }, vec![view], assumptions))
 }
 
 fn deletes(rule: &Rule, rel: RelId) -> bool {

@@ -300,6 +300,9 @@ reply ask(r, true) <~ ask(r, _);";
         .replace("committed(t) <+ new enough(t)", "committed(t, v.index()) <= enough(t), votes(t, v)")
         .replace("new committed(t)", "new committed(t, _)");
     against(&grows, heads, "forgets", "committed(t, _)");
+    against(&grows.replace("Max<u64>", "u64"), heads, "forgets", "committed(t, _)");
+    // Two votes may meet that did not.
+    against(&spent.replace("votes(t: u64, by", "votes(t: u64 => by"), heads, "forgets", "votes");
     // The key is not carried.
     against(
         &spent.replace("committed(t) <+ new enough(t)", "committed(t + 1) <+ new enough(t)"),
@@ -330,6 +333,21 @@ asked(r, t) <- new answer(r, t);"
     against(&program.replace(", !done(t);", ";"), &heads, "forgets", "answer(r, t) <=");
     // The answer's own deletion excuses no other one.
     against(&format!("{program} asked(_, t) <- vote(t, _), if t > 9;"), &heads, "forgets", "asked(_, t)");
+    // Rows of another key go, beside the right ones.
+    let pairs = program.replace(
+        "view answer(r, t) <= ",
+        "table pair(t: u64, u: u64); pair(t, 1) <= vote(t, _); view answer(r, t) <= pair(t, _), ",
+    );
+    let with_pair = [&heads[..], &["pair"]].concat();
+    check(&format!("{pairs} pair(t, _) <- new answer(_, t);"), &with_pair);
+    for word in ["", "forget"] {
+        against(
+            &format!("{pairs} {word} pair(_, t) <- new answer(_, t);"),
+            &with_pair,
+            "forgets",
+            "pair(_, t)",
+        );
+    }
     // The original answers with the last value of its tick.
     let valued = program
         .replace("view answer(r, t) <= committed(t),", "table best(t: u64, by: Max<u64>); best(t, v.index()) <= vote(t, v); view answer(r, t, v) <= best(t, v),")

@@ -273,6 +273,27 @@ fn clients_forget_who_has_left() {
     }
 }
 
+/// Its deployment file is as it was in the beginning.
+#[test]
+fn a_client_finds_spare_nodes_when_all_others_have_left() {
+    let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 2]);
+    town.directory = Directory::without([1, 3]);
+    (0..4).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    town.pass(50);
+    for (node, address) in [(1, at(1)), (3, at(3))] {
+        town.host(2).change(node, address).expect("a free seat");
+        town.pass(2000);
+    }
+    for node in [0, 2] {
+        town.kill(node);
+        town.host(1).change(node, None).expect("it was there");
+        town.pass(50);
+    }
+    let client = town.client(7);
+    town.pass(2000);
+    assert_eq!(town.clients[client].connected(), Ok((true, true)));
+}
+
 /// Whatever is decided where and in which order, while whoever ends is started again with an old deployment file: in the end all
 /// who are there agree, are connected with each other and with nobody else, and hear everything.
 #[test]

@@ -37,6 +37,8 @@ const QUICK_REDIRECTS: u32 = 3;
 const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 /// With more than this waiting for a node, the client takes no further requests.
 const QUEUE_BYTES: usize = 4 << 20;
+/// So often a client that reaches nobody tries the seats that its deployment file calls spare: all others may have left.
+const SPARE_PAUSE: Duration = Duration::from_millis(500);
 /// A frame of several requests has so many bytes at most: a node takes it whole, and can begin on the first while the next is on its way.
 const FRAME: usize = 16 << 10;
 
@@ -422,11 +424,13 @@ impl<S: Sock> Client<S> {
     /// Nodes to dial now. Answer each with [`Client::dialled`].
     pub fn dials(&mut self, now: Duration) -> Vec<usize> {
         let mut dials = Vec::new();
+        let is_due = |remote: &Remote<S>| remote.dial_at.is_some_and(|at| at <= now);
+        // Whoever is connected says who has joined.
+        let told = self.remotes.iter().flatten().any(|remote| remote.phase == Phase::Up && !remote.absent);
         for (i, remote) in self.remotes.iter_mut().enumerate() {
-            if let Some(remote) = remote
-                && remote.dial_at.is_some_and(|at| at <= now)
-            {
-                remote.dial_at = None;
+            let Some(remote) = remote.as_mut().filter(|remote| is_due(remote)) else { continue };
+            remote.dial_at = (remote.absent && told).then_some(now + SPARE_PAUSE);
+            if remote.dial_at.is_none() {
                 dials.push(i);
             }
         }
@@ -568,7 +572,9 @@ impl<S: Sock> Client<S> {
         let find = |is: &dyn Fn(&Remote<S>) -> bool| {
             (0..instances).map(nth).find(|&node| self.remotes[node as usize].as_ref().is_some_and(is))
         };
-        find(&|remote| remote.phase == Phase::Up).or_else(|| find(&|remote| !remote.absent)).unwrap_or(nth(0))
+        find(&|remote| remote.phase == Phase::Up && !remote.absent)
+            .or_else(|| find(&|remote| !remote.absent))
+            .unwrap_or(nth(0))
     }
 
     fn remote(&mut self, node: u32) -> &mut Remote<S> {

@@ -816,6 +816,7 @@ impl<O: Outside> Host<O> {
         }
         if let Some(due) = self.node.next_due_ms()
             && !still
+            && self.stopping.is_none()
         {
             wait = wait.min(Duration::from_millis(due.saturating_sub(clock_ms)));
         }
@@ -854,7 +855,9 @@ impl<O: Outside> Host<O> {
             return self.traced_step(traced, now_ms, look);
         }
         let mut rows = Vec::new();
-        let fired = look.fire(&mut *self.node, now_ms, &mut rows) as u64;
+        // Who is about to end begins nothing: the heartbeats of a leader would keep others from taking over.
+        let fired =
+            if self.stopping.is_some() { 0 } else { look.fire(&mut *self.node, now_ms, &mut rows) as u64 };
         if let (1.., Some(speculation)) = (fired, &mut self.speculation) {
             speculation.journal.fired(now_ms, rows);
         }
@@ -982,7 +985,7 @@ impl<O: Outside> Host<O> {
             name: self.peer_name(node.0),
             connected: connection.is_some(),
             silent: now.saturating_sub(connection.map_or(peer.heard_at, |link| link.conn.last_heard)),
-            queued: peer.stream.queued(),
+            queued: peer.stream.due(),
             pressed: peer.pressed,
             given_up: connection.is_none() && peer.fate.is_given_up(peer.boot),
             awaited: self.waits_for().any(|other| other == node.0),

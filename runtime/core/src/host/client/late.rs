@@ -14,7 +14,10 @@ impl<S: Sock> Client<S> {
         remote.conn = None;
         remote.phase = Phase::Down;
         remote.backoff = (remote.backoff * 2).clamp(Duration::from_millis(10), Duration::from_millis(500));
-        remote.dial_at = (!remote.absent).then_some(now + remote.backoff);
+        remote.dial_at = match remote.absent {
+            true => (self.directory.version(node as u32) == 0).then_some(now + super::SPARE_PAUSE),
+            false => Some(now + remote.backoff),
+        };
         if dead {
             // Nobody listens there any more: the incarnation is gone, or as good as gone.
             self.lost(node, now);
