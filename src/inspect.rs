@@ -24,7 +24,10 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
             Some(table) => rows(args, protocol, &deployment, node, table)?,
             None => counters(args, protocol, &deployment, node),
         };
-        if let Err(error) = shown {
+        let is_spare = || deployment.directory().is_ok_and(|seats| seats.is_absent(node.0));
+        if let Err(error) = shown
+            && (args.node.is_some() || !is_spare())
+        {
             // The other nodes can be looked at all the same.
             eprintln!("error: {name}: {error}");
             exit = Exit::Failure;

@@ -132,14 +132,16 @@ fn admit(
     let until = Instant::now() + PATIENCE;
     loop {
         let survey = Survey::take(protocol, deployment);
-        if membership(protocol, role).is_none() || instance.iter().all(|one| survey.runs(*one)) {
+        let counted = membership(protocol, role).is_some();
+        let Some(away) = instance.iter().find(|one| counted && !survey.runs(**one)) else {
             return count(protocol, deployment, node, true).map(|_| survey);
-        }
+        };
         if Instant::now() >= until {
             return Err(CommandError::failure(format!(
-                "{} has its seat, and is not made to count, since it does not run\n  help: start it, after `anabranch replace` if the seat had \
+                "{} has its seat, and is not made to count, since {} does not run\n  help: start it, after `anabranch replace` if the seat had \
                  a node before, and run this again",
-                deployment.node_name(node)
+                deployment.node_name(node),
+                deployment.node_name(*away)
             )));
         }
         std::thread::sleep(Duration::from_millis(100));

@@ -344,7 +344,7 @@ fn who_runs_need_not_count_and_who_counts_must_run() {
     };
     all_ready();
     let out = run(&["member", "add", path, "acceptor.3"]);
-    assert!(text(&out.stderr).contains("since it does not run"), "{}", text(&out.stderr));
+    assert!(text(&out.stderr).contains("since acceptor.3 does not run"), "{}", text(&out.stderr));
     while !run(&["member", "remove", path, "acceptor.3"]).status.success() {}
     all_ready();
     drop(counts);

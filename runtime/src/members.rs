@@ -232,7 +232,7 @@ impl<'a> Survey<'a> {
         Some(&self.answers.get(&node)?.as_ref().ok()?.1)
     }
 
-    /// Whether a node has no trouble with its disk, and reaches most of those that answer. One of them may be left out.
+    /// Whether a node has no trouble with its disk, and of each role reaches at least half of those that answer. One of them may be left out.
     fn works(&self, node: NodeIndex, without: NodeIndex) -> bool {
         let Some(stats) = self.stats(node) else { return false };
         let troubles = stats.troubles();
@@ -243,7 +243,10 @@ impl<'a> Survey<'a> {
         let cut = |&&other: &&NodeIndex| {
             troubled(&self.deployment.node_name(other)) || unheard((node, other)) || unheard((other, node))
         };
-        !troubled(DISK) && 2 * others.iter().filter(cut).count() <= others.len()
+        let layout = self.deployment.layout();
+        let role = |node: &NodeIndex| layout.seat(*node).map(|seat| seat.role);
+        let mut roles = others.chunk_by(|one, other| role(one) == role(other));
+        !troubled(DISK) && roles.all(|role| 2 * role.iter().filter(cut).count() <= role.len())
     }
 
     /// Whether a node's disk takes a write, which one that has nothing to do does not know. If not, it counts as out of reach.

@@ -138,6 +138,7 @@ fn multi_paxos() {
         "campaign",
         "elected",
         "gave_way",
+        "heeded",
         "last",
         "lasts",
         "latest",

@@ -291,13 +291,20 @@ impl Session {
                     Some(reply) => (Some(Op::Say), &[reply.as_slice()][..]),
                     None => (op, args),
                 };
+                // With its watched keys it is one command of a batch, which others share.
+                let room = REQUEST_BYTES.saturating_sub(if self.watched.is_empty() {
+                    0
+                } else {
+                    self.watched_bytes
+                });
+                let length: usize = args.iter().map(|arg| arg.len()).sum();
                 let Some(transaction) = &mut self.transaction else { return None };
                 match (op, shard) {
                     (Some(_), Err(why)) => {
                         transaction.broken = true;
                         self.out.error(why);
                     }
-                    (Some(op), _) if transaction.bytes < REQUEST_BYTES => {
+                    (Some(op), _) if transaction.bytes + length <= room => {
                         let mut command = Vec::new();
                         commands::write(op, args, &mut command);
                         transaction.bytes += command.len() + KEPT_BYTES;

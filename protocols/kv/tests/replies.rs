@@ -123,6 +123,17 @@ fn what_is_no_request_ends_the_connection_with_a_reason() {
     }
 }
 
+/// Else the batch that it shares with others would be too long for a frame.
+#[test]
+fn a_transaction_is_no_longer_than_a_request() {
+    let long = vec![b'x'; 5 << 20];
+    let (set, multi) = (request(&[b"SET", b"a", &long]), request(&[b"MULTI"]));
+    for before in [[multi.clone(), set.clone()], [request(&[b"WATCH", &long]), multi.clone()]] {
+        let replies = Talk::new().say(&[before.concat(), set.clone()].concat()).0;
+        assert!(replies.ends_with(b"-ERR a transaction takes at most 8 MiB here\r\n"));
+    }
+}
+
 #[test]
 fn what_was_not_done_is_said_once_for_each_command() {
     let mut session = Session::new(1, false);

@@ -185,6 +185,12 @@ fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec
     }
 }
 
+/// Whether a relation can be a tombstone: a set whose rows stay as they are. One with a lattice grows, and its rows do not stay.
+fn stays(s: &Sides<'_>, rel: RelId) -> bool {
+    let relation = s.relation(rel);
+    relation.is_table() && grows(s.p, rel) && relation.columns.iter().all(|column| column.lattice.is_none())
+}
+
 fn apart(s: &Sides<'_>, rel: RelId) -> String {
     format!("`{}` has a key, under which rows may meet that the deletion kept apart", s.name(rel))
 }
@@ -205,7 +211,7 @@ fn spent(
             .label(rule.place, "deleted here")
             .help("everything read from it must end in the table that the deletion waits for")
     };
-    if !s.relation(by).is_table() || !grows(s.p, by) {
+    if !stays(s, by) {
         return Err(not(
             trigger.place,
             format!(
@@ -347,7 +353,7 @@ fn answered(
         ));
     };
     let done = tomb.rel;
-    if !s.relation(done).is_table() || !grows(s.p, done) {
+    if !stays(s, done) {
         return Err(not(tomb.place, format!("`{}` does not stay", s.name(done))));
     }
     let names: Option<Vec<&str>> = tomb.args.iter().map(var).collect();

@@ -299,8 +299,8 @@ reply ask(r, true) <~ ask(r, _);";
         .replace(", !committed(t)", "")
         .replace("committed(t) <+ new enough(t)", "committed(t, v.index()) <= enough(t), votes(t, v)")
         .replace("new committed(t)", "new committed(t, _)");
-    against(&grows, heads, "forgets", "committed(t, _)");
-    against(&grows.replace("Max<u64>", "u64"), heads, "forgets", "committed(t, _)");
+    against(&grows, heads, "forgets", "new committed(t, _)");
+    against(&grows.replace("Max<u64>", "u64"), heads, "forgets", "new committed(t, _)");
     // Two votes may meet that did not.
     against(&spent.replace("votes(t: u64, by", "votes(t: u64 => by"), heads, "forgets", "votes");
     // The key is not carried.
@@ -331,6 +331,7 @@ asked(r, t) <- new answer(r, t);"
     assert_eq!(assumed(&out), ["`asked` has one row for each (t), ever: `answer` answers once for each"]);
     // Without the tombstone, or with a key that is not joined.
     against(&program.replace(", !done(t);", ";"), &heads, "forgets", "answer(r, t) <=");
+    against(&program.replace("done(t: u64)", "done(t: Max<u64>)"), &heads, "forgets", "!done(t)");
     // The answer's own deletion excuses no other one.
     against(&format!("{program} asked(_, t) <- vote(t, _), if t > 9;"), &heads, "forgets", "asked(_, t)");
     // Rows of another key go, beside the right ones.
@@ -340,13 +341,8 @@ asked(r, t) <- new answer(r, t);"
     );
     let with_pair = [&heads[..], &["pair"]].concat();
     check(&format!("{pairs} pair(t, _) <- new answer(_, t);"), &with_pair);
-    for word in ["", "forget"] {
-        against(
-            &format!("{pairs} {word} pair(_, t) <- new answer(_, t);"),
-            &with_pair,
-            "forgets",
-            "pair(_, t)",
-        );
+    for wrong in ["pair(_, t) <- new answer(_, t);", "forget pair(_, t) <- new answer(_, t);"] {
+        against(&format!("{pairs} {wrong}"), &with_pair, "forgets", wrong);
     }
     // The original answers with the last value of its tick.
     let valued = program
@@ -354,7 +350,7 @@ asked(r, t) <- new answer(r, t);"
         .replace("answer(r, _)", "answer(r, _, 1)")
         .replace("answer(_, t)", "answer(_, t, _)")
         .replace("answer(r, t);", "answer(r, t, _);");
-    against(&valued, &[&heads[..], &["best"]].concat(), "exported-lattice", "v");
+    against(&valued, &[&heads[..], &["best"]].concat(), "exported-lattice", "best(t, v), asked");
     // Forgetting at the decision loses the answer.
     against(
         &program.replace("asked(r, t) <- new answer(r, t);", "asked(_, t) <- new committed(t);"),
