@@ -254,7 +254,9 @@ pub fn finish(out: &mut Outbox) {
         let (low, high) = out.batches.split_at_mut(node as usize);
         let (from, batch) = (&low[to.first as usize], &mut high[0]);
         let start = batch.bytes.len();
-        batch.bytes.extend_from_slice(&from.bytes[bytes..]);
+        // Batches of one size lie a few bytes off a multiple of the page size from each other. There the instruction that `memcpy` takes
+        // for longer pieces is several times slower on AMD's processors.
+        from.bytes[bytes..].chunks(2048).for_each(|piece| batch.bytes.extend_from_slice(piece));
         batch.ends.extend(from.ends[ends..].iter().map(|end| (*end as usize - bytes + start) as u32));
     }
 }

@@ -54,6 +54,7 @@ impl Layout {
         self.roles.iter().map(|r| r.instances * r.partitions).sum()
     }
     /// The number of the first node of a role.
+    #[inline]
     pub fn first(&self, role: u16) -> u32 {
         self.roles[..usize::from(role)].iter().map(|r| r.instances * r.partitions).sum()
     }

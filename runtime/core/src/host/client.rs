@@ -4,6 +4,7 @@
 //! calls [`Client::flush`] before it waits. Requests are numbered one after the other while any is open, and kept in a window
 //! indexed by number, so that a completion is found without hashing.
 
+mod alarms;
 mod late;
 mod speculate;
 mod take;
@@ -21,8 +22,8 @@ use crate::session::stream::Stream;
 use crate::session::version::Version;
 use crate::sessions::{REMEMBERED, REMEMBERED_FOR};
 use crate::wire::Reader;
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use alarms::{Alarm, Alarms};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -125,12 +126,6 @@ struct Pending {
     retry_at: Option<Duration>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Alarm {
-    Retry,
-    Deadline,
-}
-
 /// A client of a deployment: a session with each node that takes or answers requests.
 pub struct Client<S> {
     deployment: u64,
@@ -156,7 +151,7 @@ pub struct Client<S> {
     open: usize,
     /// How long answers take, on average of late.
     usual: Duration,
-    alarms: BinaryHeap<Reverse<(Duration, u64, Alarm)>>,
+    alarms: Alarms,
     /// By role: the instance that last seemed to be in charge.
     preferred: Vec<u32>,
     turn: u32,
@@ -264,7 +259,7 @@ impl<S: Sock> Client<S> {
             epoch: None,
             open: 0,
             usual: Duration::ZERO,
-            alarms: BinaryHeap::new(),
+            alarms: Alarms::default(),
             turn: 0,
             done: Vec::new(),
             thread: None,
@@ -297,7 +292,7 @@ impl<S: Sock> Client<S> {
             epoch: None,
             open: 0,
             usual: Duration::ZERO,
-            alarms: BinaryHeap::new(),
+            alarms: Alarms::default(),
             preferred: self.preferred.clone(),
             turn: self.turn,
             done: Vec::new(),
@@ -547,7 +542,7 @@ impl<S: Sock> Client<S> {
 
     /// Gives a request the next number.
     fn queue(&mut self, pending: Pending) {
-        self.alarms.push(Reverse((pending.deadline, self.next_number(), Alarm::Deadline)));
+        self.alarms.push((pending.deadline, self.next_number(), Alarm::Deadline));
         self.pending.push_back(Some(pending));
     }
 

@@ -3,7 +3,7 @@
 use super::{Exit, Held, Host, Link, Outside, PATIENCE, SPARED, With, waiting_helps};
 use crate::code::append;
 use crate::log::push_tick;
-use crate::node::{Answer, Batch};
+use crate::node::{Answer, Batch, Reply};
 use crate::session::frame::{Cause, Kind};
 use crate::session::points::Points;
 use crate::wire::{Reader, empty};
@@ -56,40 +56,7 @@ impl<O: Outside> Host<O> {
             self.ban(session);
         }
         let replies = std::mem::take(&mut self.out.replies);
-        for reply in &replies {
-            // A client that has not come by yet, or comes back, finds its answer.
-            let slot = match self.sessions.get(&reply.req.session) {
-                Some(&slot) => slot,
-                None => self.client(reply.req.session, self.now),
-            };
-            let client = self.clients[slot].as_mut().expect("a session's client is known");
-            if client.banned {
-                continue;
-            }
-            let (kind, bytes, index) = match &reply.answer {
-                Answer::Reply(bytes) => (0u8, &bytes[..], [0; 4]),
-                Answer::Refuse(bytes) => (1, &bytes[..], [0; 4]),
-                Answer::Redirect(instance) => (2, &[][..], instance.to_le_bytes()),
-            };
-            let bytes = if kind == 2 { &index[..] } else { bytes };
-            let mut head = [0; 15];
-            head[..8].copy_from_slice(&reply.req.number.to_le_bytes());
-            head[8..10].copy_from_slice(&reply.request.to_le_bytes());
-            head[10] = kind;
-            head[11..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
-            let tag = usize::from(reply.request);
-            client.waits |= kind == 2 || !self.config.early_answers.get(tag).is_some_and(|early| *early);
-            let stream = &mut client.stream;
-            // Answers that were made before it said that it speculates have to wait, and all behind them.
-            client.at_once |= client.speculates && stream.open_len() == 0 && !stream.holds();
-            if client.at_once {
-                self.counters.frames_out += stream.headed(&self.head, self.pressed);
-            }
-            self.counters.frames_out += stream.put(Kind::Replies, &head, soft, self.pressed);
-            self.counters.frames_out += stream.go_on(Kind::Replies, bytes, soft, self.pressed);
-            self.counters.replies_out += 1;
-            self.client_dirty(slot);
-        }
+        replies.chunk_by(|a, b| a.req.session == b.req.session).for_each(|replies| self.reply(replies, soft));
         self.out.replies = replies;
         self.out.replies.clear();
 
@@ -112,6 +79,43 @@ impl<O: Outside> Host<O> {
         if !self.out.calls.ends.is_empty() {
             append(&mut self.out.calls, &mut self.calls);
         }
+    }
+
+    /// Moves answers to one client into its open frame.
+    fn reply(&mut self, replies: &[Reply], soft: usize) {
+        // A client that has not come by yet, or comes back, finds its answers.
+        let slot = match self.sessions.get(&replies[0].req.session) {
+            Some(&slot) => slot,
+            None => self.client(replies[0].req.session, self.now),
+        };
+        let client = self.clients[slot].as_mut().expect("a session's client is known");
+        if client.banned {
+            return;
+        }
+        let stream = &mut client.stream;
+        // Answers that were made before it said that it speculates have to wait, and all behind them.
+        client.at_once |= client.speculates && stream.open_len() == 0 && !stream.holds();
+        if client.at_once {
+            self.counters.frames_out += stream.headed(&self.head, self.pressed);
+        }
+        for reply in replies {
+            let (kind, bytes) = match &reply.answer {
+                Answer::Reply(bytes) => (0u8, &bytes[..]),
+                Answer::Refuse(bytes) => (1, &bytes[..]),
+                Answer::Redirect(instance) => (2, &instance.to_le_bytes()[..]),
+            };
+            let mut head = [0; 15];
+            head[..8].copy_from_slice(&reply.req.number.to_le_bytes());
+            head[8..10].copy_from_slice(&reply.request.to_le_bytes());
+            head[10] = kind;
+            head[11..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
+            let tag = usize::from(reply.request);
+            client.waits |= kind == 2 || !self.config.early_answers.get(tag).is_some_and(|early| *early);
+            self.counters.frames_out += stream.put(Kind::Replies, &head, soft, self.pressed);
+            self.counters.frames_out += stream.go_on(Kind::Replies, bytes, soft, self.pressed);
+        }
+        self.counters.replies_out += replies.len() as u64;
+        self.client_dirty(slot);
     }
 
     /// Ends a client's session, since a tick has left out answers to it. It then knows that it does not know.

@@ -22,7 +22,7 @@ const STRANGER_BYTES: usize = 4096;
 /// Bytes received after which an acknowledgement is sent even if nothing else is.
 pub(super) const ACK_BYTES: usize = 256 << 10;
 
-/// After so many inputs the rest of a client's frames waits for the next round.
+/// After so many inputs the rest of a client's frames waits for the next round, at a node that keeps a log.
 const REQUESTS_AT_ONCE: u64 = 256;
 
 /// Why a connection ends.
@@ -410,11 +410,10 @@ impl<O: Outside> Host<O> {
             if header.kind == Kind::Ask {
                 return Ok(true);
             }
-            // Smaller ticks have nodes work at the same time: others begin on the first requests while this one takes the next.
-            // And rules hear that a client has given up before they get its next request.
-            if matches!(link.with, With::Client(_))
-                && (self.inputs >= REQUESTS_AT_ONCE || self.watched.any_gone())
-            {
+            // Smaller ticks keep the disks at work while this node takes the next requests. They cost a tenth more CPU, in wake-ups.
+            let enough = self.inputs >= REQUESTS_AT_ONCE && !self.outside.forgets();
+            // Rules hear that a client has given up before they get its next request.
+            if matches!(link.with, With::Client(_)) && (enough || self.watched.any_gone()) {
                 return Ok(true);
             }
         }

@@ -90,6 +90,7 @@ impl Stream {
     }
 
     /// Frames that are opened from now on have this dependency header. Gives how many were closed for that.
+    #[inline]
     pub fn headed(&mut self, head: &[u8], pressed: bool) -> u64 {
         if self.head == head {
             return 0;
@@ -125,6 +126,7 @@ impl Stream {
 
     /// Adds a message, in a frame of its own where the open one would grow beyond `most` bytes; one that is longer than
     /// that takes several. Gives how many frames were closed.
+    #[inline(always)]
     pub fn put(&mut self, kind: Kind, message: &[u8], most: usize, pressed: bool) -> u64 {
         let fits = self.open_len() == 0 || self.open_len() + message.len() <= most;
         if !fits {
@@ -134,6 +136,7 @@ impl Stream {
     }
 
     /// Goes on with a message: what the open frame has no room for comes in further ones, which belong to it.
+    #[inline(always)]
     pub fn go_on(&mut self, kind: Kind, mut bytes: &[u8], most: usize, pressed: bool) -> u64 {
         let mut closed = 0;
         while self.open_len() + bytes.len() > most {

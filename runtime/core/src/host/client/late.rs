@@ -3,7 +3,6 @@
 use super::{Alarm, CallError, Client, LEFT, Pending, Phase, SILENT};
 use crate::host::conn::Sock;
 use crate::node::NodeIndex;
-use std::cmp::Reverse;
 use std::time::Duration;
 
 impl<S: Sock> Client<S> {
@@ -56,13 +55,13 @@ impl<S: Sock> Client<S> {
 
     /// Deadlines, retries, signs of life. Call it when [`Client::next_alarm`] has come.
     pub fn alarms(&mut self, now: Duration) {
-        while let Some(&Reverse((at, number, alarm))) = self.alarms.peek() {
+        while let Some(first @ (at, number, alarm)) = self.alarms.first() {
             let meant = |p: &mut Pending| alarm == Alarm::Deadline || p.retry_at == Some(at);
             let stale = !self.pending_mut(number).is_some_and(meant);
             if !stale && at > now {
                 break;
             }
-            self.alarms.pop();
+            self.alarms.remove(first);
             if stale {
                 continue;
             }
@@ -137,7 +136,7 @@ impl<S: Sock> Client<S> {
     pub(super) fn retry_at(&mut self, number: u64, at: Duration) {
         let Some(pending) = self.pending_mut(number) else { return };
         pending.retry_at = Some(at);
-        self.alarms.push(Reverse((at, number, Alarm::Retry)));
+        self.alarms.push((at, number, Alarm::Retry));
     }
 
     fn retry(&mut self, number: u64, now: Duration) {
@@ -171,8 +170,8 @@ impl<S: Sock> Client<S> {
     /// When [`Client::alarms`] must be called next, or [`Client::dials`].
     pub fn next_alarm(&self) -> Duration {
         let mut at = self.house_at;
-        if let Some(Reverse((alarm, ..))) = self.alarms.peek() {
-            at = at.min(*alarm);
+        if let Some((alarm, ..)) = self.alarms.first() {
+            at = at.min(alarm);
         }
         for remote in self.remotes.iter().flatten() {
             if let Some(dial) = remote.dial_at {
