@@ -49,6 +49,10 @@ impl Cx<'_> {
                     let (b, v) = (arg(0), arg(1));
                     quote!(__core::store::fold::Bag<(#b, #v)>)
                 }
+                // Groups are mostly small, and a tree for each would not be.
+                F::Min | F::Max if spec.group.is_empty() && arg(0).to_string() == "u64" => {
+                    quote!(__core::store::fold::Ends)
+                }
                 F::Min | F::Max | F::Collect | F::Choose => {
                     let x = arg(0);
                     quote!(__core::store::fold::Bag<#x>)
@@ -132,8 +136,8 @@ impl Cx<'_> {
             }),
             F::Min | F::Max if !f.retracts => quote!(::core::clone::Clone::clone(&__acc.#j)#some),
             F::MinBy | F::MaxBy if !f.retracts => quote!(::core::clone::Clone::clone(&__acc.#j)#some.1),
-            F::Min => quote!(::core::clone::Clone::clone(__acc.#j.min()#some)),
-            F::Max => quote!(::core::clone::Clone::clone(__acc.#j.max()#some)),
+            F::Min => quote!(__acc.#j.least()#some),
+            F::Max => quote!(__acc.#j.greatest()#some),
             F::MinBy => quote!(__core::store::fold::min_by(&__acc.#j)#some),
             F::MaxBy => quote!(__core::store::fold::max_by(&__acc.#j)#some),
             F::Collect => quote!(__acc.#j.collect()),
@@ -197,6 +201,7 @@ impl Cx<'_> {
         {
             let (order, number, place) =
                 (format_ident!("__order{j}"), format_ident!("__number{j}"), syn::Index::from(place));
+            let at = format_ident!("__at{j}");
             let key = match f.function {
                 F::Index => quote!((__core::store::fold::lot(__args.seed, &__k.#place), &__k.#place)),
                 _ => quote!(&__k.#place),
@@ -205,9 +210,11 @@ impl Cx<'_> {
                 let mut #order: ::std::vec::Vec<_> = self.#list.iter().map(|(_, __k)| #key).collect();
                 #order.sort_unstable();
                 #order.dedup();
+                let mut #at = 0;
             });
             numbers.push(quote! {
-                let #number = #order.binary_search(&#key).expect("all are in order") as u64;
+                #at = __core::code::place_in(&#order, &#key, #at + 1);
+                let #number = #at as u64;
             });
         }
         let body = self.attempt(|| {
@@ -218,18 +225,30 @@ impl Cx<'_> {
                 __rows.insert(#row);
             }
         });
+        // Rows that ascend need not be hashed, here and wherever they lead to.
+        let sort = spec.functions.iter().all(|f| f.function != F::Index);
+        let sort = sort
+            .then(|| quote!(self.#list.sort_unstable_by(|__a, __b| ::core::cmp::Ord::cmp(&__a.1, &__b.1));));
+        let acc = (!only_numbers(spec))
+            .then(|| quote!(let __acc = self.#groups.get(__group).expect("every group was made");));
         quote! {{
+            #sort
             #(#orders)*
             let mut __rows: __core::store::EventSet<#row_ty> = ::core::default::Default::default();
             for (__group, __k) in self.#list.iter() {
                 #(#numbers)*
-                let __acc = self.#groups.get(__group).expect("every group was made");
+                #acc
                 #body
             }
             let __rows = __rows.into_rows();
             for __row in __rows { #emit }
         }}
     }
+}
+
+/// Whether all that a head aggregates is `index`, for which nothing is accumulated.
+pub fn only_numbers(spec: &AggregateSpec) -> bool {
+    spec.functions.iter().all(|f| matches!(f.function, F::Index | F::IndexBy))
 }
 
 /// What `index` orders a contribution by: one element per `index` of the head.

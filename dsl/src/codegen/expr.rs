@@ -194,7 +194,7 @@ impl Cx<'_> {
     }
 }
 
-/// The tokens without the `&` before a variable, if each use of it is an argument `&x`: then a reference to the value
+/// The tokens without the `&` before a variable, if each use of it is an argument `&x`, or `x.as_ref()`: then a reference to the value
 /// serves as well as a copy. `None` if some use is another one.
 fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
@@ -219,7 +219,12 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
                     at += 1;
                 }
             }
-            TokenTree::Ident(i) if i == name => return None,
+            TokenTree::Ident(i) if i == name => match all.get(at + 2) {
+                Some(TokenTree::Ident(method)) if is(at + 1, '.') && method == "as_ref" => {
+                    out.push(token.clone())
+                }
+                _ => return None,
+            },
             TokenTree::Group(group) => {
                 let mut inner = Group::new(group.delimiter(), borrowed(&group.stream(), name)?);
                 inner.set_span(group.span());
@@ -246,6 +251,7 @@ mod tests {
         };
         assert_eq!(borrowed("f(&x)").as_deref(), Some("f(x)"));
         assert_eq!(borrowed("a.f(1, &x, &x) && g(&y)").as_deref(), Some("a.f(1,x,x)&&g(&y)"));
+        assert_eq!(borrowed("x.as_ref().map(f)").as_deref(), Some("x.as_ref().map(f)"));
         for other in
             ["f(x)", "f(&x.len())", "f(&x[1])", "&x == y", "f(&mut x)", "x", "f(&x) + x", "h!(&x)", "f(&&x)"]
         {

@@ -237,7 +237,12 @@ impl Cx<'_> {
             _ if spec.enumerates => {
                 let list = field("en", rel);
                 let keys = super::aggregate::enumerated(spec, binding);
-                quote!(self.#list.push((#group, #keys)); let __acc = self.#groups.group(#group);)
+                let acc = if super::aggregate::only_numbers(spec) {
+                    quote!(())
+                } else {
+                    quote!(self.#groups.group(#group))
+                };
+                quote!(self.#list.push((#group, #keys)); let __acc = #acc;)
             }
             _ => quote!(let __acc = self.#groups.group(#group);),
         };

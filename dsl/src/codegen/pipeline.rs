@@ -322,6 +322,11 @@ impl Cx<'_> {
                 let value = self.value(vars, e);
                 quote!(if #value { #inner })
             }
+            // Patterns match by reference, so nothing is copied for them.
+            Op::Let(col, PExpr::Var(s)) if !matches!(col, Col::Bind(_)) => {
+                let name = slot(*s);
+                self.bind(vars, &[(0, col)], &[quote!(#name)], inner)
+            }
             Op::Let(col, e) => {
                 let (name, value) = (self.fresh("x"), self.value(vars, e));
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);

@@ -246,14 +246,23 @@ impl Cx<'_> {
                 }
                 false => quote!(),
             };
+            // The machine takes the commands away if nobody else looks at them.
+            let alone = !super::probed(self.plan, feed)
+                && !matches!(self.store(feed).shape, Shape::Event { set: true });
+            let (before, commands) = match alone {
+                true => (quote!(let __shown = self.__trace.then(|| #rows.clone());), quote!(#rows.drain(..))),
+                false => (quote!(), quote!(#rows.iter().cloned())),
+            };
+            let after = alone.then(|| quote!(#rows.extend(__shown.into_iter().flatten());));
             out.extend(quote! {
-                for __t in #rows.iter() {
-                    let (__slot, __command) = ::core::clone::Clone::clone(__t);
+                #before
+                for (__slot, __command) in #commands {
                     #log
                     if !self.#runner.feed(__slot, __command) {
                         return Err(__core::code::conflict(#name, &__slot, #rules));
                     }
                 }
+                #after
             });
         }
         let done = match of(&machine.done) {

@@ -370,6 +370,12 @@ pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
     all
 }
 
+/// Where a key is among others in order. It is likely to be at `guess`.
+#[inline]
+pub fn place_in<K: Ord>(order: &[K], key: &K, guess: usize) -> usize {
+    if order.get(guess) == Some(key) { guess } else { order.binary_search(key).expect("all are in order") }
+}
+
 /// Two rows for one key.
 #[cold]
 pub fn conflict(relation: &str, key: &dyn std::fmt::Debug, rules: &[&str]) -> Broken {

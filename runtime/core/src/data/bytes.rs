@@ -12,13 +12,26 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 /// An immutable byte string. Copies of long ones share memory; those of up to 23 bytes own none.
-#[derive(Clone)]
 pub struct Bytes(Repr);
 
-#[derive(Clone)]
 enum Repr {
-    Short(u8, [u8; Bytes::IN_PLACE]),
+    Short(Short),
     Long(::bytes::Bytes),
+}
+
+/// Whole words, the length in the last byte. A processor stalls when it reads in words what it has just written in other pieces.
+#[derive(Clone, Copy)]
+#[repr(align(8))]
+struct Short([u8; Bytes::IN_PLACE + 1]);
+
+impl Clone for Bytes {
+    #[inline(always)]
+    fn clone(&self) -> Bytes {
+        Bytes(match &self.0 {
+            Repr::Short(short) => Repr::Short(*short),
+            Repr::Long(bytes) => Repr::Long(bytes.clone()),
+        })
+    }
 }
 
 impl Bytes {
@@ -28,7 +41,7 @@ impl Bytes {
     /// The empty string.
     #[inline]
     pub const fn new() -> Bytes {
-        Bytes(Repr::Short(0, [0; Bytes::IN_PLACE]))
+        Bytes(Repr::Short(Short([0; Bytes::IN_PLACE + 1])))
     }
 
     /// Bytes that live as long as the program, without a copy.
@@ -64,15 +77,27 @@ impl Bytes {
 
     #[inline]
     fn short(bytes: &[u8]) -> Option<Bytes> {
-        let mut place = [0; Bytes::IN_PLACE];
-        place.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        Some(Bytes(Repr::Short(bytes.len() as u8, place)))
+        if bytes.len() > Bytes::IN_PLACE {
+            return None;
+        }
+        let (whole, rest) = bytes.as_chunks::<8>();
+        let rest = match bytes.last_chunk::<8>() {
+            Some(last) => u64::from_le_bytes(*last) >> 8 >> (56 - 8 * rest.len()),
+            None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+        };
+        let word = |at: usize| match whole.get(at) {
+            Some(word) => u64::from_le_bytes(*word),
+            None if at == whole.len() => rest,
+            None => 0,
+        };
+        let words = [word(0), word(1), word(2) | (bytes.len() as u64) << 56].map(u64::to_le_bytes);
+        Some(Bytes(Repr::Short(Short(words.as_flattened().try_into().expect("three words")))))
     }
 
     #[inline]
     fn as_slice(&self) -> &[u8] {
         match &self.0 {
-            Repr::Short(len, place) => &place[..usize::from(*len)],
+            Repr::Short(Short(place)) => &place[..usize::from(place[Bytes::IN_PLACE])],
             Repr::Long(bytes) => bytes,
         }
     }
@@ -174,7 +199,7 @@ impl From<Bytes> for ::bytes::Bytes {
     fn from(bytes: Bytes) -> ::bytes::Bytes {
         match bytes.0 {
             Repr::Long(bytes) => bytes,
-            Repr::Short(len, place) => ::bytes::Bytes::copy_from_slice(&place[..usize::from(len)]),
+            Repr::Short(_) => ::bytes::Bytes::copy_from_slice(&bytes),
         }
     }
 }

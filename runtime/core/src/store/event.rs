@@ -8,7 +8,7 @@ use std::hash::Hash;
 /// plain vectors.
 ///
 /// Most ticks have events from one rule only, which often cannot repeat itself: those are appended without
-/// a look, and hashed only when another rule adds to them.
+/// a look, and hashed only when another rule adds to them. Nor are rows hashed as long as each is greater than the one before.
 #[derive(Clone, Debug)]
 pub struct EventSet<R> {
     rows: Vec<R>,
@@ -17,6 +17,8 @@ pub struct EventSet<R> {
     indexed: usize,
     /// The rule that gave all rows, none of them twice.
     only: Option<u32>,
+    /// How many rows at the beginning are known to ascend.
+    ascending: usize,
 }
 
 /// Up to this many rows are searched one by one.
@@ -24,11 +26,11 @@ const FEW: usize = 8;
 
 impl<R> Default for EventSet<R> {
     fn default() -> Self {
-        EventSet { rows: Vec::new(), index: HashTable::new(), indexed: 0, only: None }
+        EventSet { rows: Vec::new(), index: HashTable::new(), indexed: 0, only: None, ascending: 0 }
     }
 }
 
-impl<R: Hash + Eq> EventSet<R> {
+impl<R: Hash + Ord> EventSet<R> {
     #[cold]
     fn catch_up(&mut self) {
         let rows = &self.rows;
@@ -42,6 +44,11 @@ impl<R: Hash + Eq> EventSet<R> {
     #[inline]
     pub fn insert(&mut self, row: R) -> bool {
         self.only = None;
+        if self.ascending == self.rows.len() && self.rows.last().is_none_or(|last| *last < row) {
+            self.rows.push(row);
+            self.ascending += 1;
+            return true;
+        }
         if self.rows.len() <= FEW {
             if self.rows.contains(&row) {
                 return false;
@@ -102,7 +109,7 @@ impl<R: Hash + Eq> EventSet<R> {
             self.indexed = 0;
         }
         self.rows.clear();
-        self.only = None;
+        (self.only, self.ascending) = (None, 0);
     }
 }
 
@@ -178,9 +185,12 @@ mod tests {
         for _ in 0..500 {
             let mut twin = BTreeSet::new();
             // A rule that does not repeat itself, then others; or others at once.
-            let distinct = dice.below(40);
+            let distinct = dice.below(40) * dice.below(2);
             for n in 0..distinct {
                 assert!(set.insert_distinct(3, (n, 7)) && twin.insert((n, 7)));
+            }
+            for n in 0..dice.below(2) * 20 {
+                assert_eq!(set.insert((n, 5)), twin.insert((n, 5)));
             }
             for _ in 0..dice.below(60) {
                 let row = (dice.below(6), dice.below(8));

@@ -34,7 +34,11 @@ impl<T: Ord + Clone> Bag<T> {
     /// Adds `sign` times x.
     pub fn add(&mut self, x: T, sign: i64) {
         let len = self.run.len();
-        let place = if len <= NEAR || x > self.run[len - NEAR].0 {
+        let place = if self.run.back().is_some_and(|last| last.0 < x) {
+            Err(len)
+        } else if self.run.front().is_some_and(|first| first.0 == x) {
+            Ok(0)
+        } else if len <= NEAR || x > self.run[len - NEAR].0 {
             self.search(&x, len.saturating_sub(NEAR), len)
         } else if x <= self.run[NEAR].0 {
             self.search(&x, 0, NEAR + 1)
@@ -108,6 +112,14 @@ impl<T: Ord + Clone> Bag<T> {
         let (run, rest) = (self.run.back().map(|e| &e.0), self.rest.last_key_value().map(|e| e.0));
         run.max(rest)
     }
+    /// A copy of the least.
+    pub fn least(&self) -> Option<T> {
+        self.min().cloned()
+    }
+    /// A copy of the greatest.
+    pub fn greatest(&self) -> Option<T> {
+        self.max().cloned()
+    }
     /// How many different ones there are.
     pub fn distinct(&self) -> u64 {
         (self.run.len() - self.zeros + self.rest.len()) as u64
@@ -129,6 +141,39 @@ impl<T: Ord + Clone> Bag<T> {
     /// All in order, with repetitions.
     pub fn collect(&self) -> Vec<T> {
         self.iter().flat_map(|(x, n)| (0..n).map(|_| x.clone())).collect()
+    }
+}
+
+/// A multiset of numbers, of which the least and the greatest are asked for. Slots that lie densely share a word, whatever the order in
+/// which they come: from several partitions, say, which a [`Bag`] would keep one by one in its tree.
+#[derive(Clone, Debug, Default)]
+pub struct Ends {
+    /// Which numbers are there, by sixty-fours; no word is 0.
+    words: BTreeMap<u64, u64>,
+    /// How often, where that is not once.
+    times: BTreeMap<u64, i64>,
+}
+
+impl Ends {
+    /// Adds `sign` times x.
+    pub fn add(&mut self, x: u64, sign: i64) {
+        let (word, bit) = (self.words.entry(x / 64).or_default(), 1 << (x % 64));
+        let times = sign + if *word & bit == 0 { 0 } else { self.times.remove(&x).unwrap_or(1) };
+        *word = if times == 0 { *word & !bit } else { *word | bit };
+        if *word == 0 {
+            self.words.remove(&(x / 64));
+        }
+        if !matches!(times, 0 | 1) {
+            self.times.insert(x, times);
+        }
+    }
+    /// The least.
+    pub fn least(&self) -> Option<u64> {
+        self.words.first_key_value().map(|(at, word)| at * 64 + u64::from(word.trailing_zeros()))
+    }
+    /// The greatest.
+    pub fn greatest(&self) -> Option<u64> {
+        self.words.last_key_value().map(|(at, word)| at * 64 + u64::from(word.ilog2()))
     }
 }
 
@@ -308,6 +353,27 @@ pub fn merge_min<T: Ord + Clone>(into: &mut T, with: &T) -> bool {
 mod tests {
     use super::*;
     use crate::store::tests::Dice;
+
+    #[test]
+    fn ends_are_those_of_a_bag() {
+        let mut dice = Dice::new(17);
+        let (mut ends, mut bag, mut added) = (Ends::default(), Bag::<u64>::default(), Vec::new());
+        for _ in 0..20_000 {
+            let (x, sign) = match dice.below(12) < added.len() as u64 {
+                true => added.swap_remove(dice.below(added.len() as u64) as usize),
+                false => {
+                    // Retractions may come first.
+                    let (x, sign) =
+                        ((dice.below(9) * 21).wrapping_sub(64), [1, 1, 2, -1][dice.below(4) as usize]);
+                    added.push((x, -sign));
+                    (x, sign)
+                }
+            };
+            ends.add(x, sign);
+            bag.add(x, sign);
+            assert_eq!((ends.least(), ends.greatest()), (bag.least(), bag.greatest()));
+        }
+    }
 
     #[test]
     fn accumulators_follow_a_multiset() {
