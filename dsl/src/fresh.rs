@@ -6,6 +6,7 @@
 use crate::ir::{Column, Protocol};
 use crate::resolve::vars::{captured, is_constant};
 use crate::resolve::{WORDS, imported};
+use crate::syntax::cursor::is_member;
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
@@ -111,13 +112,12 @@ pub(crate) fn numbered(wanted: &str, free: impl Fn(&str) -> bool) -> String {
 
 /// Every name in some tokens; those that are called mean something.
 fn mentioned(tokens: TokenStream, meant: &mut BTreeSet<String>, used: &mut BTreeSet<String>) {
-    let mut tokens = tokens.into_iter().peekable();
-    let mut field = false;
-    while let Some(token) = tokens.next() {
-        match &token {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    for (at, token) in tokens.iter().enumerate() {
+        match token {
             TokenTree::Ident(i) => {
-                let called = matches!(tokens.peek(), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
-                if called && !field {
+                let called = matches!(tokens.get(at + 1), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
+                if called && !is_member(&tokens, at) {
                     meant.insert(i.to_string());
                 }
                 used.insert(i.to_string());
@@ -126,7 +126,6 @@ fn mentioned(tokens: TokenStream, meant: &mut BTreeSet<String>, used: &mut BTree
             TokenTree::Literal(l) => used.extend(captured(l).iter().map(ToString::to_string)),
             TokenTree::Punct(_) => {}
         }
-        field = matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
     }
 }
 

@@ -16,6 +16,7 @@ use crate::fresh::Names;
 use crate::ir::{
     Column, Delivery, Expr, Head, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Tokens,
 };
+use crate::syntax::cursor::is_member;
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,18 +140,13 @@ fn event(
 /// An expression over the columns of a message, with variables in place of the columns.
 fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
     fn go(tokens: TokenStream, seen: &dyn Fn(&Ident) -> Option<Ident>) -> TokenStream {
-        let mut field = false;
-        let mut out = Vec::new();
-        for token in tokens {
-            let dot = matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
-            out.push(match token {
-                TokenTree::Ident(i) if !field => TokenTree::Ident(seen(&i).unwrap_or(i)),
-                TokenTree::Group(g) => TokenTree::Group(Group::new(g.delimiter(), go(g.stream(), seen))),
-                other => other,
-            });
-            field = dot;
-        }
-        out.into_iter().collect()
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let renamed = tokens.iter().cloned().enumerate().map(|(at, token)| match token {
+            TokenTree::Ident(i) if !is_member(&tokens, at) => TokenTree::Ident(seen(&i).unwrap_or(i)),
+            TokenTree::Group(g) => TokenTree::Group(Group::new(g.delimiter(), go(g.stream(), seen))),
+            other => other,
+        });
+        renamed.collect()
     }
     let seen = |i: &Ident| {
         let at = columns.iter().position(|c| *i == c.name)?;

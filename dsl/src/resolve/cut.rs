@@ -4,7 +4,9 @@ use super::leaf::{Leaves, Site};
 use super::rules::Rules;
 use crate::diag::Diagnostic;
 use crate::ir::{Aggregate, AggregateFn, Expr, Hole, Place};
-use crate::syntax::cursor::{Raw, find_fat_arrow, flatten, is_pair, is_punct, span_of, split_commas};
+use crate::syntax::cursor::{
+    Raw, find_fat_arrow, flatten, is_member, is_pair, is_punct, span_of, split_commas,
+};
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::ToTokens;
 
@@ -36,10 +38,7 @@ impl Leaves<'_> {
             if let (TokenTree::Ident(name), true) = (&tokens[i], in_params) {
                 self.of_closures.insert(name.to_string());
             }
-            let field =
-                (i > 0 && is_punct(tokens.get(i - 1), '.') && !(i > 1 && is_punct(tokens.get(i - 2), '.')))
-                    || (i > 1 && is_pair(tokens, i - 2, [':', ':']));
-            if let (TokenTree::Ident(name), false) = (&tokens[i], field)
+            if let (TokenTree::Ident(name), false) = (&tokens[i], is_member(tokens, i))
                 && let Some((hole, len)) = self.hole(name, &tokens[i..], site)
             {
                 let span = span_of(&tokens[i..i + len]).unwrap_or(name.span());

@@ -1,5 +1,6 @@
 //! The free names of Rust expressions and the variables of Rust patterns.
 
+use crate::syntax::cursor::is_member;
 use proc_macro2::{Delimiter, Ident, Spacing, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
@@ -106,20 +107,14 @@ impl Finder {
     }
     /// Macro input is not parsed: every name in it may be a variable, also in format strings.
     fn macro_tokens(&mut self, tokens: TokenStream) {
-        // A name behind one dot is a field or a method; behind two it ends a range.
-        let mut before_is_dot = false;
-        for tree in tokens {
-            let mut dot = false;
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        for (at, tree) in tokens.iter().enumerate() {
             match tree {
-                TokenTree::Ident(i) if !before_is_dot => self.see(&i, true, false),
+                TokenTree::Ident(i) if !is_member(&tokens, at) => self.see(i, true, false),
                 TokenTree::Group(g) => self.macro_tokens(g.stream()),
-                TokenTree::Punct(p) => dot = p.as_char() == '.' && !before_is_dot,
-                TokenTree::Literal(l) => {
-                    captured(&l).iter().for_each(|name| self.see(name, true, true));
-                }
+                TokenTree::Literal(l) => captured(l).iter().for_each(|name| self.see(name, true, true)),
                 _ => {}
             }
-            before_is_dot = dot;
         }
     }
 }

@@ -73,6 +73,12 @@ pub fn is_pair(tokens: &[TokenTree], at: usize, pair: [char; 2]) -> bool {
         && is_punct(tokens.get(at + 1), pair[1])
 }
 
+/// Whether the name at a place is a field, a method or the end of a path. Behind two dots it is none: it ends a range.
+pub fn is_member(tokens: &[TokenTree], at: usize) -> bool {
+    let dot = |back: usize| at >= back && is_punct(tokens.get(at - back), '.');
+    (dot(1) && !dot(2)) || (at > 1 && is_pair(tokens, at - 2, [':', ':']))
+}
+
 /// Splits at commas outside of groups and of angle brackets. `types` says that `<` opens a bracket
 /// everywhere; otherwise it does so after `::` only, since it may be a comparison.
 pub fn split_commas(tokens: &[TokenTree], types: bool) -> Vec<&[TokenTree]> {

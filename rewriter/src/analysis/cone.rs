@@ -54,9 +54,7 @@ impl Cone {
                 if matches!(s.rule(id).head, Head::Delete { forget: true, .. }) {
                     continue;
                 }
-                if let Some(head) = super::sides::local_head(s.p, s.rule(id)) {
-                    cone.relations.insert(head);
-                }
+                cone.relations.extend(super::walk::changes(s.p, s.rule(id)));
             }
             if before == (cone.relations.len(), cone.rules.len(), cone.timed.len()) {
                 return cone;

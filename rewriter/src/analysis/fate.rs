@@ -55,6 +55,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
         if crossing.way == Way::Level {
             match durability(s, crossing.rel) {
                 Durability::Durable => {
+                    new_at_once(s, crossing)?;
                     out.durable.insert(n);
                 }
                 Durability::Mixed => {
@@ -179,31 +180,48 @@ enum Durability {
     Mixed,
 }
 
-fn durability(s: &Sides<'_>, rel: RelId) -> Durability {
-    let (mut durable, mut lost) = (false, false);
-    let (mut seen, mut todo) = (BTreeSet::new(), vec![rel]);
+/// What is stored of the state that a relation is, or is a view of.
+fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
+    let (mut seen, mut todo, mut out) = (BTreeSet::new(), vec![rel], Vec::new());
     while let Some(rel) = todo.pop() {
         if s.is_static(rel) || !seen.insert(rel) {
             continue;
         }
-        let relation = s.relation(rel);
-        match relation.kind {
-            RelationKind::View => {
-                for id in walk::writers(s.p, rel) {
-                    todo.extend(walk::mentions(s.rule(id)).iter().map(|m| m.rel));
-                }
-            }
-            RelationKind::MachineNext(m) => {
-                let machine = &s.p.machines[m.index()];
-                durable |= machine.durable;
-                lost |= !machine.durable;
-            }
-            _ => {
-                durable |= relation.durable;
-                lost |= !relation.durable;
-            }
+        if s.relation(rel).kind != RelationKind::View {
+            out.push(rel);
+            continue;
+        }
+        for id in walk::writers(s.p, rel) {
+            todo.extend(walk::mentions(s.rule(id)).iter().map(|m| m.rel));
         }
     }
+    out
+}
+
+/// Durable state is sent when it is new, and what a crash has left is not new: so it must be new in the tick that makes it durable.
+fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
+    let writers = stored(s, crossing.rel).into_iter().flat_map(|rel| walk::writers(s.p, rel));
+    let Some(defers) = writers.map(|id| s.rule(id)).find(|rule| matches!(rule.head, Head::Next { .. }))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "a crash between two ticks would keep a row of `{}` that was never sent",
+        s.name(crossing.rel)
+    );
+    Err(Against::new("durable", defers.place, message)
+        .here("durable with this tick, and there in the next")
+        .label(crossing.place, "it crosses as state")
+        .help("write it by `<=`, or move it together with the rules that read it"))
+}
+
+fn durability(s: &Sides<'_>, rel: RelId) -> Durability {
+    let lasts = |rel: &RelId| match s.relation(*rel).kind {
+        RelationKind::MachineNext(m) => s.p.machines[m.index()].durable,
+        _ => s.relation(*rel).durable,
+    };
+    let stored = stored(s, rel);
+    let (durable, lost) = (stored.iter().any(lasts), !stored.iter().all(lasts));
     match (durable, lost) {
         (true, true) => Durability::Mixed,
         (true, false) => Durability::Durable,
@@ -225,7 +243,7 @@ fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<Rul
             if super::units::durable_head(s, id).is_some() {
                 durable.insert(id);
             }
-            relations.extend(super::sides::local_head(s.p, rule));
+            relations.extend(walk::changes(s.p, rule));
         }
         for (rel, _) in s.relations.iter().filter(|(_, side)| **side == crossing.to) {
             if s.timer_reads(*rel).iter().any(|m| relations.contains(&m.rel)) {

@@ -198,12 +198,15 @@ pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> 
         };
         let Some(id) = among.iter().find(follows) else { return out };
         out.insert(*id);
-        let Some(head) = super::local_head(p, &p.rules[id.index()]) else { continue };
-        let machine = p.relation(head).kind.machine();
-        let same =
-            |rel: &RelId| *rel == head || machine.is_some() && p.relation(*rel).kind.machine() == machine;
-        changed.extend((0..p.relations.len() as u32).map(RelId).filter(same));
+        changed.extend(changes(p, &p.rules[id.index()]));
     }
+}
+
+/// What a rule changes at its node: its head and, if that goes into a machine, what comes out of it.
+pub fn changes(p: &Protocol, rule: &Rule) -> Vec<RelId> {
+    let Some(head) = super::local_head(p, rule) else { return Vec::new() };
+    let machine = p.machines.iter().filter(|machine| machine.has(head));
+    machine.flat_map(|machine| machine.outputs()).chain([head]).collect()
 }
 
 /// Whether an invariant or other property reads a relation.

@@ -528,6 +528,12 @@ fn who_counts_partitions() {
     check(&node(g, &own), "node", "k", Refused("place", "partition"));
     let own = own.replace("out(partition)", "out(format!(\"{partition}\").len() as u64)");
     check(&node(g, &own), "node", "k", Refused("place", "partition"));
+    for (hidden, at) in
+        [("(1..partition).count() as u64", "(1..partition)"), ("(node).partitions()", "(node)")]
+    {
+        let own = format!("{t} out({hidden}) @ p <~ ask(k, 9), want(k, _), peer(p);");
+        check(&node(g, &own), "node", "k", Refused("place", at));
+    }
     let many = format!("{t} out(node.partitions()) @ p <~ ask(k, 9), want(k, _), peer(p);");
     check(&node(g, &many), "node", "k", Refused("place", "node.partitions()"));
     let other = format!("{t} out(peer.partitions()) @ p <~ ask(k, 9), want(k, _), peer(p);");
@@ -625,8 +631,9 @@ fn a_start_may_act_on_each_key() {
     let once = node(ASK, &format!("{KEPT} out(1) @ p <~ start(_), t(..), peer(p);"))
         .replace("to peer;", "to peer, once;");
     check(&once, "node", "k", Refused("start", "start(_)"));
-    refused("out(n) @ p <~ start(n), peer(p);", "same", "out(n)");
-    refused("event e(n) <= start(n); out(n) @ p <~ e(n), peer(p);", "same", "out(n)");
+    refused("out(1) @ p <~ start(_), peer(p);", "same", "out(1)");
+    refused("event e(n: u64); e(1) <= start(_); out(n) @ p <~ e(n), peer(p);", "same", "out(n)");
+    refused(&format!("{u} u(k, n) <= start(n), t(k, _);"), "start", "start(n)");
     refused("event e(k: u64); e(k) <+ start(_), t(k, _); t(k, _) <- e(k);", "start", "start(_)");
 }
 

@@ -8,7 +8,10 @@ use anabranch_dsl::ir::{
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use anabranch_dsl::resolve::vars;
 use anabranch_dsl::strata::head_exprs;
+use anabranch_dsl::syntax::cursor::{is_member, is_punct};
+use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
+use syn::ext::IdentExt as _;
 
 /// What one rule reads, writes, draws, answers, redirects and sends.
 pub(crate) struct Deeds<'p> {
@@ -248,22 +251,34 @@ fn each<'e>(e: &'e Expr, see: &mut dyn FnMut(&'e Expr)) {
     }
 }
 
-fn partitions(tokens: proc_macro2::TokenStream, role: &str, own: bool) -> Option<String> {
-    use proc_macro2::TokenTree::{Group, Ident, Literal, Punct};
-    let tokens: Vec<_> = tokens.into_iter().collect();
-    let is = |i: usize, name: &str| matches!(tokens.get(i), Some(Ident(x)) if *x == name);
-    let dot = |i: usize| matches!(tokens.get(i), Some(Punct(p)) if p.as_char() == '.');
-    (0..tokens.len()).find_map(|i| {
-        if let Group(g) = &tokens[i] {
-            return partitions(g.stream(), role, own);
+fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
+    const HARMLESS: [&str; 8] = ["len", "is_empty", "majority", "at", "of", "after", "iter", "contains"];
+    let free = vars::free(&syn::parse2(tokens.clone()).ok()?);
+    let uses = |name: &str| free.iter().filter(|f| f.ident.unraw() == name).count();
+    if own && uses("partition") > 0 {
+        return Some("partition".into());
+    }
+    let called = methods(tokens, role);
+    match called.iter().find(|method| !HARMLESS.contains(&method.as_str())) {
+        Some(method) => Some(format!("{role}.{method}")),
+        // Whoever is handed the role may ask it.
+        None => (uses(role) > called.len()).then(|| role.into()),
+    }
+}
+
+/// The methods that are called on a name.
+fn methods(tokens: TokenStream, name: &str) -> Vec<String> {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    let at = |i: usize| match &tokens[i..] {
+        [TokenTree::Group(inner), ..] => methods(inner.stream(), name),
+        [TokenTree::Ident(of), _, TokenTree::Ident(method), ..]
+            if of == name && !is_member(&tokens, i) && is_punct(tokens.get(i + 1), '.') =>
+        {
+            vec![method.to_string()]
         }
-        let captured = matches!(&tokens[i], Literal(text) if vars::captured(text).iter().any(|name| name == "partition"));
-        if own && (captured || is(i, "partition") && (i == 0 || !dot(i - 1))) {
-            return Some("partition".into());
-        }
-        let method = ["partitions", "partition_of"].into_iter().find(|m| is(i + 2, m))?;
-        (is(i, role) && dot(i + 1)).then(|| format!("{role}.{method}"))
-    })
+        _ => Vec::new(),
+    };
+    (0..tokens.len()).flat_map(at).collect()
 }
 
 /// The functions of the user that an expression calls: they must be pure, which only their author knows.

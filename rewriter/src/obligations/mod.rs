@@ -45,7 +45,7 @@ pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in};
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_dsl::ir::{
-    Call, GroupId, Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
+    Call, GroupId, Head, Pattern, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -369,7 +369,10 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
         "this happens in the first tick of the whole role, and each of its nodes will have a first tick of its own",
     )
     .here("read here")
-    .help("make it a view if it holds for ever; else give the rule an event: `start(_)`, a timer or a message"))
+    .help(
+        "what rules without an event derive from durable or constant rows is `new` at each start. Make it a view if it holds for ever; else give \
+         the rule that derives it an event: `start(_)`, a timer or a message",
+    ))
 }
 
 /// The macro-step with `start` takes nothing else, and the nodes of a role that reads it share fate. So each node's share of that step can be moved before all that the
@@ -392,6 +395,9 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         let of_tick = deeds.draws.is_some()
             || !deeds.lots.is_empty()
             || deeds.sends.is_some_and(|rel| c.p.relation(rel).delivery.once);
+        let number = |m: &walk::Mention<'_>| {
+            m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
+        };
         let (message, there) = if c.p.rules[id.index()].head.relation().is_some_and(lasts) {
             (
                 "a start leaves something durable behind, and one node may crash before it has done its share",
@@ -402,6 +408,8 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
                 "a start is one tick for all keys, and would be one in each partition",
                 "this draws, numbers or sends `once` for the whole tick",
             )
+        } else if deeds.reads.iter().any(number) && c.runs[&id].node == Node::Partition {
+            ("each partition numbers its starts by itself", "this needs one number for all keys")
         } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
             (
                 "what a start sets off would be done later, or elsewhere, and requests could come before it",

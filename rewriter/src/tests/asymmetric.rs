@@ -122,6 +122,16 @@ fn what_is_kept() {
 }
 
 #[test]
+fn what_is_durable_behind_a_machine() {
+    let rules =
+        "event e(v) <= write(_, v); reply write(r, 0) <~ write(r, _); event later(v: u64); later(v) <+ e(v);
+        machine kv(slot: u64, c: u64) -> (done: u64) = K; kv.save(v) <= later(v);
+        durable table t(v: u64); t(v) <= kv.saved(v, _, _);";
+    let text = program(rules).replace("role sink;", "role sink; use crate::K;");
+    refuses(&text, split(&text, &["later", "kv", "t"], true), "asymmetric.durable", "t(v) <=");
+}
+
+#[test]
 fn clocks() {
     against(&RULES.replace("told(b) @", "told(b + now_ms()) @"), "clock", "b + now_ms()");
 }

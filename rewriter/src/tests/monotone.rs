@@ -400,6 +400,9 @@ fn durable_and_volatile() {
         &["kept", "told"],
     );
     assert!(print(&out.protocol).contains("to part, logged;"), "{}", print(&out.protocol));
+    let later = "durable table kept(t: u64); kept(t) <+ ask(_, t); durable table other(t: u64); other(t) <= ask(_, t);
+        view both(t) <= kept(t), other(t); told(t) @ sink.at(0) <~ new both(t);";
+    against(&format!("{later} {rest}"), &["both", "told"], "durable", "kept(t) <+");
     let of_state = "durable table kept(t: u64); kept(t) <= asked(_, t); told(t) @ sink.at(0) <~ new kept(t);";
     against(&format!("{of_state} {rest}"), &["kept", "told"], "durable", "asked(_, t)");
     against(

@@ -12,7 +12,7 @@ use super::group;
 use crate::diag::Diagnostic;
 use crate::fresh::numbered;
 use crate::resolve::vars::{captured, is_constant};
-use crate::syntax::cursor::{Raw, flatten, is_pair, is_punct, is_word};
+use crate::syntax::cursor::{Raw, flatten, is_member, is_pair, is_punct, is_word};
 use crate::syntax::rules::{docs_of, find_op};
 use crate::syntax::statements::statements;
 use proc_macro2::{Delimiter, Group, Ident, Punct, Spacing, TokenTree};
@@ -443,12 +443,6 @@ fn variables(tokens: &[TokenTree], part: Part, out: &mut BTreeSet<String>) {
             _ => {}
         }
     }
-}
-
-/// Whether the name at a place is a field, a method or the end of a path.
-fn is_member(tokens: &[TokenTree], at: usize) -> bool {
-    let dot = |back: usize| at >= back && is_punct(tokens.get(at - back), '.');
-    (dot(1) && !dot(2)) || (at > 1 && is_pair(tokens, at - 2, [':', ':']))
 }
 
 /// Whether the name at a place is that of a relation, function, macro or Rust module.
