@@ -2,7 +2,7 @@
 //! wrote from the documentation alone.
 
 use anabranch_dsl::ir::Protocol;
-use anabranch_verifier::equivalence::check::{Judgement, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
 use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use anabranch_verifier::eval::Items;
 use std::path::{Path, PathBuf};
@@ -85,6 +85,23 @@ fn planted_faults_are_found() {
         }
     }
     assert!(found > missed.len(), "{found} found, but not {missed:?}");
+}
+
+/// It takes a write while one leader and one replica are stopped, and then a read that only those two hear of.
+#[test]
+fn a_stale_read_is_found_in_turns() {
+    let all = Scaled::checked_in();
+    let scaled = all.iter().find(|scaled| scaled.derived.name == "multi_paxos_scaled").expect("checked in");
+    let text = anabranch_dsl::print::print(&scaled.derived);
+    let wrong = text.replace("confirm(b, n, r, q), promised(b);", "confirm(b, n, r, q);");
+    assert_ne!(wrong, text);
+    let wrong = anabranch_dsl::parse_str(&wrong).protocol.expect("a protocol");
+    let checked =
+        scaled.compare(&wrong, &Wanted { budget: USUAL, ..Wanted::default() }).expect("a comparison");
+    assert!(
+        checked.different.as_ref().is_some_and(|found| found.talk.contains("answers:           asked(")),
+        "{checked}"
+    );
 }
 
 /// The comparison goes on with some value, and says so.

@@ -1,6 +1,6 @@
 //! Plants faults in the protocols that rewrites gave, and compares each with its base.
 //!
-//! `cargo run --release -p anabranch-verifier --bin planted -- [--from N] [--faults N] [--budget N]`
+//! `cargo run --release -p anabranch-verifier --bin planted -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
 //! Rules are drawn from all scaled protocols under `protocols`, and each gets a fault. Those that clients cannot notice are
 //! argued in `verifier/testdata/planted.txt`. One that is neither found nor argued makes this fail, and so does one that is both.
@@ -12,10 +12,11 @@ use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--tell] [--list | --right]";
+const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--tell] [--list | --right]";
 
 fn main() -> ExitCode {
-    let (mut from, mut count, mut budget) = (0u64, 100u64, USUAL);
+    let (mut from, mut count) = (0u64, 100u64);
+    let mut wanted = Wanted { budget: USUAL, ..Wanted::default() };
     let (mut tell, mut list, mut right) = (false, false, false);
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
@@ -36,7 +37,8 @@ fn main() -> ExitCode {
         match name.as_str() {
             "--from" => from = value,
             "--faults" => count = value,
-            "--budget" => budget = value as usize,
+            "--budget" => wanted.budget = value as usize,
+            "--seed" => wanted.seed = value,
             _ => {
                 eprintln!("{USAGE}");
                 return ExitCode::from(2);
@@ -45,7 +47,7 @@ fn main() -> ExitCode {
     }
     let all = Scaled::checked_in();
     if right {
-        return as_they_are(&all, budget);
+        return as_they_are(&all, &wanted);
     }
     let argued = argued();
     let places = Scaled::order(&all).into_iter().enumerate().skip(from as usize).take(count as usize);
@@ -61,7 +63,7 @@ fn main() -> ExitCode {
             continue;
         }
         let began = Instant::now();
-        let checked = scaled.compare(&planted.protocol, &Wanted { budget, ..Wanted::default() });
+        let checked = scaled.compare(&planted.protocol, &wanted);
         let seconds = began.elapsed().as_secs_f64();
         let different = checked.as_ref().is_ok_and(|c| c.judgement() == Judgement::Different);
         let said = match (different, argued.contains_key(&planted.what)) {
@@ -94,11 +96,11 @@ fn main() -> ExitCode {
 }
 
 /// Compares the protocols without any fault.
-fn as_they_are(all: &[Scaled], budget: usize) -> ExitCode {
+fn as_they_are(all: &[Scaled], wanted: &Wanted) -> ExitCode {
     let mut wrong = 0;
     for scaled in all {
         let began = Instant::now();
-        let checked = scaled.compare(&scaled.derived, &Wanted { budget, ..Wanted::default() });
+        let checked = scaled.compare(&scaled.derived, wanted);
         let seconds = began.elapsed().as_secs_f64();
         match checked {
             Ok(checked) => {

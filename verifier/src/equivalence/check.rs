@@ -8,7 +8,7 @@
 //! is gone through in all orders of events, too, or where it has too many in random ones, each held against all that the base
 //! shows.
 //!
-//! Where timers have to be held to a few firings, half of the budget goes to [long runs](super::long), in which they are not.
+//! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not.
 //!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
 //!
@@ -244,7 +244,14 @@ impl Checked {
         roles: &[usize],
         wanted: &Wanted,
         until: usize,
+        in_turns: bool,
     ) -> Result<(), String> {
+        let mut spare = Vec::new();
+        if in_turns && self.looked < until && self.different.is_none() {
+            let (mut dice, layout) = (Dice::new(wanted.seed), &pair.base.system.layout);
+            let calls = script(requests, Plan::alone(0), layout, roles, &mut dice).remove(0);
+            spare = long::spare(&mut pair, calls, &mut dice)?;
+        }
         while self.looked < until && self.different.is_none() {
             let (mut dice, kinds) = (Dice::part(!wanted.seed, self.long as u64), requests.all.len());
             let first = [Some(self.long % kinds), Some(self.long / kinds % kinds), None];
@@ -252,7 +259,7 @@ impl Checked {
                 Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
             let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
             let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
-            let outcome = long::compare(&mut pair, calls, wanted.crashes != Some(0), &mut dice)?;
+            let outcome = long::compare(&mut pair, calls, wanted.crashes != Some(0), &spare, &mut dice)?;
             self.count(asked, &outcome.answered);
             self.long += 1;
             self.looked += outcome.looked + FIXED;
@@ -431,14 +438,23 @@ pub fn check(
 
     let mut budget = wanted.budget;
     if !ends && wanted.scripts.is_none() && wanted.clients.is_none_or(|clients| clients == 1) {
-        budget /= 2;
-        // Instances of each role, and the reading. Where a node is alone, no other makes up for it.
-        let kinds = [(2, 0), (1, 0), (3, 0), (2, 1 % all.len())];
-        for (turn, (size, reading)) in (1..).zip(kinds) {
+        budget /= 3;
+        // Instances of each role, the reading, whether in turns, and the share in sixteenths. Where a node is alone, no other makes up for it.
+        let other = 1 % all.len();
+        let kinds = [
+            (2, 0, false, 2),
+            (1, 0, false, 2),
+            (2, 0, true, 7),
+            (3, 0, true, 1),
+            (3, 0, false, 2),
+            (2, other, false, 2),
+        ];
+        let mut until = 0;
+        for (size, reading, in_turns, share) in kinds {
             let size = each_role(wanted, &base, &derived, &|_| size);
             let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
-            let until = turn * budget / kinds.len();
-            checked.long_runs(pair, requests, &roles, wanted, until)?;
+            until += share * 2 * budget / 16;
+            checked.long_runs(pair, requests, &roles, wanted, until, in_turns)?;
         }
     }
     let long = std::mem::take(&mut checked.looked);

@@ -4,6 +4,9 @@
 //! protocols also run as they would in time: timers fire by their durations for as long as it takes, some links are slow at first, a
 //! node crashes, and one client asks and repeats.
 //!
+//! Other runs are *in turns*. During each request, the instance of a role that was busiest before is stopped, and what is sent to it
+//! meanwhile stays under way when it goes on. So each request meets another leader, and nodes that have missed the request before.
+//!
 //! **This is evidence, not proof**, since the base is sampled, too. A run tells the two apart only if the derived protocol ends that way
 //! [`AGAIN`] times more under the same [`Outline`], and the base never does in [`SAMPLE`] runs, in which it always says the same.
 
@@ -27,7 +30,7 @@ const TRIES: usize = 24;
 const MOVES: usize = 6000;
 const ROWS: usize = 500;
 /// Nor is a difference, if it takes more macro-steps to make sure of it.
-const STEPS: usize = 60_000;
+const STEPS: usize = 150_000;
 /// To show again that a client waits, the derived protocol gets so many times as long as the base had.
 const GRACE: usize = 3;
 /// A message takes up to so long: far less than any timer.
@@ -41,6 +44,7 @@ fn span(ms: u64) -> usize {
 }
 
 /// What is the same in all runs that are held against each other.
+#[derive(Clone)]
 struct Outline {
     /// Says which links are slow, and how long the client thinks before each request.
     seed: u64,
@@ -50,6 +54,62 @@ struct Outline {
     calm: usize,
     /// The instance that crashes, soon after requests were taken or answered so many times.
     crash: Option<(u64, usize)>,
+    /// The roles of the base whose instances are stopped in turns.
+    turns: Vec<u64>,
+}
+
+/// Who is stopped in a run in turns.
+#[derive(Default)]
+struct Turns {
+    /// The request whose turn it is, and until when: then all go on, and all that was held back arrives.
+    op: Option<u32>,
+    until: Option<usize>,
+    stopped: Vec<u64>,
+    /// Those of the turn that is over.
+    before: Vec<u64>,
+    /// By instance: how many of its messages others have taken in this turn.
+    busy: FxHashMap<u64, usize>,
+    /// Some request was not answered in its turn.
+    stalled: bool,
+}
+
+impl Turns {
+    /// Stops other instances than before.
+    fn begin(&mut self, world: &World, outline: &Outline, op: u32, now: usize) {
+        let busiest = |&of: &u64| {
+            let all = (0..world.seats.len() as u32).filter(|&node| role(world, node) == of);
+            let all = all.map(|node| instance(world, node)).filter(|one| !self.before.contains(one));
+            all.max_by_key(|one| (self.busy.get(one), Dice::part(outline.seed, *one).word()))
+        };
+        self.stopped = outline.turns.iter().filter_map(busiest).collect();
+        (self.op, self.until) = (Some(op), Some(now + 2 * outline.longest));
+        self.busy.clear();
+    }
+
+    fn end(&mut self) {
+        if self.until.take().is_some() {
+            self.before = std::mem::take(&mut self.stopped);
+        }
+    }
+
+    /// Whether a move takes something at a node that is stopped.
+    fn holds(&self, world: &World, what: &Move) -> bool {
+        let Move::Tick { node, flights, fired, .. } = what else { return false };
+        !self.stopped.is_empty()
+            && flights.len() + fired.len() > 0
+            && self.stopped.contains(&instance(world, *node))
+    }
+}
+
+/// The other instances whose messages a move takes; 0 stands for the client.
+fn senders<'a>(world: &'a World, what: &'a Move) -> impl Iterator<Item = u64> + 'a {
+    let (own, flights) = match what {
+        Move::Tick { node, flights, .. } => (instance(world, *node), &flights[..]),
+        _ => (0, &[][..]),
+    };
+    let nodes = flights.iter().map(|flight| world.messages.get(flight.message).from);
+    let sender = |from: u32| if (from as usize) < world.seats.len() { instance(world, from) } else { 0 };
+    nodes.map(sender).filter(move |from| *from != own)
 }
 
 /// How a run ends.
@@ -78,6 +138,8 @@ struct Run {
     /// Up to shortly after the last thing that the client saw.
     moves: Vec<Move>,
     state: State,
+    /// See [`Turns::stalled`].
+    stalled: bool,
 }
 
 /// What came of one list of requests.
@@ -90,26 +152,53 @@ pub(super) struct Outcome {
     pub looked: usize,
 }
 
-/// Lets both protocols run with one client's requests.
-pub(super) fn compare(
-    worlds: &mut Worlds,
-    calls: Vec<Call>,
-    may_crash: bool,
-    dice: &mut Dice,
-) -> Result<Outcome, String> {
-    let (requests, before) = (calls.len(), worlds.steps());
+/// Prepares both protocols for one client's requests. Gives the longest time that a timer of the base takes.
+fn prepare(worlds: &mut Worlds, calls: Vec<Call>, may_crash: bool) -> Result<usize, String> {
     let (crashes, timers, repeats, hasty) = (u32::from(may_crash), OFTEN, OFTEN, OFTEN);
     let scope =
         Scope { clients: vec![calls], crashes, timers, repeats, hasty, histories: true, ..Scope::default() };
     worlds.base.again(scope.clone())?;
     worlds.derived.again(scope)?;
+    let base = &worlds.base;
+    let periods = (0..base.system.protocol.relations.len() as u32).filter_map(|rel| period(base, RelId(rel)));
+    Ok(periods.fold(span(1000), usize::max))
+}
+
+/// The roles of which the base can do without an instance, for these requests.
+pub(super) fn spare(worlds: &mut Worlds, calls: Vec<Call>, dice: &mut Dice) -> Result<Vec<u64>, String> {
+    let longest = prepare(worlds, calls, false)?;
+    let base = &mut worlds.base;
+    let several = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
+    let roles: BTreeSet<u64> = several.map(|node| role(base, node)).collect();
+    let spare = |&role: &u64| {
+        let outline = Outline { seed: dice.word(), longest, calm: 0, crash: None, turns: vec![role] };
+        let run = run(base, &outline, 1, dice, &mut 0);
+        !run.stalled && matches!(run.ending, Ending::Answered(_))
+    };
+    Ok(roles.into_iter().filter(spare).collect())
+}
+
+/// Lets both protocols run with one client's requests; in turns, if some roles are [`spare`].
+pub(super) fn compare(
+    worlds: &mut Worlds,
+    calls: Vec<Call>,
+    may_crash: bool,
+    spare: &[u64],
+    dice: &mut Dice,
+) -> Result<Outcome, String> {
+    let (requests, before) = (calls.len(), worlds.steps());
+    let longest = prepare(worlds, calls, may_crash)?;
     let Worlds { base, derived } = worlds;
-    let longest = (0..base.system.protocol.relations.len() as u32).filter_map(|rel| period(base, RelId(rel)));
-    let longest = longest.fold(span(1000), usize::max);
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
-    let calm = if dice.percent(40) { dice.below(2 * longest) } else { 0 };
-    let outline =
-        Outline { seed: dice.word(), longest, calm, crash: (may_crash && dice.percent(70)).then_some(crash) };
+    let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
+    // Now and then one that is needed, so that the others lose their patience.
+    if spare.is_empty() && dice.percent(25) {
+        turns.push(role(base, dice.below(base.seats.len()) as u32));
+    }
+    let calm = if turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+    let seed = dice.word();
+    let crashes = may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
+    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), turns };
 
     let mut outcome = Outcome::default();
     let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
@@ -130,13 +219,25 @@ fn odd(
     dice: &mut Dice,
     looked: &mut usize,
 ) -> Option<Shown> {
-    if matches!(ending, Ending::Unknown | Ending::Unfinished) {
-        return None;
+    // While nodes are stopped, what is refused depends on who loses his patience first.
+    let refused = |shown: &Shown| shown.0.iter().any(|seen| matches!(seen.told, Some((true, _))));
+    match ending {
+        Ending::Unknown | Ending::Unfinished => return None,
+        Ending::Answered(shown) if !outline.turns.is_empty() && refused(shown) => return None,
+        _ => {}
     }
     let (mut usual, most) = (None, base.effort().0 + STEPS);
     for number in 0..SAMPLE {
         if base.effort().0 > most {
             return None;
+        }
+        // Turns may fall otherwise in the base. What it shows when others are stopped, and links are slow besides, is no difference either.
+        if !outline.turns.is_empty() && number % 4 == 3 {
+            let harder = Outline { seed: dice.word(), calm: 2 * outline.longest, ..outline.clone() };
+            if run(base, &harder, 1, dice, looked).ending.like(ending) {
+                return None;
+            }
+            continue;
         }
         match run(base, outline, 1, dice, looked).ending {
             theirs if theirs.like(ending) => return None,
@@ -187,8 +288,17 @@ fn period(world: &World, rel: RelId) -> Option<usize> {
 
 /// A number for a node that its parts have, too, in whichever protocol.
 fn instance(world: &World, node: u32) -> u64 {
+    named(world, node, world.seats[node as usize].instance.into())
+}
+
+/// The same for its role.
+fn role(world: &World, node: u32) -> u64 {
+    named(world, node, 0)
+}
+
+fn named(world: &World, node: u32, number: u64) -> u64 {
     let (seat, p) = (world.seats[node as usize], &world.system.protocol);
-    hash(&[Value::str(&p.role(p.family(RoleId(seat.role.into()))).name)], seat.instance.into())
+    hash(&[Value::str(&p.role(p.family(RoleId(seat.role.into()))).name)], number)
 }
 
 /// When something happens that has become possible now; `None` for never. The client's request was due from `asked` on.
@@ -207,6 +317,8 @@ fn due(
         }
         Move::Tick { node, flights, .. } if !flights.is_empty() => (*node, flights[0]),
         Move::Tick { .. } => return Some(now),
+        // It may have asked one that is stopped, and the others should not have caught up when it tries them.
+        Move::AskAgain { .. } if !outline.turns.is_empty() && now == asked => return Some(now + HOP),
         Move::AskAgain { .. } => return about(span(1000) + asked.saturating_sub(now), dice),
         Move::GiveUp { .. } if state.clients[0].doubt => return about(outline.longest, dice),
         Move::GiveUp { .. } | Move::Crash { .. } => return None,
@@ -242,8 +354,14 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
     let mut agenda: FxHashMap<Move, Option<usize>> = FxHashMap::default();
     let thinks = |op: u32| {
         let mut drawn = Dice::part(outline.seed, op.into());
-        if drawn.percent(40) { drawn.below(outline.longest) } else { 0 }
+        match outline.turns.is_empty() {
+            true if drawn.percent(40) => drawn.below(outline.longest),
+            // Time for a first leader.
+            false if op == 0 && drawn.percent(85) => 2 * span(1000),
+            _ => 0,
+        }
     };
+    let mut turns = Turns::default();
     let (mut now, mut asked) = (0, thinks(0));
     // How often the client has seen something, and the last time and move at which it did.
     let (mut seen, mut last) = (0, (0, 0));
@@ -266,12 +384,25 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         let mut before = std::mem::take(&mut agenda);
         for what in &moves {
             let planned = before.remove(what);
-            agenda.insert(
-                what.clone(),
-                planned.unwrap_or_else(|| due(world, &state, outline, what, [now, asked], dice)),
-            );
+            let plan = || planned.unwrap_or_else(|| due(world, &state, outline, what, [now, asked], dice));
+            agenda.insert(what.clone(), (!turns.holds(world, what)).then(plan).flatten());
         }
         let mut next = moves.iter().filter_map(|what| Some((agenda[what]?, what))).min();
+        let has_come = |time: usize| next.is_none_or(|(next, _)| time <= next);
+        if !outline.turns.is_empty() && turns.op != Some(state.clients[0].op) && has_come(asked) {
+            now = now.max(asked);
+            turns.begin(world, outline, state.clients[0].op, now);
+            // Timers begin again, or who was stopped would at once hear what he has missed. The base has no messages between the parts of
+            // an instance, so those are not held back any longer.
+            agenda.retain(|what, _| senders(world, what).next().is_some());
+            continue;
+        }
+        if let Some(until) = turns.until.filter(|until| has_come(*until)) {
+            (now, asked, turns.stalled) = (until, until, true);
+            turns.end();
+            agenda.retain(|_, at| at.is_some());
+            continue;
+        }
         if let (Some(at), Some((victim, _))) = (crashes_at, outline.crash)
             && next.is_none_or(|(time, _)| at <= time)
         {
@@ -285,6 +416,9 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         now = time.max(now);
         agenda.remove(what);
         way.push(what.clone());
+        if !outline.turns.is_empty() {
+            senders(world, what).for_each(|from| *turns.busy.entry(from).or_default() += 1);
+        }
         let to = match world.make(&state, what).map(|moved| moved.state) {
             Some(Ok(to)) => to,
             Some(Err(message)) => break Ending::Broken(message),
@@ -292,6 +426,7 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         };
         if to.clients[0].op != state.clients[0].op {
             asked = now + thinks(to.clients[0].op);
+            turns.end();
             agenda.retain(|what, _| what.node().is_some());
         }
         if to.history != state.history {
@@ -312,5 +447,5 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         let crashed = way.iter().rposition(Move::is_fault).map_or(0, |at| at + 1);
         way.truncate(last.1.max(crashed) + 20);
     }
-    Run { ending, moves: way, state }
+    Run { ending, moves: way, state, stalled: turns.stalled }
 }
