@@ -127,7 +127,7 @@ pub fn saturated(
     for target in targets.iter_mut() {
         let mut throughput = |clients| {
             begin(&format!("{}, each node {slice}, {clients} clients", target.name()));
-            measure(*target, clients, &brief).map(|run| run.throughput)
+            measure(*target, clients, &brief).map(|run| steady(&run))
         };
         // Its first run does not count: memory is new to it, and a leader may not be elected yet.
         throughput(first)?;
@@ -161,7 +161,7 @@ pub fn saturated(
                 begin(&format!("{dearest} of {} alone, {slice}, {clients} clients", forms[form].target));
                 let run = measure(targets[form], clients, &brief)?;
                 load = load.max(run.nodes.iter().find(|n| n.pid == *pid).map_or(0.0, |n| n.load));
-                Ok::<_, Error>(run.throughput)
+                Ok::<_, Error>(steady(&run))
             })?;
             if load >= BOTTLENECK * share || share / 2.0 < LEAST {
                 settings.push((slice, clients));
@@ -193,6 +193,12 @@ pub fn saturated(
     }
     cores.together(&rest(0))?;
     Ok(Saturated { slice: slice.fraction(), forms })
+}
+
+/// A run's throughput, or none if most clients had fewer than two answers. Before the clients have gathered at the slowest partition, the
+/// others answer more than their share, and more clients would always seem to bring more.
+fn steady(run: &Measurement) -> f64 {
+    if run.operations >= 2 * run.clients as u64 { run.throughput } else { 0.0 }
 }
 
 /// Timers that fired for an operation.
