@@ -520,6 +520,9 @@ pub struct Call {
     /// Its arguments, written as in Rust: 42, "text", Some(3), (1, true), b"\x00"
     #[arg(value_name = "ARGS", allow_negative_numbers = true)]
     pub args: Vec<String>,
+    /// The instance that is asked first, unless a key chooses it (`by`). If it cannot be reached, the next one is
+    #[arg(long, value_name = "INSTANCE", default_value_t = 0)]
+    pub at: u32,
     /// Have the request traced, and say how its trace begins
     #[arg(long)]
     pub trace: bool,
@@ -861,8 +864,8 @@ pub struct Verify {
     /// Search every order of events of a small scope, instead of many seeds of a large one
     #[arg(long)]
     pub exhaustive: bool,
-    /// A request of the search, such as 'put("a", 1)'; repeat it for several, which go to the clients in turn
-    #[arg(long, value_name = "REQUEST", requires = "exhaustive", conflicts_with_all = ["requests", "against"])]
+    /// Exhaustive, or with --against: a request, such as 'put("a", 1)'; repeat it for several. One client asks them in this order; more --clients take turns
+    #[arg(long, value_name = "REQUEST", conflicts_with = "requests")]
     pub ask: Vec<String>,
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show
     #[arg(long, value_name = "BASE")]

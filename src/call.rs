@@ -7,7 +7,7 @@ use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client, ConnectError};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{Protocol, RequestInfo};
+use anabranch::core::node::{Layout, Protocol, RequestInfo};
 use anabranch::core::value::Value;
 use anabranch::deploy::parse_duration;
 use anabranch::json::{object, to_json};
@@ -30,7 +30,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     })?;
     let requests = protocol.requests();
     let info = requests.iter().find(|r| r.name == args.request).ok_or_else(|| {
-        let all: Vec<String> = requests.iter().map(signature).collect();
+        let all: Vec<String> = requests.iter().map(|info| signature(protocol, info)).collect();
         let message = format!(
             "`{}` has no request `{}`\n  help: there is {}",
             protocol.name(),
@@ -40,11 +40,13 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         CommandError::usage(message)
     })?;
     let values = arguments(protocol, info, &args.args)?;
+    let own = Value::Addr(info.role, args.at);
+    values.iter().chain([&own]).try_for_each(|value| seated(protocol, &deployment.layout(), value))?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         // A client gives nodes that are silent a second, and then goes on without them.
         let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
-        let client = match Client::connect_within(protocol, &deployment, patience).await {
+        let client = match Client::connect_within(protocol, &deployment, patience, args.at).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return Ok(Err(CallError::NotSent(error.to_string())));
             }
@@ -58,20 +60,40 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     Ok(report(protocol, info, outcome, args.format))
 }
 
-fn signature(info: &RequestInfo) -> String {
-    let args: Vec<String> = info.args.iter().map(|(name, schema)| format!("{name}: {schema}")).collect();
-    format!("{}({})", info.name, args.join(", "))
+/// Whether the deployment has all instances that a value names.
+fn seated(protocol: &dyn Protocol, layout: &Layout, value: &Value) -> Result<()> {
+    match value {
+        Value::Addr(role, instance) => {
+            let (name, n) = (value.named(protocol.roles()), layout.roles[usize::from(*role)].instances);
+            let missing = || format!("there is no {name}: the deployment has {n}, counted from 0");
+            if *instance < n { Ok(()) } else { Err(CommandError::usage(missing())) }
+        }
+        Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
+            items.iter().try_for_each(|item| seated(protocol, layout, item))
+        }
+        Value::Option(Some(item)) => seated(protocol, layout, item),
+        _ => Ok(()),
+    }
+}
+
+fn signature(protocol: &dyn Protocol, info: &RequestInfo) -> String {
+    let column = |(name, schema): &(&str, Schema)| format!("{name}: {}", schema.named(protocol.roles()));
+    format!("{}({})", info.name, info.args.iter().map(column).collect::<Vec<_>>().join(", "))
 }
 
 fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> Result<Vec<Value>> {
     if texts.len() != info.args.len() {
-        let message = format!("{} takes {} arguments, not {}", signature(info), info.args.len(), texts.len());
+        let message =
+            format!("{} takes {} arguments, not {}", signature(protocol, info), info.args.len(), texts.len());
         return Err(CommandError::usage(message));
     }
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {
-        schema
-            .parse(text, protocol.roles())
-            .map_err(|e| CommandError::usage(format!("argument `{name}: {schema}`: {e}\n  {text}")))
+        schema.parse(text, protocol.roles()).map_err(|e| {
+            CommandError::usage(format!(
+                "argument `{name}: {}`: {e}\n  {text}",
+                schema.named(protocol.roles())
+            ))
+        })
     };
     info.args.iter().zip(texts).map(parse).collect()
 }

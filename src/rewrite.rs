@@ -138,7 +138,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
             };
             let order = match checked.contradicts.is_some() {
                 true => {
-                    "; it answers some request twice, and differently, and which answer comes first was not compared"
+                    "; it answers some request, or a repeat of it, twice and differently, and which answer comes first was not compared"
                 }
                 false => "",
             };
@@ -200,7 +200,7 @@ fn write(
         "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`",
         rules.display()
     );
-    println!("wrote {}: see to its `instances` and `data_dir`", deployment.display());
+    println!("wrote {}: see to its `instances`; its nodes begin without data", deployment.display());
     if steps {
         for (n, step) in derivation.steps.iter().enumerate() {
             put(&out.join(name).join(plan::diff::file_name(n, step)), &plan::diff::unified(step))?;

@@ -278,9 +278,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                 say(format!("{error}; it has not been ready since it last ended: {how}"));
             }
             (State::Down(_), Some(how)) => {
-                say(format!(
-                    "it ended, and is started again and again, which helps when this is mended: {how}"
-                ));
+                say(format!("it has ended, and is started again until it runs: {how}"));
             }
             (State::Down(error), None) if !error.starts_with(NOTHING) => say(error.clone()),
             (State::Down(error), None) => {
@@ -490,7 +488,7 @@ p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
   b.0   ready  2     2 min   70          2 KiB      0 B          5 MiB
   b.1   DOWN
 
-b.1: it ended, and is started again and again, which helps when this is mended: no space is left
+b.1: it has ended, and is started again until it runs: no space is left
 ";
         assert_eq!(text, expect);
 

@@ -10,7 +10,7 @@ use anabranch::deploy::Deployment;
 use anabranch_dsl::ir::{Head, RoleId};
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
-use anabranch_verifier::explore::command::Wanted;
+use anabranch_verifier::explore::command::{Wanted, asked};
 use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::Counterexample;
@@ -31,6 +31,11 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     if args.exhaustive {
         return small(args, protocol);
+    }
+    if !args.ask.is_empty() {
+        let text =
+            "`--ask` is for `--exhaustive` and `--against`\n  help: random runs take values by `--arg`";
+        return Err(CommandError::usage(text));
     }
     let (layout, params) = scope(args, protocol)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
@@ -77,6 +82,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     };
     if !args.json {
         eprintln!("{}: {}, faults {}", protocol.name(), sizes(protocol, &layout), options.shape.faults);
+        if args.deployment.is_none() && args.nodes.is_empty() {
+            eprintln!("other numbers of nodes: --nodes ROLE=N, or --deployment FILE");
+        }
     }
     let bar = bar(args);
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
@@ -252,7 +260,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         partitions: numbers(protocol, &args.partitions)?,
         requests: args.requests.unwrap_or(2) as usize,
         asks: args.ask.clone(),
-        clients: args.clients.unwrap_or(2) as usize,
+        clients: args.clients.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }) as usize,
         crashes: args.crashes.unwrap_or(0),
         timers: args.timers.unwrap_or(0),
         limits: limits(&args.firings)?,
@@ -290,6 +298,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         limits: limits(&args.firings)?,
         repeats: args.repeats,
         together: args.together,
+        asks: asked(base, &args.ask).map_err(CommandError::usage)?,
     };
     let checked =
         check::of_compiled(base, protocol, &BTreeMap::new(), &wanted).map_err(CommandError::usage)?;

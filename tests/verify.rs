@@ -70,11 +70,47 @@ anabranch::protocol! {
     }
 }
 
+anabranch::protocol! {
+    /// Keeps what is put for a while, and says that it never does.
+    protocol brief;
+    role server;
+    request put(k: u64) -> () at server;
+    at server {
+        durable table kept(k: u64);
+        kept(k) <= put(_, k), if k > 1_000_000;
+        kept(k) <+ put(_, k), if k <= 1_000_000;
+        reply put(req) <~ put(req, _);
+        timer expiry(k: u64) after 1s while kept(k);
+        kept(k) <- expiry(k);
+    }
+    eventually always empty() within 1ms <= server(_), !kept(_) at _;
+}
+
+#[test]
+fn firings_that_are_used_up_violate_nothing() {
+    let line = |firings| {
+        ["verify", "brief", "--exhaustive", "--ask", "put(1)", "--ask", "put(2)", "--firings", firings]
+    };
+    check(&line("expiry=2"), 0);
+    assert!(check(&line("expiry=1"), 5).contains("INCOMPLETE: `empty` has not come about"));
+}
+
+#[test]
+fn replay_names_the_rule_that_gave_a_row() {
+    let dir = folder("origins");
+    let out = dir.to_str().unwrap();
+    check(&["verify", "brief", "--seeds", "9", "--faults", "none", "--arg", "k=7", "--out", out], 1);
+    let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
+    let said = check(&["replay", file.to_str().unwrap()], 1);
+    assert!(said.contains("kept(k) <+ put") && !said.contains("kept(k) <= put"), "{said}");
+}
+
 #[test]
 fn as_command() {
     let Some(line) = std::env::var_os("ANABRANCH_LINE") else { return };
     let line = line.into_string().expect("the tests write text");
-    let protocols = [leaky::protocol(), sound::protocol(), skipping::protocol(), waiting::protocol()];
+    let protocols =
+        [leaky::protocol(), sound::protocol(), skipping::protocol(), waiting::protocol(), brief::protocol()];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));
     // An `ExitCode` does not say what it is.
@@ -213,7 +249,14 @@ fn one_kind_of_request_may_wait() {
 #[test]
 fn a_search_asks_what_it_is_told_to() {
     let said = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
-    assert!(said.contains("client.0 asks wait(0)\nclient.1 asks look()\n"), "{said}");
+    assert!(said.contains("client.0 asks wait(0), look()\n"), "{said}");
+    let two = ["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()", "--clients", "2"];
+    assert!(check(&two, 0).contains("client.0 asks wait(0)\nclient.1 asks look()\n"));
+    // The first number is the same in both.
+    let against = ["verify", "skipping", "--against", "sound", "--ask", "draw()", "--ask", "draw()"];
+    assert!(check(&against[..6], 0).contains("lists of up to 1 requests"));
+    assert!(check(&against, 1).contains("could only answer: 2"));
+    assert!(check(&["verify", "sound", "--ask", "draw()"], 2).contains("`--ask` is for"));
     assert!(
         check(&["verify", "waiting", "--exhaustive", "--ask", "wait()"], 2).contains("arguments of `wait()`")
     );

@@ -65,6 +65,25 @@ fn a_module_of_the_protocol_sees_its_names() {
 
 /// The module's variables are `m` and `n`.
 #[test]
+fn a_variable_of_a_module_hides_no_param_from_what_is_given() {
+    let errors = |condition: &str| {
+        let module = format!(
+            "param least: u64 = 2;
+             module enough(votes: relation, reached: relation, many: value) {{
+                 view tally(s => count(m)) <= votes(s, m);
+                 view reached(s) <= tally(s, n), if {condition};
+             }}"
+        );
+        let outcome = parse_str(&votes("slot", &module, "use module enough(got, full, least + 1);"));
+        outcome.diagnostics.iter().filter(|d| d.code == "module").count()
+    };
+    assert_eq!(errors("Some(n).is_some_and(|least| least >= many)"), 1);
+    assert_eq!(errors("match n { 0 => false, least => least >= many }"), 1);
+    assert_eq!(errors("{ let least = n; least >= many }"), 1);
+    assert_eq!(errors("Some(n).is_some_and(|least| least > 0) && n >= many + least"), 0);
+}
+
+#[test]
 fn variables_of_the_library_meet_nothing() {
     let rules = |rules: &str| votes("slot", "param n: u64 = 1; param m: u64 = 1;", rules);
     same(

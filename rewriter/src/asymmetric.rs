@@ -63,7 +63,7 @@ fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Against> {
     first_ticks(s)?;
     let mut shown = Shown { pure: feeds.clone(), ..Shown::default() };
     let how = match feeds.iter().try_for_each(|id| accumulates(s, *id)) {
-        Ok(()) => "the half that feeds only accumulates and maps",
+        Ok(()) => "the half that feeds neither forgets, replaces nor negates",
         Err(why) if !cut.general => return Err(why),
         Err(_) => {
             shown.assumptions.push(Assumption::Other(

@@ -129,10 +129,14 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
     let (mut told, mut also): (Option<Way>, Vec<Item>) = (None, Vec::new());
-    for (name, ..) in DECOUPLINGS {
+    for (name, _, costs) in DECOUPLINGS {
         let (rewrite, title) = (Rewrite::Split(name, cut.clone()), titled(name));
         match carry_out(p, &rewrite) {
             Ok(done) => {
+                // `general` is taken on trust, so it is not proposed where it is not needed.
+                let plain = Rewrite::Split(name, Cut { general: false, ..cut.clone() });
+                let needless = *costs != Costs::Time || carry_out(p, &plain).is_ok();
+                let rewrite = if needless { plain } else { rewrite };
                 let gain = gain(traffic.saving(cut), &done.protocol);
                 let verdict = Ok(done.justification);
                 return Some(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain });
@@ -312,7 +316,7 @@ impl Obstacle {
             // Different rules of one head have the same name here.
             let mut seen = BTreeSet::new();
             let splits: Vec<&String> = self.splits.iter().filter(|heads| seen.insert(*heads)).collect();
-            out.extend(splits.iter().take(named).map(|heads| format!("splitting off {heads}")));
+            out.extend(splits.iter().take(named).map(|heads| format!("splitting off just {heads}")));
             out.extend((splits.len() > named).then(|| format!("{} other splits", splits.len() - named)));
         }
         out

@@ -312,8 +312,16 @@ fn tick_aggregate(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         return;
     }
     let by = |var: &Var| head_exprs(&rule.head).iter().any(|e| e.var.as_ref() == Some(&var.name));
+    // What arrives may only ask for a count of something else: then a further arrival has another group, or changes nothing.
+    let counts_state = atoms(&rule.body).iter().any(|(a, _)| !a.negated && !p.relation(a.rel).is_event());
+    let asks = |arg: &Pattern| match arg {
+        Pattern::Var(var) => by(var),
+        Pattern::Wild(_) => counting.function == AggregateFn::CountDistinct,
+        Pattern::Value(_) => true,
+        Pattern::Nested(_) => false,
+    };
     let arrives = |a: &&Atom| match &p.relation(a.rel).kind {
-        _ if a.negated => false,
+        _ if a.negated || counts_state && a.args.iter().all(asks) => false,
         // All that one request brings is there in its tick.
         RelationKind::Request(_) => !matches!(a.args.first(), Some(Pattern::Var(req)) if by(req)),
         kind => matches!(kind, RelationKind::Message),

@@ -21,14 +21,17 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             again.insert(rel, rel);
         }
     }
+    // By which rule, and from what, each of the others follows.
+    let mut steps: BTreeMap<RelId, (&Rule, RelId)> = BTreeMap::new();
     loop {
         let before = again.len();
         for (rule, driver) in driven(p, &again) {
             if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } = rule.head
                 && matches!(p.relation(rel).kind, RelationKind::Event | RelationKind::Message)
+                && !again.contains_key(&rel)
             {
-                let message = again[&driver.rel];
-                again.entry(rel).or_insert(message);
+                again.insert(rel, again[&driver.rel]);
+                steps.insert(rel, (rule, driver.rel));
             }
         }
         if again.len() == before {
@@ -39,15 +42,19 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let Some(notices) = notices(p, rule) else { continue };
         let message = p.relation(again[&driver.rel]);
         let name = &message.name;
-        errors.push(
-            Diagnostic::warning(
-                "repeats",
-                rule.place.0,
-                format!("this {notices} for each `{name}`, which may arrive more than once"),
-            )
+        let text = format!("this {notices} for each `{name}`, which may arrive more than once");
+        let mut warning = Diagnostic::warning("repeats", rule.place.0, text)
             .label(message.place.0, "a tick may give it in several ways")
-            .help(format!("say `once` after the receiver of `{name}`, or keep a record of what was seen")),
-        );
+            .help(format!(
+                "say `once` after the receiver of `{name}`, or keep a record of what was seen; if twice is as good as once, `#[allow(repeats)]`"
+            ));
+        let mut last = driver.rel;
+        while let Some((step, from)) = steps.get(&last) {
+            let (from_name, to) = (&p.relation(*from).name, &p.relation(last).name);
+            warning = warning.label(step.place.0, format!("each `{from_name}` gives another `{to}`"));
+            last = *from;
+        }
+        errors.push(warning);
     }
 }
 

@@ -185,8 +185,8 @@ impl<'a> Cx<'a> {
         let typed = crate::resolve::typed::typed(self.protocol);
         if name == ARGUMENT {
             let own = self.protocol.rules.iter().filter(|r| r.role == self.plan.role);
-            let args = own.flat_map(|r| crate::resolve::typed::arguments(&r.head));
-            let unknown = args.into_iter().find(|e| e.var.is_none() && !typed.args.contains_key(&e.leaf));
+            let mut args = own.flat_map(|r| crate::resolve::typed::arguments(&r.head));
+            let unknown = args.find(|e| !typed.args.contains_key(&e.leaf));
             return unknown.map_or(self.protocol.place.0, |e| e.place.0);
         }
         let name = name.trim_matches('`');

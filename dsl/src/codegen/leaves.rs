@@ -182,6 +182,9 @@ impl Walk<'_> {
         self.expr_with(e, expected, false);
     }
     fn expr_with(&mut self, e: &Expr, expected: Option<TokenStream>, items: bool) {
+        // What an aggregate gives as it is has the type of its place, which rustc may need: `min(r.and(Err(e)))`.
+        let given = expected.as_ref().filter(|_| e.tokens.0.to_string() == "__hole0");
+        let mut witnessed = None;
         for hole in &e.holes {
             match hole {
                 Hole::Lookup { rel, args, .. } => {
@@ -192,7 +195,11 @@ impl Walk<'_> {
                 }
                 Hole::Aggregate(a) => {
                     self.body(&a.over);
-                    a.args.iter().for_each(|e| self.expr(e, None));
+                    let picks = matches!(a.function, F::Min | F::Max | F::Choose | F::MinBy | F::MaxBy);
+                    witnessed = given.filter(|_| picks);
+                    for (i, arg) in a.args.iter().enumerate() {
+                        self.expr(arg, witnessed.filter(|_| i + 1 == a.args.len()).cloned());
+                    }
                 }
                 _ => {}
             }
@@ -215,7 +222,8 @@ impl Walk<'_> {
             quote_spanned!(begin(&witness)=> let #name = __core::code::pin(|| #witness, __values.get(#i))?;)
         });
         let holes = e.holes.iter().enumerate().map(|(i, h)| {
-            let (name, witness, at) = (format_ident!("__hole{i}"), self.hole(h), n + i);
+            let witness = witnessed.map_or_else(|| self.hole(h), |ty| quote!(None::<#ty>));
+            let (name, at) = (format_ident!("__hole{i}"), n + i);
             quote!(let #name = __core::code::pin(|| #witness, __values.get(#at))?;)
         });
         let tokens = guarded.as_ref().unwrap_or(tokens);

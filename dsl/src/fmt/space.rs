@@ -170,6 +170,10 @@ fn space((before, left): (&Tok, Place), (tok, right): (&Tok, Place), next: Optio
             return true;
         }
     }
+    // A number that ends in a point would lose it to the next one: `1..max(x)` is a range.
+    if before.kind == Kind::Literal && before.text.ends_with('.') && tok.text.starts_with('.') {
+        return true;
+    }
     if before.is("{") || tok.is("}") {
         return !(before.is("{") && tok.is("}"));
     }
@@ -244,5 +248,6 @@ mod tests {
         check("if let Some(x) = y? { a[i][j] } else { b.0[1] - -c }");
         check("<T as Trait>::f(..), [0; 4], a..=b, ..n, &'a str");
         check("& &x - & &y");
+        check("1. .max(x) + (1. ..2.).start");
     }
 }

@@ -257,7 +257,14 @@ impl Leaves<'_> {
     }
 
     fn lookup(&mut self, rel: crate::ir::RelId, group: &Group, span: Span) -> Option<Hole> {
-        let (args, rest) = self.exprs(&Raw::inside(group), Site::Body)?;
+        let mut key = Raw::inside(group);
+        // `t[(a, b)]`, as one would write it for a map, is `t[a, b]` where the key has several columns.
+        if let ([TokenTree::Group(tuple)], Some(2..)) = (&key.tokens[..], self.relations[rel.index()].key)
+            && tuple.delimiter() == Delimiter::Parenthesis
+        {
+            key = Raw::inside(tuple);
+        }
+        let (args, rest) = self.exprs(&key, Site::Body)?;
         if rest.is_some() || args.iter().any(Option::is_none) {
             self.errors.push(Diagnostic::error(
                 "syntax",

@@ -16,6 +16,7 @@
 // A diagnostic is large and made once per mistake.
 #![allow(clippy::result_large_err)]
 
+mod allowed;
 pub mod ast;
 pub mod cursor;
 mod file;
@@ -74,7 +75,8 @@ pub fn parse_protocol_with(tokens: TokenStream, files: Files) -> Outcome {
 fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
     let mut diagnostics = Vec::new();
     let is_error = |d: &Diagnostic| d.severity == Severity::Error;
-    let (trees, used) = modules::expand(cursor::flatten(tokens), files, &mut diagnostics);
+    let written = cursor::flatten(tokens);
+    let (trees, used) = modules::expand(written.clone(), files, &mut diagnostics);
     // What a module would have declared is missing then, which is no mistake of its own.
     let complete = !diagnostics.iter().any(is_error);
     let ast = items::protocol(&trees, &mut diagnostics);
@@ -93,6 +95,8 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
     modules::places(&used, &mut diagnostics);
     if diagnostics.iter().any(is_error) {
         protocol = None;
+    } else if warn {
+        allowed::silence(&written, &mut diagnostics);
     }
     Outcome { protocol, diagnostics }
 }

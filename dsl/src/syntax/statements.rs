@@ -14,11 +14,12 @@ pub fn statements<'a>(tokens: &'a [TokenTree], errors: &mut Vec<Diagnostic>) -> 
         let head = start + docs_len(&tokens[start..]);
         for i in (start..head).step_by(2) {
             if !matches!(&tokens[i + 1], TokenTree::Group(g) if is_word(g.stream().into_iter().next().as_ref(), "doc"))
+                && super::allowed::codes(&tokens[i + 1]).is_none()
             {
                 errors.push(Diagnostic::error(
                     "syntax",
                     tokens[i + 1].span(),
-                    "attributes have no meaning here",
+                    "no attribute but `#[allow(warning)]` has a meaning here",
                 ));
             }
         }

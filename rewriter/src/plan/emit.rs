@@ -81,9 +81,10 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         protocol.name
     );
     let durable = protocol.relations.iter().any(|r| r.durable) || protocol.machines.iter().any(|m| m.durable);
-    out.push_str(match durable {
-        true => "durability = \"group-commit\"\ndata_dir = \"data\"\n",
-        false => "durability = \"off\"\n",
+    out.push_str(&match durable {
+        // Nodes refuse the folders of the base.
+        true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
+        false => "durability = \"off\"\n".into(),
     });
     for role in &protocol.roles {
         let size = plan.roles.get(&role.name).copied().unwrap_or_default();

@@ -56,13 +56,24 @@ impl Value {
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, &[])
+    }
+}
+
+impl Value {
+    /// As text, with the names of roles in addresses.
+    pub fn named(&self, roles: &[&str]) -> String {
+        fmt::from_fn(|f| self.write(f, roles)).to_string()
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, roles: &[&str]) -> fmt::Result {
         let list = |f: &mut fmt::Formatter<'_>, items: &[Value], open: &str, close: &str| {
             f.write_str(open)?;
             for (i, item) in items.iter().enumerate() {
                 if i > 0 {
                     f.write_str(", ")?;
                 }
-                write!(f, "{item:?}")?;
+                item.write(f, roles)?;
             }
             f.write_str(close)
         };
@@ -73,12 +84,15 @@ impl fmt::Debug for Value {
             Value::Duration(d) => write!(f, "{d:?}"),
             Value::Str(s) => write!(f, "{s:?}"),
             Value::Bytes(b) => write!(f, "{b:?}"),
-            Value::Addr(role, i) => write!(f, "@{role}.{i}"),
+            Value::Addr(role, i) => match roles.get(usize::from(*role)) {
+                Some(name) => write!(f, "{name}.{i}"),
+                None => write!(f, "@{role}.{i}"),
+            },
             Value::Id(id) => write!(f, "{id:?}"),
             Value::Req(req) => write!(f, "{req:?}"),
             Value::Tuple(items) => list(f, items, "(", ")"),
             Value::Option(None) => f.write_str("None"),
-            Value::Option(Some(v)) => write!(f, "Some({v:?})"),
+            Value::Option(Some(v)) => list(f, std::slice::from_ref(v), "Some(", ")"),
             Value::List(items) => list(f, items, "[", "]"),
             Value::Variant(_, name, fields) if fields.is_empty() => f.write_str(name),
             Value::Variant(_, name, fields) => list(f, fields, &format!("{name}("), ")"),

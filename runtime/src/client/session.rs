@@ -98,12 +98,16 @@ impl Client {
     }
 
     /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during the first second.
+    /// The first request goes to the instance `first`, if that can be reached and no key chooses another.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         patience: Duration,
+        first: u32,
     ) -> Result<Client, ConnectError> {
-        Client::connected(protocol, Core { patience, ..Core::new(protocol, deployment)? }).await
+        let mut core = Core { patience, ..Core::new(protocol, deployment)? };
+        core.client.turn_to(first);
+        Client::connected(protocol, core).await
     }
 
     async fn connected(protocol: &dyn Protocol, core: Core<Tokio>) -> Result<Client, ConnectError> {

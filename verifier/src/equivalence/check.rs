@@ -8,6 +8,8 @@
 //! is gone through in all orders of events, too, or where it has too many in random ones, each held against all that the base
 //! shows.
 //!
+//! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new.
+//!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not.
 //!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
@@ -20,13 +22,13 @@
 
 use super::course::{Course, Turn};
 use super::late::late;
-use super::long;
 use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
 use super::script::{Plan, across, owed, plans, script};
-use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, some_or_all};
+use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, long, some_or_all};
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
+use crate::explore::command::dealt;
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
 use crate::world::flow::draws_apart;
@@ -80,6 +82,8 @@ pub struct Wanted {
     pub together: usize,
     /// At most so many scripts.
     pub scripts: Option<usize>,
+    /// If there are any, these requests alone: of one client, unless there are to be more.
+    pub asks: Vec<Call>,
 }
 
 /// Looked at in passing, as after each rewrite: some five seconds.
@@ -104,6 +108,7 @@ impl Default for Wanted {
             repeats: 1,
             together: 1,
             scripts: None,
+            asks: Vec::new(),
         }
     }
 }
@@ -115,6 +120,8 @@ pub struct Checked {
     pub different: Option<Difference>,
     /// Scripts that were gone through in all orders of events, and others.
     pub scripts: (usize, usize),
+    /// The most requests in one of them.
+    pub longest: usize,
     /// Of the others: why the first was not.
     pub open: Option<String>,
     /// States of base and derived protocol.
@@ -194,7 +201,12 @@ impl Checked {
     /// What was covered, in a line or two, without the verdict.
     pub fn covered(&self) -> String {
         let (all, some) = self.scripts;
-        let mut out = format!("{} histories of {} lists of requests", self.histories.0, all + some);
+        let mut out = format!(
+            "{} histories of {} lists of up to {} requests",
+            self.histories.0,
+            all + some,
+            self.longest
+        );
         out += match (all, some) {
             (_, 0) => " in all orders of events",
             (0, _) => " in some orders of events",
@@ -206,10 +218,11 @@ impl Checked {
         out += if self.crashes { ", with crashes" } else { ", without crashes" };
         out += if self.limited { ", each timer firing a few times at most" } else { "" };
         if self.long > 0 {
-            out += &format!(", and {} long runs in which they fire freely", self.long);
+            out += &format!(", and {} long runs in which timers fire freely", self.long);
         }
         if let Some(why) = &self.breaks {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
+            out += if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
         }
         out
     }
@@ -223,6 +236,7 @@ impl Checked {
                 Judgement::Vacuous => "vacuous",
             },
             "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
+            "longest_script": self.longest,
             "long_runs": self.long,
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
@@ -250,7 +264,7 @@ impl Checked {
         if in_turns && self.looked < until && self.different.is_none() {
             let (mut dice, layout) = (Dice::new(wanted.seed), &pair.base.system.layout);
             let calls = script(requests, Plan::alone(0), layout, roles, &mut dice).remove(0);
-            spare = long::spare(&mut pair, calls, &mut dice)?;
+            spare = long::spare(&mut pair.base, calls, &mut dice)?;
         }
         while self.looked < until && self.different.is_none() {
             let (mut dice, kinds) = (Dice::part(!wanted.seed, self.long as u64), requests.all.len());
@@ -258,13 +272,25 @@ impl Checked {
             let plan =
                 Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
             let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
-            let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
-            let outcome = long::compare(&mut pair, calls, wanted.crashes != Some(0), &spare, &mut dice)?;
-            self.count(asked, &outcome.answered);
-            self.long += 1;
-            self.looked += outcome.looked + FIXED;
-            (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
+            self.long_run(&mut pair, calls, wanted.crashes != Some(0), &spare, &mut dice)?;
         }
+        Ok(())
+    }
+
+    fn long_run(
+        &mut self,
+        pair: &mut Worlds,
+        calls: Vec<Call>,
+        may_crash: bool,
+        spare: &[u64],
+        dice: &mut Dice,
+    ) -> Result<(), String> {
+        let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
+        let outcome = long::compare(pair, calls, may_crash, spare, dice)?;
+        self.count(asked, &outcome.answered);
+        self.long += 1;
+        self.looked += outcome.looked + FIXED;
+        (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
         Ok(())
     }
 
@@ -277,6 +303,8 @@ impl Checked {
     }
 
     fn add(&mut self, script: &[Vec<Call>], compared: Compared) {
+        self.looked += compared.looked + FIXED;
+        self.longest = self.longest.max(script.iter().map(Vec::len).sum());
         self.states.0 += compared.states.0;
         self.states.1 += compared.states.1;
         self.histories.0 += compared.histories.0;
@@ -348,6 +376,9 @@ impl fmt::Display for Checked {
             for rule in self.silent.iter().take(8) {
                 writeln!(f, "    {rule}")?;
             }
+            if self.silent.len() > 8 {
+                writeln!(f, "    and {} more", self.silent.len() - 8)?;
+            }
         }
         if !self.symbols.is_empty() {
             writeln!(f, "  taken for any function of their arguments: {}", self.symbols.join(", "))?;
@@ -364,7 +395,7 @@ impl fmt::Display for Checked {
         if let Some(request) = &self.contradicts {
             writeln!(
                 f,
-                "  the base answers a `{request}` twice, and differently: which answer comes first is taken on trust"
+                "  the base may answer a `{request}` twice and differently (with `resend`: a repeat), and which answer comes first is taken on trust"
             )?;
         }
         Ok(())
@@ -400,9 +431,9 @@ pub fn check(
     if requests.all.is_empty() {
         return Ok(checked);
     }
-    let place = |name: &String| {
+    let place = |name: &str| {
         let found =
-            base.relations.iter().find(|r| r.name == *name && matches!(r.kind, RelationKind::Request(_)));
+            base.relations.iter().find(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)));
         found.and_then(|r| r.role).map_or(0, RoleId::index)
     };
     let roles: Vec<usize> = requests.all.iter().map(|r| place(&r.name)).collect();
@@ -437,7 +468,8 @@ pub fn check(
     drop(small);
 
     let mut budget = wanted.budget;
-    if !ends && wanted.scripts.is_none() && wanted.clients.is_none_or(|clients| clients == 1) {
+    let free = wanted.asks.is_empty() && wanted.scripts.is_none() && wanted.clients.is_none_or(|n| n == 1);
+    if !ends && free {
         budget /= 3;
         // Instances of each role, the reading, whether in turns, and the share in sixteenths. Where a node is alone, no other makes up for it.
         let other = 1 % all.len();
@@ -479,13 +511,51 @@ pub fn check(
         },
         ..Scope::default()
     };
+    // `same` is the size and the reading of the pair.
+    let compare = |pair: &mut Worlds, same, scope: &Scope, budget: Budget, last: bool, seed: u64| {
+        pair.again(scope)?;
+        let mut compared = some_or_all(pair, budget, states / 3, last, seed);
+        if compared.verdict.refuted()
+            && let Some(late) = made(same, true)
+        {
+            let mut late = late?;
+            late.again(scope)?;
+            let budget = Budget { base: 8 * budget.base, ..budget };
+            let again = some_or_all(&mut late, budget, states / 3, false, seed);
+            compared.looked += again.looked;
+            // What could not be gone through takes nothing back.
+            if !again.open[0] {
+                compared = Compared { looked: compared.looked, ..again };
+            }
+        }
+        Ok::<Compared, String>(compared)
+    };
+    // Requests that were chosen are compared in the first weather: with the timers that it takes to answer.
+    let chosen = |clients: &[Vec<Call>], crashes: u32| {
+        let timers = wanted.timers.unwrap_or(0);
+        let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
+        scope(clients, plan, &course.weathers(&plan)[0])
+    };
+    for size in (0..sizes.len()).filter(|_| !wanted.asks.is_empty()) {
+        let instances = |request: &str| of_layout(size).roles[place(request)].instances;
+        let clients = dealt(&wanted.asks, wanted.clients.unwrap_or(1), instances);
+        let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0)), wanted.budget / 10);
+        let budget = Budget { derived: most, base: most };
+        if checked.different.is_none() {
+            checked.crashes |= scope.crashes > 0;
+            checked.add(
+                &clients,
+                compare(&mut worlds((size, 0))?, (size, 0), &scope, budget, true, wanted.seed)?,
+            );
+        }
+    }
     // What could not be gone through, of the base and of the derived protocol.
     let (mut large, mut many): (Vec<Shape>, Vec<Shape>) = (Vec::new(), Vec::new());
     let mut known: BTreeMap<(usize, usize, bool), Worlds> = BTreeMap::new();
     // What pairs do not answer, or cannot show, has the second half of the budget.
     let mut unanswered: Option<Vec<Plan>> = None;
     'scripts: for number in 0..wanted.scripts.unwrap_or(usize::MAX) {
-        if checked.looked >= budget || checked.different.is_some() {
+        if checked.looked >= budget || checked.different.is_some() || !wanted.asks.is_empty() {
             break;
         }
         if unanswered.is_none() && wanted.requests.is_none() && checked.looked >= budget / 2 {
@@ -529,25 +599,11 @@ pub fn check(
                 None => worlds((same.0, same.1))?,
             };
             let clients = script(requests, plan, &of_layout(size), &roles, &mut dice.clone());
-            pair.again(&scope(&clients, plan, &weather))?;
             (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
             let derived = if too_large(&many, &shape) { 0 } else { states / 5 };
+            let (scope, seed) = (scope(&clients, plan, &weather), wanted.seed ^ number as u64);
             let budget = Budget { derived, base: states };
-            let seed = wanted.seed ^ number as u64;
-            let mut compared = some_or_all(&mut pair, budget, states / 3, last, seed);
-            if compared.verdict.refuted()
-                && let Some(late) = made((same.0, same.1), true)
-            {
-                let mut late = late?;
-                late.again(&scope(&clients, plan, &weather))?;
-                let budget = Budget { base: 8 * states, ..budget };
-                let again = some_or_all(&mut late, budget, states / 3, false, seed);
-                compared.looked += again.looked;
-                // What could not be gone through takes nothing back.
-                if !again.open[0] {
-                    compared = Compared { looked: compared.looked, ..again };
-                }
-            }
+            let compared = compare(&mut pair, (same.0, same.1), &scope, budget, last, seed)?;
             known.insert(same, pair);
             match compared.open {
                 // To find a size costs nothing: it is bounded.
@@ -561,8 +617,35 @@ pub fn check(
                 }
             }
         };
-        checked.looked += compared.looked + FIXED;
         checked.add(&clients, compared);
+    }
+    if free && wanted.requests.is_none() && checked.different.is_none() {
+        let (mut pair, mut dice) = (worlds((smallest, 0))?, Dice::new(wanted.seed));
+        let (until, mut lists) = (checked.looked + wanted.budget / 5, Vec::new());
+        // Once the base is too large to be gone through, long runs have to do.
+        let mut fits = ends;
+        while checked.looked < until && checked.different.is_none() {
+            // An unlucky argument bars a way, so lists grow anew while there is time.
+            if lists.is_empty() {
+                let most = checked.looked + (until - checked.looked) / 3;
+                lists = deep::lists(&mut pair.base, requests, &roles, &mut dice, &mut checked.looked, most)?;
+                lists.retain(|calls| calls.len() > 2);
+                lists.reverse();
+            }
+            let Some(calls) = lists.pop() else { break };
+            (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
+            if fits {
+                let (clients, budget) = ([calls.clone()], Budget { derived: states / 5, base: states });
+                let compared =
+                    compare(&mut pair, (smallest, 0), &chosen(&clients, 0), budget, false, wanted.seed)?;
+                fits = !compared.open[0];
+                if fits {
+                    checked.add(&clients, compared);
+                    continue;
+                }
+            }
+            checked.long_run(&mut pair, calls, false, &[], &mut dice)?;
+        }
     }
     checked.looked += long;
     let silent = silent(all.iter().filter_map(OnceCell::get).map(|two| &two.derived));

@@ -43,7 +43,8 @@ impl<'w> Course<'w> {
         Course { wanted, first: first.copied().collect(), plans, weathers, timed }
     }
 
-    fn weathers(&self, plan: &Plan) -> &[Weather] {
+    /// Those that a plan can have.
+    pub fn weathers(&self, plan: &Plan) -> &[Weather] {
         &self.weathers[usize::from(plan.crashes > 0)]
     }
 

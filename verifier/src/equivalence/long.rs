@@ -152,22 +152,45 @@ pub(super) struct Outcome {
     pub looked: usize,
 }
 
-/// Prepares both protocols for one client's requests. Gives the longest time that a timer of the base takes.
-fn prepare(worlds: &mut Worlds, calls: Vec<Call>, may_crash: bool) -> Result<usize, String> {
+/// Prepares a world for one client's requests. Gives the longest time that a timer takes.
+fn prepare(world: &mut World, calls: Vec<Call>, may_crash: bool) -> Result<usize, String> {
     let (crashes, timers, repeats, hasty) = (u32::from(may_crash), OFTEN, OFTEN, OFTEN);
-    let scope =
-        Scope { clients: vec![calls], crashes, timers, repeats, hasty, histories: true, ..Scope::default() };
-    worlds.base.again(scope.clone())?;
-    worlds.derived.again(scope)?;
-    let base = &worlds.base;
-    let periods = (0..base.system.protocol.relations.len() as u32).filter_map(|rel| period(base, RelId(rel)));
+    let clients = vec![calls];
+    world.again(Scope { clients, crashes, timers, repeats, hasty, histories: true, ..Scope::default() })?;
+    let periods =
+        (0..world.system.protocol.relations.len() as u32).filter_map(|rel| period(world, RelId(rel)));
     Ok(periods.fold(span(1000), usize::max))
 }
 
+/// How things stand once all requests are answered.
+pub(super) struct End {
+    /// The relations that have rows.
+    pub filled: BTreeSet<RelId>,
+    /// Of the last request.
+    pub refused: bool,
+    pub answer: Vec<Value>,
+}
+
+/// Runs one client's requests once, without faults. Nothing if one stays without an answer.
+pub(super) fn end(
+    world: &mut World,
+    calls: Vec<Call>,
+    dice: &mut Dice,
+    looked: &mut usize,
+) -> Result<Option<End>, String> {
+    let (longest, before) = (prepare(world, calls, false)?, world.effort().0);
+    let outline = Outline { seed: dice.word(), longest, calm: 0, crash: None, turns: Vec::new() };
+    let Run { ending, state, .. } = run(world, &outline, 1, dice, looked);
+    *looked += STEP * (world.effort().0 - before);
+    let Ending::Answered(Shown(mut seen)) = ending else { return Ok(None) };
+    let rows = state.locals.iter().flat_map(|local| &world.locals.key(*local).rows);
+    let filled = rows.map(|row| world.facts.get(*row).rel).collect();
+    Ok(seen.pop().and_then(|last| last.told).map(|(refused, answer)| End { filled, refused, answer }))
+}
+
 /// The roles of which the base can do without an instance, for these requests.
-pub(super) fn spare(worlds: &mut Worlds, calls: Vec<Call>, dice: &mut Dice) -> Result<Vec<u64>, String> {
-    let longest = prepare(worlds, calls, false)?;
-    let base = &mut worlds.base;
+pub(super) fn spare(base: &mut World, calls: Vec<Call>, dice: &mut Dice) -> Result<Vec<u64>, String> {
+    let longest = prepare(base, calls, false)?;
     let several = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
     let roles: BTreeSet<u64> = several.map(|node| role(base, node)).collect();
     let spare = |&role: &u64| {
@@ -187,8 +210,9 @@ pub(super) fn compare(
     dice: &mut Dice,
 ) -> Result<Outcome, String> {
     let (requests, before) = (calls.len(), worlds.steps());
-    let longest = prepare(worlds, calls, may_crash)?;
     let Worlds { base, derived } = worlds;
+    prepare(derived, calls.clone(), may_crash)?;
+    let longest = prepare(base, calls, may_crash)?;
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
     let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
     // Now and then one that is needed, so that the others lose their patience.

@@ -16,6 +16,7 @@
 
 pub mod check;
 mod course;
+mod deep;
 mod late;
 pub mod long;
 pub mod matching;

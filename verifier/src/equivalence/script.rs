@@ -109,11 +109,49 @@ pub fn script(
     dice: &mut Dice,
 ) -> Vec<Vec<Call>> {
     let (all, requests) = (requests, requests.some(dice));
-    let mut clients: Vec<Vec<(Asked, Call)>> = vec![Vec::new(); plan.clients];
-    let mut met: Vec<((String, Schema), Value)> = Vec::new();
+    let mut script = Script::new(plan.clients, 60);
     for number in 0..plan.requests {
-        let own = &mut clients[number % plan.clients];
-        let asked = match plan.first.get(number).copied().flatten() {
+        let kind = plan.first.get(number).copied().flatten();
+        let own = script.clients[number % plan.clients].first();
+        let before = own.and_then(|(_, call)| call.args.first().cloned());
+        script.ask(&requests, kind, layout, roles, dice, |args, dice| {
+            let (Some(bit), 1, Some(kind), Some(before)) = (plan.apart, number, kind, before) else { return };
+            let partition = |key: &Value| (key.route() >> bit) & 1;
+            let mut keys = (0..16).map(|_| all.one(kind, dice, 1).args.remove(0));
+            args[0] = keys.find(|key| partition(key) != partition(&before)).unwrap_or(before.clone());
+        });
+    }
+    script.calls()
+}
+
+/// Requests that clients take in turn, while more are added.
+#[derive(Clone)]
+pub(super) struct Script {
+    clients: Vec<Vec<(Asked, Call)>>,
+    /// Arguments so far, by name and shape.
+    met: Vec<((String, Schema), Value)>,
+    /// Of a hundred arguments that are like an earlier one, so many are the same.
+    same: usize,
+}
+
+impl Script {
+    pub fn new(clients: usize, same: usize) -> Script {
+        Script { clients: vec![Vec::new(); clients], met: Vec::new(), same }
+    }
+
+    /// Adds a request of a kind, or of any. `amend` has the last word on its arguments.
+    pub fn ask(
+        &mut self,
+        requests: &Requests,
+        kind: Option<usize>,
+        layout: &Layout,
+        roles: &[usize],
+        dice: &mut Dice,
+        amend: impl FnOnce(&mut [Value], &mut Dice),
+    ) {
+        let (number, clients) = (self.clients.iter().map(Vec::len).sum::<usize>(), self.clients.len());
+        let own = &mut self.clients[number % clients];
+        let asked = match kind {
             Some(request) => requests.one(request, dice, number as u32),
             None => requests.draw(dice, number as u32),
         };
@@ -128,9 +166,9 @@ pub fn script(
         }
         // What has the name and the shape of an earlier argument is mostly the same: requests about nothing in common say little.
         for (arg, column) in args.iter_mut().zip(&requests.all[asked.request].args) {
-            match met.iter().rev().find(|(known, _)| known == column) {
-                Some((_, value)) if dice.percent(60) => *arg = value.clone(),
-                _ => met.push((column.clone(), arg.clone())),
+            match self.met.iter().rev().find(|(known, _)| known == column) {
+                Some((_, value)) if dice.percent(self.same) => *arg = value.clone(),
+                _ => self.met.push((column.clone(), arg.clone())),
             }
         }
         if let Some(after) = &asked.after {
@@ -150,17 +188,14 @@ pub fn script(
                 }
             }
         }
-        if let Some(bit) = plan.apart
-            && number == 1
-            && let Some(before) = own.first().and_then(|(_, call)| call.args.first())
-        {
-            let partition = |key: &Value| (key.route() >> bit) & 1;
-            let mut keys = (0..16).map(|_| all.one(asked.request, dice, number as u32).args.remove(0));
-            args[0] = keys.find(|key| partition(key) != partition(before)).unwrap_or(before.clone());
-        }
+        amend(&mut args, dice);
         let at = dice.below(layout.roles[roles[asked.request]].instances.max(1) as usize) as u32;
         let call = Call { request: requests.all[asked.request].name.clone(), at, args };
         own.push((asked, call));
     }
-    clients.into_iter().map(|script| script.into_iter().map(|(_, call)| call).collect()).collect()
+
+    /// What each client asks.
+    pub fn calls(self) -> Vec<Vec<Call>> {
+        self.clients.into_iter().map(|script| script.into_iter().map(|(_, call)| call).collect()).collect()
+    }
 }

@@ -174,20 +174,20 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
                 fact.row[1..].iter().map(|v| plainly(&named(world, v, &mut ids))).collect();
             let request = format!("{}({})", world.system.protocol.relation(fact.rel).name, args.join(", "));
             out.push(Line::Else(match state.clients[client].op as usize == op {
-                true => format!("client {} asks {request}", client + 1),
-                false => format!("{request}, which client {} has given up, arrives", client + 1),
+                true => format!("client.{client} asks {request}"),
+                false => format!("{request}, which client.{client} has given up, arrives"),
             }));
         }
         for (number, (was, is)) in before.0.iter().zip(&after.0).enumerate() {
-            let client = world.offsets.partition_point(|first| *first <= number);
+            let client = world.offsets.partition_point(|first| *first <= number) - 1;
             if was.told.is_none() && is.told.is_some() {
                 out.push(Line::Told(
                     number,
-                    format!("client {client} is answered: {}", answer(&told(world, is, &mut ids))),
+                    format!("client.{client} is answered: {}", answer(&told(world, is, &mut ids))),
                 ));
             }
             if !was.unknown && is.unknown && was.told.is_none() {
-                out.push(Line::Else(format!("client {client} gives up: it does not know the outcome")));
+                out.push(Line::Else(format!("client.{client} gives up: it does not know the outcome")));
             }
         }
         match chosen {
@@ -213,8 +213,8 @@ fn told(world: &World, operation: &Operation, ids: &mut BTreeMap<Id, i128>) -> T
 impl World {
     /// An operation with its client.
     fn operation_name(&self, number: usize) -> String {
-        let client = self.offsets.partition_point(|first| *first <= number);
-        let call = &self.scope.clients[client - 1][number - self.offsets[client - 1]];
-        format!("`{}` of client {client}", call.request)
+        let client = self.offsets.partition_point(|first| *first <= number) - 1;
+        let call = &self.scope.clients[client][number - self.offsets[client]];
+        format!("`{}` of client.{client}", call.request)
     }
 }

@@ -163,3 +163,33 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
         assert!(wrong.sampled && wrong.to_string().contains(says), "{to}: {wrong}");
     }
 }
+
+/// Six requests in one order and about one key: no list that is drawn has them.
+#[test]
+fn lists_grow_while_they_lead_somewhere() {
+    use check::{Judgement, Wanted, of_sources};
+    let step = |n: u32| {
+        format!(
+            "request step{n}(k: u64) -> () at node;
+             at node {{ table done{n}(k: u64); done{n}(k) <= step{n}(_, k), done{}(k); reply step{n}(r) <~ step{n}(r, _); }}",
+            n - 1
+        )
+    };
+    let program = |answer: u32| {
+        let text = format!(
+            "protocol p; role node; request open(k: u64) -> () at node; request look(k: u64) -> (n: Option<u64>) at node; {}
+             at node {{ table done0(k: u64); done0(k) <= open(_, k); reply open(r) <~ open(r, _);
+             reply look(r, Some({answer})) <~ look(r, k), done4(k); reply look(r, None) <~ look(r, k), !done4(k); }}",
+            (1..=4).map(step).collect::<String>()
+        );
+        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+    };
+    let compared = |answer: u32| {
+        let wanted = Wanted { budget: 200_000, ..Wanted::default() };
+        of_sources(&program(7), &program(answer), &Default::default(), &wanted).expect("two programs")
+    };
+    let right = compared(7);
+    assert!(right.judgement() == Judgement::Matched && right.longest >= 6, "{right}");
+    let wrong = compared(8);
+    assert!(!wrong.sampled && wrong.to_string().contains("could only answer: Some(7)"), "{wrong}");
+}

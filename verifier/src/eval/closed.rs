@@ -110,7 +110,10 @@ impl Closed {
         let mut out = BTreeSet::new();
         for leaf in self.exprs.values() {
             leaf.tree.visit(&mut |tree| {
-                if let Tree::Symbol(name, ..) = tree {
+                // A part of a tuple is unknown only since the tuple is.
+                if let Tree::Symbol(name, ..) = tree
+                    && name.trim_start_matches('.').parse::<u32>().is_err()
+                {
                     out.insert(name.clone());
                 }
             });

@@ -99,33 +99,16 @@ impl Wanted {
         equal: bool,
         instances: impl Fn(usize) -> u32,
     ) -> Result<Scope, String> {
-        let requests = descriptor.requests();
-        let mut all = Vec::new();
-        for ask in &self.asks {
-            let (name, args) = ask.split_at(ask.find('(').unwrap_or(ask.len()));
-            let request = requests
-                .iter()
-                .find(|r| r.name == name)
-                .ok_or_else(|| format!("there is no request `{name}`"))?;
-            let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
-            let args = schema
-                .parse(args, descriptor.roles())
-                .map_err(|e| format!("the arguments of `{ask}` are no {schema}: {e}"))?;
-            all.push((request, if let Value::Tuple(args) = args { args.to_vec() } else { Vec::new() }));
-        }
+        let (requests, mut all) = (descriptor.requests(), asked(descriptor, &self.asks)?);
         if all.is_empty() {
             for (number, request) in requests.iter().cycle().take(self.requests).enumerate() {
                 let args =
                     request.args.iter().map(|(_, schema)| sample(schema, if equal { 0 } else { number }));
-                all.push((request, args.collect()));
+                all.push(Call { request: request.name.into(), at: 0, args: args.collect() });
             }
         }
-        let mut clients = vec![Vec::new(); self.clients.clamp(1, all.len().max(1))];
-        let places = clients.len();
-        for (number, (request, args)) in all.into_iter().enumerate() {
-            let at = number as u32 % instances(usize::from(request.role)).max(1);
-            clients[number % places].push(Call { request: request.name.into(), at, args });
-        }
+        let role = |name: &str| requests.iter().find(|r| r.name == name).map_or(0, |r| usize::from(r.role));
+        let clients = dealt(&all, self.clients, |request| instances(role(request)));
         Ok(Scope {
             clients,
             crashes: self.crashes,
@@ -162,7 +145,7 @@ impl Wanted {
             .map(String::from)
             .collect();
         let call = |call: &Call| {
-            let args: Vec<String> = call.args.iter().map(|arg| format!("{arg:?}")).collect();
+            let args: Vec<String> = call.args.iter().map(|arg| arg.named(descriptor.roles())).collect();
             format!("{}({})", call.request, args.join(", "))
         };
         let asks = |(i, calls): (usize, &Vec<Call>)| {
@@ -178,7 +161,7 @@ impl Wanted {
         };
         let report = search(&mut world, &options);
         let mut text = asked + &report.to_string();
-        for found in report.violations.iter().chain(&report.not_reached) {
+        for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
             text += &world.story(&found.moves);
         }
         let code = code(&report);
@@ -192,11 +175,41 @@ impl Wanted {
             "stopped_by": report.stopped.map(|b| b.to_string()),
             "violations": names(&report.violations),
             "not_reached": names(&report.not_reached),
+            "cut_short": names(&report.cut_short),
             "never_held": report.never_held,
             "crashes": report.kinds[2],
         });
         Ok(Told { text, json, code })
     }
+}
+
+/// Requests as they are written on the command line: `put("a", 1)`.
+///
+/// # Errors
+/// What is no request of the protocol.
+pub fn asked(descriptor: &dyn Protocol, texts: &[String]) -> Result<Vec<Call>, String> {
+    let (requests, roles) = (descriptor.requests(), descriptor.roles());
+    let call = |text: &String| {
+        let (name, args) = text.split_at(text.find('(').unwrap_or(text.len()));
+        let request = requests.iter().find(|r| r.name == name);
+        let request = request.ok_or_else(|| format!("there is no request `{name}`"))?;
+        let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
+        let wrong = |e| format!("the arguments of `{text}` are no {}: {e}", schema.named(roles));
+        let args = schema.parse(args, roles).map_err(wrong)?;
+        Ok(Call { request: name.into(), at: 0, args: args.columns().to_vec() })
+    };
+    texts.iter().map(call).collect()
+}
+
+/// Requests dealt out in turn to so many clients, and to the `instances` that take each of them.
+pub(crate) fn dealt(calls: &[Call], clients: usize, instances: impl Fn(&str) -> u32) -> Vec<Vec<Call>> {
+    let mut all = vec![Vec::new(); clients.clamp(1, calls.len().max(1))];
+    let places = all.len();
+    for (number, call) in calls.iter().enumerate() {
+        let at = number as u32 % instances(&call.request).max(1);
+        all[number % places].push(Call { at, ..call.clone() });
+    }
+    all
 }
 
 /// The exit code of a search.
@@ -205,6 +218,7 @@ pub fn code(report: &Report) -> u8 {
     match (wrong, report.stopped) {
         (true, _) => 1,
         (false, Some(_)) => 5,
+        (false, None) if !report.cut_short.is_empty() => 5,
         (false, None) if !report.never_held.is_empty() || report.is_empty() => 4,
         (false, None) => 0,
     }

@@ -14,6 +14,9 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     let mut sets = bottoms(&search.edges);
     // A node that must take what breaks a rule stops there, sooner or later: such a run has no end that could be compared.
     sets.retain(|set| !set.iter().any(|state| search.breaks.contains(state)));
+    // Those first that are ends also where timers fire freely.
+    let cut_short = |set: &Vec<u32>| set.iter().any(|state| search.spent.contains(state));
+    sets.sort_by_key(cut_short);
     let wanted = (1u64 << search.liveness.len()) - 1;
     let always = (0..search.liveness.len()).filter(|i| {
         let kind = search.properties.of(search.liveness[*i]).1;
@@ -29,7 +32,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         let holds = somewhere & !always | everywhere & always;
         let missing = wanted & !holds & !failed;
         for i in (0..search.liveness.len()).filter(|i| missing >> i & 1 == 1) {
-            fails.push((i, set[0]));
+            fails.push((i, set[0], set.iter().any(|state| search.spent.contains(state))));
         }
         failed |= missing;
         if search.world.scope.histories {
@@ -40,11 +43,18 @@ pub(super) fn conclude(search: &mut Search<'_>) {
             search.report.complete.insert(history);
         }
     }
-    for (i, state) in fails {
+    for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        let message = format!("`{name}` does not come about, however long this run goes on");
-        search.report.not_reached.push(Found { name, message, moves });
+        if cut_short {
+            let message = format!(
+                "INCOMPLETE: `{name}` has not come about in this run, in which a timer waits that `--firings` lets fire no more"
+            );
+            search.report.cut_short.push(Found { name, message, moves });
+        } else {
+            let message = format!("`{name}` does not come about, however long this run goes on");
+            search.report.not_reached.push(Found { name, message, moves });
+        }
     }
 }
 

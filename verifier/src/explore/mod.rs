@@ -141,6 +141,8 @@ pub struct Report {
     pub never_held: Vec<String>,
     /// `eventually` properties that some run never satisfies, with a way to where it cannot any more.
     pub not_reached: Vec<Found>,
+    /// Others that had not come about where a timer waited whose firings were used up: the scope does not tell.
+    pub cut_short: Vec<Found>,
     /// States in which one key's moves were followed alone.
     pub divided: usize,
     /// Hashes of states without a move, the same in every search. (With symmetry of one state for all that differ in names.)
@@ -171,6 +173,7 @@ impl Report {
             && self.violations.is_empty()
             && self.never_held.is_empty()
             && self.not_reached.is_empty()
+            && self.cut_short.is_empty()
     }
 }
 
@@ -190,9 +193,10 @@ impl fmt::Display for Report {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
             None if self.is_empty() => writeln!(f, "VACUOUS: no request is ever answered in this scope")?,
             None => writeln!(f, "finished: this is all there is in this scope")?,
+            Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,
         }
-        for found in self.violations.iter().chain(&self.not_reached) {
+        for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {
             writeln!(f, "{}\n  after {} moves", found.message, found.moves.len())?;
         }
         for name in &self.never_held {

@@ -37,6 +37,8 @@ pub(super) struct Search<'w> {
     pub edges: Vec<Vec<u32>>,
     /// States in which complete runs must do what breaks a rule.
     pub breaks: BTreeSet<u32>,
+    /// States in which a timer waits that may fire no more in this scope.
+    pub spent: BTreeSet<u32>,
     pub histories: Vec<u32>,
     began: Instant,
     /// Macro-steps that had been run before.
@@ -82,6 +84,7 @@ pub fn search(world: &mut World, options: &Options) -> Report {
         live: Vec::new(),
         edges: Vec::new(),
         breaks: BTreeSet::new(),
+        spent: BTreeSet::new(),
         histories: Vec::new(),
         began: Instant::now(),
         steps,
@@ -167,6 +170,9 @@ impl Search<'_> {
             let holds = |i: &usize| self.world.holds(state, &self.properties, self.liveness[*i]);
             let bits = (0..self.liveness.len()).filter(holds).fold(0, |bits, i| bits | 1 << i);
             self.live.push(bits);
+            if !self.liveness.is_empty() && self.world.holds_back(state) {
+                self.spent.insert(number);
+            }
         }
         let held: Vec<usize> =
             self.waiting.iter().copied().filter(|i| self.world.holds(state, &self.properties, *i)).collect();

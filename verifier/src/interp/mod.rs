@@ -73,7 +73,12 @@ pub struct Interp {
     /// Rules that are waited for until they give something, and those that did so in the last tick.
     watched: BTreeSet<RuleId>,
     fired: Vec<RuleId>,
+    /// If they are noted: of the last tick's rows, and of those that it scheduled.
+    origins: Option<[Origins; 2]>,
 }
+
+/// Rows, each with a rule that gave it.
+pub type Origins = BTreeSet<(RuleId, crate::engine::Row)>;
 
 /// Durable machines at some moment.
 #[derive(Clone, Default)]
@@ -147,6 +152,7 @@ impl Interp {
             counts: None,
             watched: BTreeSet::new(),
             fired: Vec::new(),
+            origins: None,
         };
         interp.begin(Facts::new());
         interp
@@ -187,6 +193,17 @@ impl Interp {
     pub fn counts(&self) -> &BTreeMap<RuleId, u64> {
         static NONE: BTreeMap<RuleId, u64> = BTreeMap::new();
         self.counts.as_ref().unwrap_or(&NONE)
+    }
+
+    /// Notes from now on which rule gives which row.
+    pub fn note_origins(&mut self) {
+        self.origins = Some(Default::default());
+    }
+
+    /// What gave the rows of the last tick: `<=` in it, and `<+` in the one before.
+    pub fn origins(&self) -> &Origins {
+        static NONE: Origins = Origins::new();
+        self.origins.as_ref().map_or(&NONE, |[now, _]| now)
     }
 
     /// Waits for rules to give something.
@@ -266,6 +283,19 @@ impl Engine for Interp {
 
         if self.counts.is_some() {
             self.counts = Some(program.row_counts(&world, moment, |_| true));
+        }
+        if let Some([now, next]) = &mut self.origins {
+            *now = std::mem::take(next);
+            for (id, rule) in program.protocol.rules_of(program.role) {
+                let (args, into) = match &rule.head {
+                    Head::Now { args, .. } => (args, &mut *now),
+                    Head::Next { args, .. } => (args, &mut *next),
+                    _ => continue,
+                };
+                let exprs: Vec<_> = args.iter().map(Some).collect();
+                let rows = head::rows(program.head_rows(rule, &exprs, &world, moment));
+                into.extend(rows.map(|(row, _)| (id, row)));
+            }
         }
         self.fired.clear();
         if !self.watched.is_empty() {

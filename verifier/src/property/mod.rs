@@ -227,15 +227,7 @@ impl Properties {
 
     /// A value with the names of roles.
     fn show(&self, value: &Value) -> String {
-        match value {
-            Value::Addr(role, instance) => {
-                format!("{}.{instance}", self.protocol.role(RoleId(u32::from(*role))).name)
-            }
-            Value::Tuple(items) => {
-                format!("({})", items.iter().map(|v| self.show(v)).collect::<Vec<_>>().join(", "))
-            }
-            other => format!("{other:?}"),
-        }
+        value.named(&self.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
 
     fn show_seat(&self, seat: Seat) -> String {

@@ -273,8 +273,9 @@ impl fmt::Display for Report {
         let [ok, fail, unknown] = self.requests;
         writeln!(
             f,
-            "{} runs passed: {} messages, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
+            "{} runs passed{}: {} messages, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
             self.passed,
+            if self.failure.is_some() { " before one failed" } else { "" },
             self.messages,
             self.ticks,
             self.compared,

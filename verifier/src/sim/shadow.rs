@@ -5,7 +5,7 @@ use super::tester::Thunks;
 use crate::campaign::run::difference;
 use crate::compiled::RoleShapes;
 use crate::engine::{Engine as _, Facts, Input, Row};
-use crate::interp::{Interp, Machines};
+use crate::interp::{Interp, Machines, Origins};
 use crate::sim::check::items;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, Ids, Layout, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs};
@@ -73,6 +73,16 @@ impl Shadow {
         let roles = (0..layout.roles.len() as u16).map(|role| RoleShapes::new(ir, protocol, role)).collect();
         let (keyed, fired) = (BTreeMap::new(), BTreeSet::new());
         Shadow { protocol, ir: ir.clone(), layout, roles, nodes, keyed, ticks: 0, fired }
+    }
+
+    /// The same, which notes what gave each row.
+    pub fn with_origins(mut self) -> Shadow {
+        self.nodes.iter_mut().for_each(|half| half.interp.note_origins());
+        self
+    }
+
+    pub fn origins(&self, node: u32) -> &Origins {
+        self.nodes[node as usize].interp.origins()
     }
 
     pub fn start(&mut self, node: u32, incarnation: u64) {

@@ -9,6 +9,7 @@ use super::host::answer;
 use super::plan::Plan;
 use super::shapes::{Shapes, single};
 use super::world::World;
+use crate::interp::Origins;
 use crate::trace::{
     Answer, Derived, Fact, LogRecord, NodeName, Peer, Reply, RuleRef, Step, TickStep, Trace, What,
 };
@@ -88,7 +89,7 @@ impl Teller {
             columns.insert((r.role, r.name.to_string()), all);
         }
         let told = nodes.iter().map(|_| Told::default()).collect();
-        let about = vec![format!("seed {}", plan.seed)];
+        let about = vec![format!("delays drawn from {}", plan.seed)];
         let trace = Trace {
             protocol: protocol.name().to_string(),
             about,
@@ -140,8 +141,8 @@ impl Teller {
         self.step(What::Deliver { message: number });
     }
 
-    /// The rules that may have derived a relation's facts.
-    fn rules(&self, role: u16, name: &str) -> Vec<RuleRef> {
+    /// The rules that gave a row; without an interpreter beside the node, all that may have.
+    fn rules(&self, role: u16, name: &str, row: &Value, gave: Option<&Origins>) -> Vec<RuleRef> {
         let ir = &self.ir;
         let own = |r: &ir::Relation| r.name == name && r.role.is_some_and(|r| r.0 == u32::from(role));
         let Some(rel) = ir.relations.iter().position(own) else { return Vec::new() };
@@ -149,7 +150,9 @@ impl Teller {
             ir::Head::Now { rel: head, .. } | ir::Head::Next { rel: head, .. } => head.index() == rel,
             _ => false,
         };
-        let writers = ir.rules.iter().enumerate().filter(|(_, rule)| writes(rule));
+        let gave =
+            |i: usize| gave.is_none_or(|all| all.contains(&(ir::RuleId(i as u32), row_of(row).to_vec())));
+        let writers = ir.rules.iter().enumerate().filter(|(i, rule)| writes(rule) && gave(*i));
         writers.map(|(i, rule)| self.rule(i, rule)).collect()
     }
 
@@ -183,14 +186,7 @@ fn show(schema: Option<&Schema>, value: &Value, roles: &[&str]) -> String {
     match (schema, value) {
         (_, Value::Id(_) | Value::Req(_)) => format!("{value:?}"),
         (Some(schema), _) => schema.print(value, roles),
-        (None, Value::Addr(role, instance)) => {
-            format!("{}.{instance}", roles.get(usize::from(*role)).copied().unwrap_or("?"))
-        }
-        (None, Value::Tuple(items)) => {
-            let items: Vec<String> = items.iter().map(|v| show(None, v, roles)).collect();
-            format!("({})", items.join(", "))
-        }
-        (None, other) => format!("{other:?}"),
+        (None, other) => other.named(roles),
     }
 }
 
@@ -224,25 +220,24 @@ impl World<'_> {
     }
 
     pub(super) fn tell_start(&mut self, node: u32, incarnation: u64) {
-        let durable: Vec<(&'static str, Vec<Value>)> = match (&self.teller, &self.homes[node as usize].life) {
-            (Some(_), Some(life)) if incarnation > 1 => {
-                let role = self.plan.layout.seat(NodeIndex(node)).map_or(0, |seat| seat.role);
-                let tables = self.protocol.tables().into_iter().filter(|t| t.durable && t.role == role);
-                tables.filter_map(|t| Some((t.name, life.node().rows(t.name)?))).collect()
-            }
-            _ => Vec::new(),
-        };
+        let (Some(_), Some(life)) = (&self.teller, &self.homes[node as usize].life) else { return };
         let role = self.plan.layout.seat(NodeIndex(node)).map_or(0, |seat| seat.role);
+        let tables: Vec<_> = self.protocol.tables().into_iter().filter(|t| t.role == role).collect();
+        // What a node begins with is not new in its first tick.
+        let mut last: BTreeMap<&'static str, Vec<Value>> =
+            tables.iter().filter_map(|t| Some((t.name, life.node().rows(t.name)?))).collect();
+        last.values_mut().for_each(|rows| rows.sort());
         let Some((teller, shapes)) = self.teller() else { return };
-        teller.nodes[node as usize] = Told { incarnation, ..Told::default() };
         if incarnation > 1 {
             let mut facts = Vec::new();
-            for (name, rows) in &durable {
+            for name in tables.iter().filter(|t| t.durable).map(|t| t.name) {
                 let columns = teller.columns.get(&(role, name.to_string()));
-                facts.extend(rows.iter().map(|row| fact(name, columns, row_of(row), shapes.roles())));
+                let rows = last.get(name).into_iter().flatten();
+                facts.extend(rows.map(|row| fact(name, columns, row_of(row), shapes.roles())));
             }
             teller.step(What::Restart { node: node as usize, incarnation, durable: facts });
         }
+        teller.nodes[node as usize] = Told { incarnation, last, ..Told::default() };
     }
 
     pub(super) fn tell_crash(&mut self, node: u32, incarnation: u64, held: usize) {
@@ -267,6 +262,7 @@ impl World<'_> {
         }
         let seat = self.plan.layout.seat(NodeIndex(node)).expect("a node of the layout");
         let facts = compiled.facts();
+        let gave = self.shadow.as_ref().map(|shadow| shadow.origins(node).clone());
         let mut sent = Vec::new();
         for to in &out.dirty {
             let mut start = 0;
@@ -330,12 +326,11 @@ impl World<'_> {
             let before = last.get(name).unwrap_or(&none);
             let state = states.contains(name);
             let columns = teller.columns.get(&(seat.role, name.to_string()));
-            let rules = if arrived.contains(*name) { Vec::new() } else { teller.rules(seat.role, name) };
             for row in rows {
                 let fresh = !state || before.binary_search(row).is_err();
                 if fresh && !arrived.contains(*name) {
                     let fact = fact(name, columns, row_of(row), roles);
-                    derived.push(Derived { fact, rules: rules.clone() });
+                    derived.push(Derived { fact, rules: teller.rules(seat.role, name, row, gave.as_ref()) });
                 }
             }
         }

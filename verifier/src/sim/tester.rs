@@ -210,7 +210,9 @@ impl Tester {
     /// Runs a plan and tells what happens, step by step. Properties are looked at after every macro-step.
     pub fn replay(&self, plan: &Plan) -> (Outcome, Trace) {
         let teller = Teller::new(self.protocol, &self.ir, plan);
-        let (outcome, trace) = self.go(plan, None, Some(teller), 1, u64::MAX);
+        // The interpreter knows which rule gave a row. It does not go back with a node that speculates.
+        let shadow = || Box::new(Shadow::new(self.protocol, &self.ir, plan, &BTreeSet::new()).with_origins());
+        let (outcome, trace) = self.go(plan, (!plan.vary.speculates).then(shadow), Some(teller), 1, u64::MAX);
         (outcome, trace.unwrap_or_default())
     }
 

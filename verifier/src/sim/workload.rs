@@ -50,8 +50,9 @@ impl Workload {
         for request in &self.requests {
             let Some(place) = request.args.iter().position(|(arg, _)| *arg == name) else { continue };
             let schema = &request.args[place].1;
-            let value =
-                schema.parse(text, protocol.roles()).map_err(|e| format!("`{text}` is no {schema}: {e}"))?;
+            let value = schema
+                .parse(text, protocol.roles())
+                .map_err(|e| format!("`{text}` is no {}: {e}", schema.named(protocol.roles())))?;
             self.given.entry((request.tag, place)).or_default().push(value);
             found = Ok(());
         }

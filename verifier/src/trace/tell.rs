@@ -143,7 +143,8 @@ impl<'a> Teller<'a> {
                     .iter()
                     .map(|c| format!("{}{}", if c.added { "+" } else { "-" }, c.fact))
                     .collect();
-                self.line(time_us, node(n), &format!("log record {record}: {}", changes.join(", ")));
+                let colon = if changes.is_empty() { "" } else { ": " };
+                self.line(time_us, node(n), &format!("log record {record}{colon}{}", changes.join(", ")));
             }
             What::Rests { node: n, record, on } => {
                 let name =

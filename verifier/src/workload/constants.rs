@@ -4,6 +4,7 @@ use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk;
 use anabranch_dsl::ir::{Constant, Literal, NestedPattern, Pattern, Protocol, RelationKind};
+use anabranch_dsl::syntax::cursor::is_member;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -107,7 +108,7 @@ impl Constants {
             match token {
                 TokenTree::Group(group) => self.tokens(group.stream()),
                 // The `0` of `pair.0` is no number.
-                TokenTree::Literal(_) if i > 0 && is(i - 1, '.') && !(i > 1 && is(i - 2, '.')) => {}
+                TokenTree::Literal(_) if is_member(&all, i) => {}
                 TokenTree::Literal(literal) => match syn::Lit::new(literal.clone()) {
                     syn::Lit::Int(n) => {
                         if let Ok(n) = n.base10_parse::<i128>() {

@@ -424,6 +424,12 @@ impl World {
         Some((place, *anew.unwrap_or(most)))
     }
 
+    /// Whether a row of a timer waits that the scope lets fire no more.
+    pub(crate) fn holds_back(&self, state: &State) -> bool {
+        let mut waiting = state.locals.iter().flat_map(|local| &self.locals.key(*local).waiting);
+        waiting.any(|row| !self.spend(&mut state.spent.clone(), state.crashes, &[*row]))
+    }
+
     /// Counts rows of limited timers that fire; false if they are too many.
     fn spend(&self, spent: &mut [u32], crashes: u32, fired: &[u32]) -> bool {
         fired.iter().filter_map(|f| self.limited(*f, crashes > 0)).all(|(place, most)| {

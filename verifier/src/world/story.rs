@@ -3,23 +3,13 @@
 use super::{Move, World};
 use crate::engine::Row;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{RelId, RoleId};
+use anabranch_dsl::ir::{Call, RelId};
 use std::fmt::Write;
 
 impl World {
     /// A value with the names of roles.
     pub fn show(&self, value: &Value) -> String {
-        let all = |items: &[Value]| items.iter().map(|v| self.show(v)).collect::<Vec<_>>().join(", ");
-        match value {
-            Value::Addr(role, instance) => {
-                let role = &self.system.protocol.role(RoleId(u32::from(*role))).name;
-                format!("{role}.{instance}")
-            }
-            Value::Tuple(items) => format!("({})", all(items)),
-            Value::List(items) => format!("[{}]", all(items)),
-            Value::Option(Some(item)) => format!("Some({})", self.show(item)),
-            other => format!("{other:?}"),
-        }
+        value.named(&self.system.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
 
     pub(crate) fn show_row(&self, rel: RelId, row: &Row) -> String {
@@ -80,8 +70,12 @@ impl World {
                     for flight in &tick.sent {
                         let message = *self.messages.get(flight.message);
                         let (fact, to) = (self.show_fact(message.fact), self.system.node_name(message.to));
-                        let again = if flight.risk { " again" } else { "" };
-                        let _ = writeln!(out, "       sends {fact} to {to}{again}");
+                        let _ = match self.system.protocol.relation(self.facts.get(message.fact).rel).call {
+                            Some(Call::Gone) => continue,
+                            Some(_) => writeln!(out, "       calls, and will hear {fact}"),
+                            None if flight.risk => writeln!(out, "       sends {fact} to {to} again"),
+                            None => writeln!(out, "       sends {fact} to {to}"),
+                        };
                     }
                     for (client, op, answer) in &tick.answered {
                         let given = self.answers.get(*answer);
@@ -91,7 +85,7 @@ impl World {
                         let _ = writeln!(
                             out,
                             "       {verb} #{number} of client.{client}: {}",
-                            values.join(", ")
+                            if values.is_empty() { "done".into() } else { values.join(", ") }
                         );
                     }
                     for (client, _, to) in &tick.redirected {

@@ -1,22 +1,25 @@
 //! One use of a module: its text with arguments in place of parameters, in which every name means what it meant before.
 //!
-//! Three things could go wrong, and each has its remedy:
+//! Four things could go wrong, and each has its remedy:
 //! - What the module declares could meet a declaration of the protocol, or of another use: it gets the name of the use in
 //!   front.
 //! - A variable of the module could meet a name that an argument brings along, or, in a module of the library, a role or
 //!   parameter that its author did not know: the variable gets a number.
 //! - A column that is given could meet a variable of the module: then the column gets a number.
+//! - A closure, block or `match` in a module of the protocol could bind a param's name around a value that speaks of the
+//!   param. The module may mean the param elsewhere, so no name can change: that is an error.
 
 use super::declared::{Bound, Column, Kind, Module, WORDS, named};
 use super::group;
 use crate::diag::Diagnostic;
 use crate::fresh::numbered;
-use crate::resolve::vars::{captured, is_constant};
+use crate::resolve::vars::{captured, free, is_constant};
 use crate::syntax::cursor::{Raw, flatten, is_member, is_pair, is_punct, is_word};
 use crate::syntax::rules::{docs_of, find_op};
 use crate::syntax::statements::statements;
 use proc_macro2::{Delimiter, Group, Ident, Punct, Spacing, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
+use syn::parse::{ParseStream, Parser};
 
 /// What stands for which name of a module.
 #[derive(Default)]
@@ -91,8 +94,22 @@ impl Filling {
             variables(&statement, part(&statement), &mut here);
         }
         here.retain(|name| !filling.params.contains_key(name) && !filling.own.contains_key(name));
-        filling.distinct(module, globals, here);
-        Some(filling)
+        filling.distinct(module, globals, here.clone());
+        for (param, bound) in &filling.params {
+            let Bound::Tokens(tokens) = bound else { continue };
+            let mut shared = BTreeSet::new();
+            variables(tokens, Part::Rule, &mut shared);
+            shared.retain(|name| here.contains(name) && !filling.variables.contains_key(name));
+            for name in &shared {
+                errors.extend(hidden_at(&module.body, param, name).map(|place| {
+                    let text = format!("what is given for `{param}` speaks of `{name}`, which means something else in the module");
+                    Diagnostic::error("module", tokens[0].span(), text)
+                        .label(place.span(), format!("`{name}` is bound around this"))
+                        .help("give the module's variable another name")
+                }));
+            }
+        }
+        (errors.len() == before).then_some(filling)
     }
 
     /// Gives columns and variables names that differ. `here` are the module's variables.
@@ -276,6 +293,24 @@ impl Filling {
             }
         }
     }
+}
+
+/// Where a parameter stands within an expression that binds a name.
+fn hidden_at(tokens: &[TokenTree], param: &str, name: &str) -> Option<Ident> {
+    let leading = |input: ParseStream<'_>| {
+        let expr: syn::Expr = input.parse()?;
+        input.parse::<proc_macro2::TokenStream>().map(|_| expr)
+    };
+    // Rules are not parsed yet, so an expression may begin anywhere.
+    (0..tokens.len()).find_map(|at| {
+        let expr = leading.parse2(tokens[at..].iter().cloned().collect());
+        let mut names = expr.iter().flat_map(free);
+        let here = names.find(|found| found.ident == param && found.around.contains(name));
+        here.map(|found| found.ident).or_else(|| match &tokens[at] {
+            TokenTree::Group(g) => hidden_at(&flatten(g.stream()), param, name),
+            _ => None,
+        })
+    })
 }
 
 /// The name of what a use hides.

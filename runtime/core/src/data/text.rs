@@ -150,6 +150,17 @@ impl Schema {
 /// As Rust would write the type.
 impl fmt::Display for Schema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_type(f, &[])
+    }
+}
+
+impl Schema {
+    /// As the program writes the type, with the names of its roles.
+    pub fn named(&self, roles: &[&str]) -> String {
+        fmt::from_fn(|f| self.write_type(f, roles)).to_string()
+    }
+
+    fn write_type(&self, f: &mut fmt::Formatter<'_>, roles: &[&str]) -> fmt::Result {
         match self {
             Schema::Unit => f.write_str("()"),
             Schema::Bool => f.write_str("bool"),
@@ -157,18 +168,21 @@ impl fmt::Display for Schema {
             Schema::Duration => f.write_str("Duration"),
             Schema::Str => f.write_str("String"),
             Schema::Bytes => f.write_str("Bytes"),
-            Schema::Addr(role) => write!(f, "an address of role {role}"),
+            Schema::Addr(role) => match roles.get(usize::from(*role)) {
+                Some(name) => f.write_str(name),
+                None => write!(f, "an address of role {role}"),
+            },
             Schema::Id => f.write_str("Id"),
             Schema::Req => f.write_str("Req"),
             Schema::Tuple(items) => {
                 f.write_char('(')?;
                 for (i, item) in items.iter().enumerate() {
-                    write!(f, "{}{item}", if i > 0 { ", " } else { "" })?;
+                    write!(f, "{}{}", if i > 0 { ", " } else { "" }, item.named(roles))?;
                 }
                 f.write_str(if items.len() == 1 { ",)" } else { ")" })
             }
-            Schema::Option(item) => write!(f, "Option<{item}>"),
-            Schema::List(item) => write!(f, "Vec<{item}>"),
+            Schema::Option(item) => write!(f, "Option<{}>", item.named(roles)),
+            Schema::List(item) => write!(f, "Vec<{}>", item.named(roles)),
             Schema::Struct(name, _) | Schema::Enum(name, _) => f.write_str(name),
         }
     }

@@ -309,6 +309,13 @@ impl<S: Sock> Client<S> {
         self.preferred = instances;
     }
 
+    /// Has the next request that may go to any instance go to this one, if that can be reached.
+    pub fn turn_to(&mut self, instance: u32) {
+        self.turn = instance.wrapping_sub(1);
+        let sizes = self.layout.roles.iter().map(|role| role.instances.max(1));
+        self.preferred = sizes.map(|size| instance % size).collect();
+    }
+
     /// Lets nodes be of other versions, by fingerprint, as far as they know the requests of this one.
     pub fn get_on_with(&mut self, versions: &[u64]) {
         self.version.compatible = versions.to_vec();
