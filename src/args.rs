@@ -520,9 +520,9 @@ pub struct Call {
     /// Its arguments, written as in Rust: 42, "text", Some(3), (1, true), b"\x00"
     #[arg(value_name = "ARGS", allow_negative_numbers = true)]
     pub args: Vec<String>,
-    /// The instance that is asked first, unless a key chooses it (`by`). If it cannot be reached, the next one is
-    #[arg(long, value_name = "INSTANCE", default_value_t = 0)]
-    pub at: u32,
+    /// The instance that is asked, 0 if absent; the next one if it cannot be reached. Not for requests `by` a key
+    #[arg(long, value_name = "INSTANCE")]
+    pub at: Option<u32>,
     /// Have the request traced, and say how its trace begins
     #[arg(long)]
     pub trace: bool,
@@ -890,8 +890,8 @@ pub struct Verify {
     /// at about so many in all; three million if absent, which takes less than a minute
     #[arg(long, value_name = "N")]
     pub max_states: Option<usize>,
-    /// Where to save what fails
-    #[arg(long, value_name = "DIR", default_value = "counterexamples")]
+    /// Where to save a run that fails. What a search or a comparison finds is printed
+    #[arg(long, value_name = "DIR", default_value = "counterexamples", conflicts_with_all = ["exhaustive", "against"])]
     pub out: PathBuf,
     /// Print the report as one JSON document
     #[arg(long)]

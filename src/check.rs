@@ -94,8 +94,10 @@ pub(crate) struct Report {
 /// Checks all protocols of a file's text.
 pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
     let mut outcomes = source::protocols(file, text);
-    // Some mistakes show only when code is generated.
     for outcome in &mut outcomes {
+        // Warnings are for the protocol that a person has written.
+        outcome.diagnostics.retain(|d| d.severity == Severity::Error || !crate::rewrite::has_written(text));
+        // Some mistakes show only when code is generated.
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
     }

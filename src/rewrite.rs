@@ -34,7 +34,8 @@ pub fn run(args: &Rewrite) -> Result {
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let base = source::one(&args.file, &text, wanted)?;
     let mut plan = plan.unwrap_or_else(|| plan::auto::choose(&base));
-    if let Some(deployment) = deployment_of(&args.file, &base) {
+    let deployment = deployment_of(&args.file, &base);
+    if let Some(deployment) = &deployment {
         for role in base.roles.iter().filter(|role| role.part_of.is_none()) {
             let deployed =
                 || deployment.get("roles")?.get(&role.name)?.get("instances")?.as_integer()?.try_into().ok();
@@ -84,7 +85,14 @@ pub fn run(args: &Rewrite) -> Result {
     }
     let checked = check(args, &text, &base, &derivation)?;
     if let Some(out) = &args.out {
-        write(out, &derivation, &plan, &checked, args.steps)?;
+        let params = deployment.and_then(|mut file| file.remove("params")?.try_into().ok());
+        write(out, &derivation, &plan, params, &checked, args.steps)?;
+    }
+    if chosen {
+        let (base, scaled) = (&base.name, &derivation.protocol.name);
+        println!(
+            "\nThe rules do not say which role is busy, nor how many keys are in use at once. `bench {base} {scaled}` shows whether this plan gains anything."
+        );
     }
     Ok(Exit::Ok)
 }
@@ -162,8 +170,10 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
     Err(CommandError { exit, message })
 }
 
-/// In the first line of each file that is written.
-const WRITTEN: &str = "Written by `anabranch rewrite`";
+/// Whether a file is one of this command, as its first line says.
+pub(crate) fn has_written(text: &str) -> bool {
+    text.lines().take(1).any(|line| line.contains("Written by `anabranch rewrite`"))
+}
 
 const UNCHECKED: &str = "`--check long` looks further; `--check none` writes it as it is";
 
@@ -171,6 +181,7 @@ fn write(
     out: &Path,
     derivation: &Derivation,
     plan: &Plan,
+    params: Option<toml::Table>,
     checked: &str,
     steps: bool,
 ) -> std::result::Result<(), CommandError> {
@@ -184,10 +195,7 @@ fn write(
     let name = &derivation.protocol.name;
     let (rules, deployment) = (out.join(format!("{name}.rs")), out.join(format!("{name}.toml")));
     // The program itself may stand there, or the plan.
-    let foreign = |path: &&PathBuf| {
-        std::fs::read_to_string(path)
-            .is_ok_and(|text| !text.lines().take(1).any(|line| line.contains(WRITTEN)))
-    };
+    let foreign = |path: &&PathBuf| std::fs::read_to_string(path).is_ok_and(|text| !has_written(&text));
     if let Some(path) = [&rules, &deployment].into_iter().find(foreign) {
         return Err(CommandError::usage(format!(
             "{} is there already, and not by this command: nothing is written\n  help: `--out` another folder, or give the plan another `name`",
@@ -195,7 +203,8 @@ fn write(
         )));
     }
     put(&rules, &plan::emit::rust(derivation, Some(checked)))?;
-    put(&deployment, &plan::emit::deployment(derivation, plan))?;
+    let params = params.map_or(String::new(), |params| format!("\n[params]\n{params}"));
+    put(&deployment, &(plan::emit::deployment(derivation, plan) + &params))?;
     println!(
         "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`",
         rules.display()

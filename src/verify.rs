@@ -7,9 +7,10 @@ use crate::exit::{CommandError, Exit, Result};
 use anabranch::core::node::{Layout, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch_dsl::ir::{Head, RoleId};
+use anabranch_dsl::ir::RoleId;
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
+use anabranch_verifier::equivalence::scopes::counted;
 use anabranch_verifier::explore::command::{Wanted, asked};
 use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
@@ -81,7 +82,12 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         ..Options::default()
     };
     if !args.json {
-        eprintln!("{}: {}, faults {}", protocol.name(), sizes(protocol, &layout), options.shape.faults);
+        eprintln!(
+            "{}: {}, faults {}",
+            protocol.name(),
+            counted(protocol.roles().iter().copied(), &layout),
+            options.shape.faults
+        );
         if args.deployment.is_none() && args.nodes.is_empty() {
             eprintln!("other numbers of nodes: --nodes ROLE=N, or --deployment FILE");
         }
@@ -179,17 +185,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
 fn usual_layout(protocol: &dyn Protocol) -> Layout {
     let requests = protocol.requests();
     let ir = anabranch_dsl::parse_str(protocol.text()).protocol;
-    let together = |role: RoleId| {
-        ir.iter().flat_map(|ir| ir.rules.iter().map(move |rule| (ir, rule))).any(|(ir, rule)| {
-            match &rule.head {
-                Head::Send { rel, to, .. } => {
-                    let there = ir.relation(*rel).role.map(|r| ir.family(r));
-                    ir.family(rule.role) == role && there == Some(role) && to.tokens.0.to_string() != "me"
-                }
-                _ => false,
-            }
-        })
-    };
+    let together = |role: RoleId| ir.as_ref().is_some_and(|ir| ir.has_peers(role));
     let size = |role: usize| {
         let mut taken = requests.iter().filter(|r| usize::from(r.role) == role).peekable();
         let alone = taken.peek().is_some() && !together(RoleId(role as u32)) && taken.all(|r| r.by.is_none());
@@ -311,17 +307,6 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         Judgement::Different => Exit::Violation,
         Judgement::Vacuous => Exit::Vacuous,
     })
-}
-
-fn sizes(protocol: &dyn Protocol, layout: &Layout) -> String {
-    let roles = protocol.roles().iter().zip(&layout.roles);
-    let all: Vec<String> = roles
-        .map(|(name, size)| match size.partitions {
-            1 => format!("{} {name}", size.instances),
-            n => format!("{} {name} in {n} partitions", size.instances),
-        })
-        .collect();
-    all.join(", ")
 }
 
 fn bar(args: &Verify) -> ProgressBar {

@@ -1,6 +1,6 @@
 //! How many instances of a role `require` permits, for tools that choose.
 
-use crate::ir::{Constant, Expr, Protocol};
+use crate::ir::{Constant, Expr, Head, Protocol, RoleId};
 use syn::{BinOp, Expr as E, Lit};
 
 impl Protocol {
@@ -10,6 +10,22 @@ impl Protocol {
         numbers
             .find(|n| self.requires.iter().all(|require| permits(self, require, role, *n)))
             .unwrap_or(wanted)
+    }
+
+    /// The least number of instances above one that is permitted, if there is any.
+    pub fn several_instances(&self, role: &str) -> u32 {
+        (2..=16).find(|n| self.permitted_instances(role, *n) == *n).unwrap_or(1)
+    }
+
+    /// Whether the instances of a role send to each other, so that one alone does not show what the rules do.
+    pub fn has_peers(&self, role: RoleId) -> bool {
+        let own = |other: RoleId| self.family(other) == self.family(role);
+        self.rules.iter().any(|rule| match &rule.head {
+            Head::Send { rel, to, .. } => {
+                own(rule.role) && self.relation(*rel).role.is_some_and(own) && to.tokens.0.to_string() != "me"
+            }
+            _ => false,
+        })
     }
 }
 

@@ -230,27 +230,34 @@ fn key_ways(p: &Protocol, role: RoleId, candidate: cohash::Candidate) -> Vec<Way
     if whole.verdict.is_ok() {
         return vec![whole];
     }
-    let sequencer = sequencer(p, name);
     let mut ways = vec![whole];
     let mut refused: Vec<Item> = Vec::new();
-    for key in keys {
-        let rewrite = Rewrite::Partial { role: name.clone(), key: key.clone(), sequencer: sequencer.clone() };
-        let title = format!("{}, with a sequencer", of(&key));
-        let (verdict, gain) = match carry_out(p, &rewrite) {
-            Ok(done) => {
-                let rules = all.saturating_sub(led(p, &done.justification));
-                (Ok(done.justification), Some(Gain::Keys { rules, of: all }))
-            }
-            // One refusal of a kind is enough, and that a sequencer would not help says nothing new.
-            Err(refusal) if refused.contains(&refusal.item) || refusal.item.name == "needless" => continue,
-            Err(refusal) => {
-                refused.push(refusal.item);
-                (Err(refusal), None)
-            }
-        };
-        ways.push(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain });
+    for way in keys.iter().map(|key| sequenced(p, role, key)).filter(|way| !is_needless(way)) {
+        // One refusal of a kind is enough.
+        match &way.verdict {
+            Err(refusal) if refused.contains(&refusal.item) => continue,
+            Err(refusal) => refused.push(refusal.item),
+            Ok(_) => {}
+        }
+        ways.push(way);
     }
     ways
+}
+
+/// A key with a sequencer.
+fn sequenced(p: &Protocol, role: RoleId, key: &str) -> Way {
+    let (name, all) = (&p.role(role).name, rules(p, role));
+    let rewrite = Rewrite::Partial { role: name.clone(), key: key.into(), sequencer: sequencer(p, name) };
+    let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+    let gain =
+        verdict.as_ref().ok().map(|done| Gain::Keys { rules: all.saturating_sub(led(p, done)), of: all });
+    let title = format!("partition {name} by {key}, with a sequencer");
+    Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
+}
+
+/// That a sequencer would not help says nothing new.
+fn is_needless(way: &Way) -> bool {
+    way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
 }
 
 /// How many rules a sequencer runs: its own, and those that send what partitions have a part in.
@@ -315,7 +322,8 @@ impl Obstacle {
         } else {
             // Different rules of one head have the same name here.
             let mut seen = BTreeSet::new();
-            let splits: Vec<&String> = self.splits.iter().filter(|heads| seen.insert(*heads)).collect();
+            let is_other = |heads: &&'_ String| seen.insert(heads.split(" and ").next().map(String::from));
+            let splits: Vec<&String> = self.splits.iter().filter(is_other).collect();
             out.extend(splits.iter().take(named).map(|heads| format!("splitting off just {heads}")));
             out.extend((splits.len() > named).then(|| format!("{} other splits", splits.len() - named)));
         }
@@ -325,13 +333,18 @@ impl Obstacle {
 
 /// Looks at a role from all sides.
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
-    let ways = ways(p, role);
+    let mut ways = ways(p, role);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let partitioned = p.role(role).partitioned;
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
         let near = cohash::near(p, role);
         (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal).whole = true);
+        // The key that the obstacles are about may be one whose turn with a sequencer has not come.
+        let sequenced = tried.as_ref().map(|key| sequenced(p, role, key));
+        ways.extend(
+            sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
+        );
     }
     let splits = |way: &Way, cut: &Cut| {
         way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))

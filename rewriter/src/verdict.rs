@@ -59,7 +59,7 @@ pub enum Assumption {
     /// Properties were verified at the base: the result lacks them.
     Unchecked {
         /// What they read, and cannot be partitioned.
-        ghost: String,
+        state: String,
         /// Their names.
         properties: Vec<String>,
     },
@@ -94,9 +94,9 @@ pub enum Assumption {
 impl fmt::Display for Assumption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Assumption::Unchecked { ghost, properties } => write!(
+            Assumption::Unchecked { state, properties } => write!(
                 f,
-                "the base was verified: the ghost `{ghost}` spans keys, and is left out with its properties ({})",
+                "the base was verified: `{state}` spans keys, so the properties over it are left out ({})",
                 properties.join(", ")
             ),
             Assumption::Pure { function } => write!(f, "`{function}` is pure"),

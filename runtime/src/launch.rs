@@ -286,8 +286,10 @@ impl Cluster {
         spec.has_run = slot.has_run;
         let spec = serde_json::to_string(&spec).expect("a spec is plain data");
         let mut command = Command::new(&self.options.program);
-        // By the name that this one was called by, `ps` finds all of them.
-        command.args(&self.options.args).arg0(std::env::args_os().next().unwrap_or_default());
+        // `ps` finds all of them by the name that this one was called by, and each by its own.
+        let mut title = std::env::args_os().next().unwrap_or_default();
+        title.push(format!(" [{}]", slot.name));
+        command.args(&self.options.args).arg0(title);
         match Process::start(command, &spec, number, slot.incarnation, self.hears.clone()) {
             Ok(process) => (slot.process, slot.ended) = (Some(process), None),
             Err(error) => {

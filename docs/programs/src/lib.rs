@@ -8,4 +8,7 @@ pub mod blocks;
 // On the pages, the crate of the tutorial has this name.
 extern crate self as theatre;
 
+// They stand beside a protocol, in the root of a crate.
+pub use cookbook::{Op, Stack};
+
 include!(concat!(env!("OUT_DIR"), "/pages.rs"));

@@ -3,10 +3,12 @@
 //! A rule takes every request if nothing else in its body can fail. Otherwise the other parts are looked at
 //! as propositions, and the rules together must cover all cases: `running(_)` in one and `!running(_)` in
 //! another do, and so do `if n > 0` and `0`, `Some(k)` and `None`. What is not understood counts as a condition of its own.
+//! Two such conditions may be each other's opposites, so there is no warning then: one should be right.
 
 use super::walk::{is_fresh, vars};
 use crate::diag::Diagnostic;
 use crate::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
+use crate::resolve::vars::is_constant;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
 use std::cmp::Ordering;
@@ -51,7 +53,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     && taken(p, a.rel)
                 {
                     let said = BTreeMap::from([(atom_text(a, &names), true)]);
-                    guards.push(Guard { said, tests: Vec::new() });
+                    guards.push(Guard { said, ..Guard::default() });
                 }
             }
         }
@@ -69,7 +71,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             }
             guards.extend(driver(&now, id).filter(|_| now != **rule).map(|request| guard(p, &now, request)));
         }
-        if !covers(&guards) {
+        if !covers(&guards) && are_independent(&guards[..takers.len()]) {
             let mut warning = Diagnostic::warning(
                 "lost-request",
                 relation.place.0,
@@ -136,6 +138,55 @@ struct Guard {
     said: BTreeMap<String, bool>,
     /// What is asked of single values, by their text.
     tests: Vec<(String, Test)>,
+    /// The propositions that speak of a table, which may have any rows.
+    stored: BTreeSet<String>,
+}
+
+/// Whether each case can be: the rules differ in tables, in the request's columns, and in one other thing at most.
+fn are_independent(guards: &[Guard]) -> bool {
+    let others = |guard: &'_ Guard| -> BTreeSet<String> {
+        let said = guard.said.keys().filter(|text| !guard.stored.contains(*text));
+        let tested = guard.tests.iter().map(|(value, _)| value);
+        let is_column = |value: &str| value.strip_prefix('#').is_some_and(|n| n.parse::<usize>().is_ok());
+        said.chain(tested.filter(|value| !is_column(value))).cloned().collect()
+    };
+    let all: Vec<BTreeSet<String>> = guards.iter().map(others).collect();
+    let differing = all.iter().flatten().filter(|text| !all.iter().all(|of_one| of_one.contains(*text)));
+    differing.collect::<BTreeSet<_>>().len() < 2
+}
+
+/// Whether a pattern takes every value: it has tuples, structs and new variables alone.
+fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
+    fn whole(pattern: &syn::Pat) -> bool {
+        match pattern {
+            syn::Pat::Wild(_) | syn::Pat::Rest(_) => true,
+            syn::Pat::Ident(name) => name.subpat.is_none() && !is_constant(&name.ident),
+            syn::Pat::Paren(inner) => whole(&inner.pat),
+            syn::Pat::Tuple(tuple) => tuple.elems.iter().all(whole),
+            syn::Pat::Struct(s) => s.path.segments.len() == 1 && s.fields.iter().all(|f| whole(&f.pat)),
+            _ => false,
+        }
+    }
+    let Pattern::Nested(nested) = pattern else { return is_fresh(pattern, seen) };
+    let parsed = syn::parse::Parser::parse2(syn::Pat::parse_single, nested.tokens.0.clone());
+    parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
+}
+
+/// The state that may get rows from a request in its own tick.
+fn fed(p: &Protocol, request: RelId) -> BTreeSet<RelId> {
+    let mut fed = BTreeSet::from([request]);
+    loop {
+        let reads = |rule: &&Rule| fed.iter().any(|rel| driver(rule, *rel).is_some());
+        let heads = p.rules.iter().filter(reads).filter_map(|rule| match rule.head {
+            Head::Now { rel, .. } if !fed.contains(&rel) => Some(rel),
+            _ => None,
+        });
+        let more: Vec<RelId> = heads.collect();
+        if more.is_empty() {
+            return fed.into_iter().filter(|rel| !p.relation(*rel).is_event()).collect();
+        }
+        fed.extend(more);
+    }
 }
 
 /// What a rule asks of a value.
@@ -281,7 +332,7 @@ fn columns(request: &Atom) -> Names {
 fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
     let mut guard = Guard::default();
     let mut seen: Vec<String> = Vec::new();
-    let names = columns(request);
+    let (names, fed) = (columns(request), fed(p, request.rel));
     for (i, pattern) in request.args.iter().enumerate() {
         let place = format!("#{i}");
         match pattern {
@@ -289,6 +340,7 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
             Pattern::Var(v) if names.0[&v.name] != place => {
                 guard.said.insert(format!("{} == {place}", names.0[&v.name]), true);
             }
+            pattern if takes_all(pattern, &seen) => {}
             pattern => guard.matches(&place, pattern, &names),
         }
         seen.extend(vars(pattern));
@@ -307,9 +359,18 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
                     RelationKind::Var(_) | RelationKind::MachineNext(_) | RelationKind::Instances(_)
                 ) && a.version != Version::New
                     && !a.negated
-                    && a.args.iter().all(|pat| is_fresh(pat, &seen));
-                if !always {
-                    guard.said.insert(atom_text(&asked(a, &seen), &names), !a.negated);
+                    && a.args.iter().all(|pat| takes_all(pat, &seen));
+                let its_req = |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));
+                let state = !p.relation(a.rel).is_event();
+                // A request that some state has is kept already. What it writes itself is taken to be there.
+                let settled = match a.negated {
+                    true => state && a.args.iter().any(its_req),
+                    false => a.version == Version::Now && fed.contains(&a.rel),
+                };
+                if !always && !settled {
+                    let text = atom_text(&asked(a, &seen), &names);
+                    guard.stored.extend(p.relation(a.rel).is_table().then(|| text.clone()));
+                    guard.said.insert(text, !a.negated);
                 }
                 seen.extend(a.args.iter().flat_map(vars));
             }
@@ -318,7 +379,7 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
                 _ => say(&mut guard, literal, &names),
             },
             Literal::Let(pattern, e) => {
-                if !is_fresh(pattern, &seen) {
+                if !takes_all(pattern, &seen) {
                     match e.holes.is_empty() && vars(pattern).iter().all(|v| !seen.contains(v)) {
                         true => guard.matches(&names.text(&e.tokens.0), pattern, &names),
                         false => say(&mut guard, literal, &names),

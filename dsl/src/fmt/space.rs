@@ -60,6 +60,12 @@ enum Place {
 
 /// Says for each token of a statement whether a space stands before it (meaningless for the first).
 pub fn spaces(toks: &[Tok]) -> Vec<bool> {
+    // The codes in an attribute have hyphens.
+    if toks.first().is_some_and(|tok| tok.is("#")) && toks.last().is_some_and(|tok| tok.is("]")) {
+        let apart =
+            |pair: &[Tok]| pair[0].is(",") || pair[0].kind == pair[1].kind && pair[0].kind == Kind::Word;
+        return std::iter::once(false).chain(toks.windows(2).map(apart)).collect();
+    }
     let mut out = Vec::with_capacity(toks.len());
     let mut state = State::default();
     let mut previous: Option<(usize, Place)> = None;

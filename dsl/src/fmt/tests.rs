@@ -96,7 +96,7 @@ fn half_written_rules_keep_their_tokens() {
 #[test]
 fn an_attribute_has_a_line_of_its_own() {
     check(
-        "at a { #[allow(repeats)] on e(x) { #[allow(cast, unused)] f(x) <=; } }",
-        "at a {\n    #[allow(repeats)]\n    on e(x) {\n        #[allow(cast, unused)]\n        f(x) <=;\n    }\n}\n",
+        "at a { #[allow(repeats)] on e(x) { #[allow(cast, new-again)] f(x) <=; } }",
+        "at a {\n    #[allow(repeats)]\n    on e(x) {\n        #[allow(cast, new-again)]\n        f(x) <=;\n    }\n}\n",
     );
 }

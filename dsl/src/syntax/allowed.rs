@@ -25,12 +25,12 @@ pub(super) fn silence(block: &[TokenTree], diagnostics: &mut Vec<Diagnostic>) {
             silence(&flatten(inner.stream()), diagnostics);
         }
         let (all, attributes) = (whole(statement), statement.len() - docs_of(statement).1.len());
-        let within = |place: Span| (all.start()..all.end()).contains(&place.start());
+        let within = |(place, _): &(Span, String)| (all.start()..all.end()).contains(&place.start());
+        let points_here = |d: &Diagnostic| within(&d.primary) || d.labels.iter().any(within);
         for attribute in &statement[..attributes] {
             for code in codes(attribute).unwrap_or_default() {
                 let before = diagnostics.len();
-                diagnostics
-                    .retain(|d| d.severity == Severity::Error || d.code != code || !within(d.primary.0));
+                diagnostics.retain(|d| d.severity == Severity::Error || d.code != code || !points_here(d));
                 if diagnostics.len() == before {
                     let text = format!("there is no warning `{code}` here to allow");
                     diagnostics.push(Diagnostic::warning("unused", attribute.span(), text));

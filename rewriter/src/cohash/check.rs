@@ -346,7 +346,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
         }
     }
     Err(refusing.help(if routable.is_empty() {
-        "give it the key as a column; if it is state that all keys share, partial partitioning replicates it"
+        "give it the key as a column; what all keys must share needs partitioning with a sequencer"
     } else if relation.key.is_some_and(|key| key < relation.columns.len())
         && relation.columns.iter().all(|c| c.lattice.is_none())
     {

@@ -37,5 +37,5 @@ pub(super) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
     protocol.rules.iter_mut().filter(|rule| is_gone(rule.head.relation())).for_each(blank);
     let reads = |property: &mut Invariant| !anabranch_dsl::print::read_by(property).is_disjoint(&gone);
     let properties = protocol.invariants.extract_if(.., reads).map(|property| property.name).collect();
-    Some(Shed { protocol, said: Assumption::Unchecked { ghost: p.relation(ghost).name.clone(), properties } })
+    Some(Shed { protocol, said: Assumption::Unchecked { state: p.relation(ghost).name.clone(), properties } })
 }

@@ -66,6 +66,12 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
 /// prevents most splits.
 fn told(role: &Outlook) -> Vec<&Obstacle> {
     let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).take(REASONS).collect();
+    // What all keys share calls for a sequencer, so it must be said why that does not help either.
+    let sequenced = |o: &&Obstacle| {
+        let title = role.tried.as_ref().map(|key| format!(" by {key}, with a sequencer"));
+        !o.whole && title.is_some_and(|title| o.keys.iter().any(|key| key.ends_with(&title)))
+    };
+    told.extend(role.obstacles.iter().find(sequenced).filter(|_| role.nearly.is_none()));
     let idle = !role.ways.iter().any(|way| way.verdict.is_ok() && way.relieves());
     if idle && role.nearly.is_none() && told.iter().all(|o| o.splits.is_empty()) {
         told.extend(role.obstacles.iter().find(|o| !o.whole && !o.splits.is_empty()));

@@ -169,24 +169,6 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             ));
         }
     }
-    for invariant in &p.invariants {
-        for (a, _) in anabranch_dsl::check::walk::atoms(&invariant.body) {
-            if d.copied.contains(&a.rel) {
-                return Err(refuse(
-                    "partial",
-                    "invariant",
-                    a.place,
-                    format!(
-                        "`{}` would exist twice: at the sequencer and, copied, at the partitions",
-                        p.relation(a.rel).name
-                    ),
-                    "",
-                    &[],
-                    "let the invariant read a ghost table of its own",
-                ));
-            }
-        }
-    }
     Ok(())
 }
 

@@ -16,7 +16,7 @@
 //! - `durable`: a step leads to nothing durable at the partitions, at any distance, deletions by `forget` excepted: a crash between the
 //!   decision and its application would keep half of a tick.
 //! - `timer`: the sequencer's timers lead to nothing that partitions notice; those of the partitions repeat.
-//! - `negated`, `ordered`, `machine`, `invariant`, `needless`: cases that are not treated.
+//! - `negated`, `ordered`, `machine`, `needless`: cases that are not treated.
 //!
 //! **Mechanism**: see [`build`]; all of it is rules of the language, so that evaluators and checks know nothing of it.
 //! Sealing differs from the published form: the parts go to the sequencer, which sends the whole, rather than to the
@@ -41,10 +41,11 @@ mod divide;
 mod tests;
 
 use crate::routing::Key;
-use crate::verdict::{Item, Outcome, Refusal, Rewritten};
+use crate::verdict::{Assumption, Item, Outcome, Refusal, Rewritten};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_dsl::print::read_by;
 use divide::Division;
 
 /// The rewrite's name in items.
@@ -54,9 +55,26 @@ pub const NAME: &str = "partial";
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let d = divide(p, role, key)?;
-    let justification = check::check(p, role, &d)?;
+    let mut p = p.clone();
+    let unchecked = shed(&mut p, &d);
+    let p = &p;
+    let mut justification = check::check(p, role, &d)?;
+    justification.assumptions.extend(unchecked);
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))?;
     Ok(Rewritten { protocol, justification })
+}
+
+/// Leaves out the properties over state that will exist several times, at the sequencer and as copies. No client sees them.
+fn shed(p: &mut Protocol, d: &Division) -> Vec<Assumption> {
+    let mut said = Vec::new();
+    for rel in &d.copied {
+        let over_it = p.invariants.extract_if(.., |property| read_by(property).contains(rel));
+        let properties: Vec<String> = over_it.map(|property| property.name).collect();
+        if !properties.is_empty() {
+            said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), properties });
+        }
+    }
+    said
 }
 
 /// The same without asking whether it is right, for tests that must find out that it is not.

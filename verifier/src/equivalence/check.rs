@@ -10,7 +10,8 @@
 //!
 //! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new.
 //!
-//! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not.
+//! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
+//! are such runs, too, where instances send to each other: what can be gone through has one of them, or two.
 //!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
 //!
@@ -142,7 +143,11 @@ pub struct Checked {
     pub sampled: bool,
     /// Rules of the derived protocol that never gave anything: role and text.
     pub silent: Vec<String>,
-    /// Among them are all that the rewrite has made: what it does was not seen.
+    /// Its messages that were never sent. That is known also where rules are compiled.
+    pub unsent: BTreeSet<String>,
+    /// By role of the base: the numbers of instances that were tried.
+    pub sizes: BTreeMap<String, BTreeSet<u32>>,
+    /// Among the silent rules are all that the rewrite has made: what it does was not seen.
     pub unused: bool,
     /// Functions and machines that could not be run.
     pub symbols: Vec<String>,
@@ -243,6 +248,8 @@ impl Checked {
             "never_answered": self.unanswered(),
             "answered_by_base_alone": self.withheld(),
             "silent_rules": self.silent,
+            "never_sent": self.unsent,
+            "instances": self.sizes,
             "symbols": self.symbols,
             "panics": self.panics,
             "base_stops": self.breaks,
@@ -288,10 +295,23 @@ impl Checked {
         let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
         let outcome = long::compare(pair, calls, may_crash, spare, dice)?;
         self.count(asked, &outcome.answered);
+        self.saw(pair);
         self.long += 1;
         self.looked += outcome.looked + FIXED;
         (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
         Ok(())
+    }
+
+    /// Notes the size of a pair that has been compared, and what was sent.
+    fn saw(&mut self, Worlds { base, derived }: &Worlds) {
+        for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
+            self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
+        }
+        if !self.unsent.is_empty() {
+            let sent: BTreeSet<_> =
+                derived.messages.all().iter().map(|m| derived.facts.get(m.fact).rel).collect();
+            sent.iter().for_each(|rel| _ = self.unsent.remove(&derived.system.protocol.relation(*rel).name));
+        }
     }
 
     fn count(&mut self, asked: impl IntoIterator<Item = String>, answered: &BTreeSet<String>) {
@@ -362,12 +382,21 @@ impl fmt::Display for Checked {
                 )?;
             }
         }
-        let (base, derived) = self.states;
-        writeln!(
-            f,
-            "  looked at: {base} states of the base, {derived} of the derived protocol; {} complete histories",
-            self.histories.1
-        )?;
+        let size = |(role, sizes): (&String, &BTreeSet<u32>)| {
+            format!("{} {role}", sizes.iter().map(u32::to_string).collect::<Vec<_>>().join(" or "))
+        };
+        if self.different.is_none() {
+            let ((base, derived), sizes) = (self.states, self.sizes.iter().map(size).collect::<Vec<_>>());
+            writeln!(
+                f,
+                "  looked at: {}; {base} states of the base, {derived} of the derived protocol; {} complete histories",
+                sizes.join(", "),
+                self.histories.1
+            )?;
+            if !self.unsent.is_empty() && self.silent.is_empty() {
+                writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
+            }
+        }
         if self.different.is_none() && !self.unanswered().is_empty() {
             writeln!(f, "  never answered: {}", self.unanswered().join(", "))?;
         }
@@ -431,6 +460,11 @@ pub fn check(
     if requests.all.is_empty() {
         return Ok(checked);
     }
+    let sends = derived.rules.iter().filter_map(|rule| match rule.head {
+        Head::Send { rel, .. } => Some(derived.relation(rel)),
+        _ => None,
+    });
+    checked.unsent = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
     let place = |name: &str| {
         let found =
             base.relations.iter().find(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)));
@@ -469,8 +503,14 @@ pub fn check(
 
     let mut budget = wanted.budget;
     let free = wanted.asks.is_empty() && wanted.scripts.is_none() && wanted.clients.is_none_or(|n| n == 1);
-    if !ends && free {
-        budget /= 3;
+    let peers = base.roles.iter().zip(0..).any(|(role, id)| {
+        base.has_peers(RoleId(id))
+            && !wanted.instances.contains_key(&role.name)
+            && base.several_instances(&role.name) > 1
+    });
+    if (!ends || peers) && free {
+        let sixteenth = if ends { budget / 48 } else { budget / 24 };
+        budget /= if ends { 1 } else { 3 };
         // Instances of each role, the reading, whether in turns, and the share in sixteenths. Where a node is alone, no other makes up for it.
         let other = 1 % all.len();
         let kinds = [
@@ -485,7 +525,7 @@ pub fn check(
         for (size, reading, in_turns, share) in kinds {
             let size = each_role(wanted, &base, &derived, &|_| size);
             let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
-            until += share * 2 * budget / 16;
+            until += share * sixteenth;
             checked.long_runs(pair, requests, &roles, wanted, until, in_turns)?;
         }
     }
@@ -543,10 +583,9 @@ pub fn check(
         let budget = Budget { derived: most, base: most };
         if checked.different.is_none() {
             checked.crashes |= scope.crashes > 0;
-            checked.add(
-                &clients,
-                compare(&mut worlds((size, 0))?, (size, 0), &scope, budget, true, wanted.seed)?,
-            );
+            let mut pair = worlds((size, 0))?;
+            checked.add(&clients, compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?);
+            checked.saw(&pair);
         }
     }
     // What could not be gone through, of the base and of the derived protocol.
@@ -604,6 +643,9 @@ pub fn check(
             let (scope, seed) = (scope(&clients, plan, &weather), wanted.seed ^ number as u64);
             let budget = Budget { derived, base: states };
             let compared = compare(&mut pair, (same.0, same.1), &scope, budget, last, seed)?;
+            if !compared.open[0] || last {
+                checked.saw(&pair);
+            }
             known.insert(same, pair);
             match compared.open {
                 // To find a size costs nothing: it is bounded.
@@ -641,6 +683,7 @@ pub fn check(
                 fits = !compared.open[0];
                 if fits {
                     checked.add(&clients, compared);
+                    checked.saw(&pair);
                     continue;
                 }
             }

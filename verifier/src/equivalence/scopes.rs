@@ -52,6 +52,15 @@ pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTre
     layout
 }
 
+/// How many nodes there are of each of some roles, in words.
+pub fn counted<'r>(roles: impl Iterator<Item = &'r str>, layout: &Layout) -> String {
+    let each = roles.zip(&layout.roles).map(|(name, size)| match size.partitions {
+        1 => format!("{} {name}", size.instances),
+        n => format!("{} {name} in {n} partitions", size.instances),
+    });
+    each.collect::<Vec<_>>().join(", ")
+}
+
 /// Whether a role or one of its parts takes requests.
 fn takes(p: &Protocol, whole: usize) -> bool {
     let mut requests = p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Request(_)));

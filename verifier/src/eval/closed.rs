@@ -200,8 +200,15 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
             if about.items.is_none() {
                 walk.error(format!("the machine `{name}`"), m.place);
             }
-            let output = protocol.relation(m.done).columns.last();
-            Engine::Listed(name == "Sessions", output.map_or(Ty::Unknown, |c| Ty::parse(&c.ty, protocol)))
+            let last = |rel| {
+                protocol.relation(rel).columns.last().map_or(Ty::Unknown, |c| Ty::parse(&c.ty, protocol))
+            };
+            // `Sessions` may have another name, by an alias. Its columns tell it.
+            let of_request = |ty: Ty| matches!(ty, Ty::Option(pair) if matches!(&*pair, Ty::Tuple(parts) if matches!(parts[..], [Ty::Req, _])));
+            Engine::Listed(
+                name == "Sessions" || of_request(last(m.feed)) && of_request(last(m.done)),
+                last(m.done),
+            )
         };
         walk.out.machines.push(engine);
     }

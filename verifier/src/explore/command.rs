@@ -5,17 +5,18 @@
 
 use super::search::search;
 use super::{Options, Report};
-use crate::equivalence::scopes::layout;
+use crate::equivalence::scopes::{counted, layout};
 use crate::world::{Call, Scope, System, World};
 use anabranch_core::data::Schema;
 use anabranch_core::node::Protocol;
 use anabranch_core::value::Value;
+use anabranch_dsl::ir::RoleId;
 use std::collections::BTreeMap;
 
 /// What is asked for.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Instances by role. Others: parts have those of the whole, roles that take requests one, the rest two.
+    /// Instances by role. Others: parts have those of the whole, roles that take requests one unless they send to each other, the rest two.
     pub instances: BTreeMap<String, u32>,
     /// Partitions by role. Other partitioned roles have two.
     pub partitions: BTreeMap<String, u32>,
@@ -87,7 +88,10 @@ impl Wanted {
                 return Err(format!("there is no role `{name}`"));
             }
         }
-        let layout = layout(&parsed, &self.instances, &self.partitions);
+        let wholes = parsed.roles.iter().zip(0..).filter(|(role, _)| role.part_of.is_none());
+        let peers = wholes.filter(|(_, id)| parsed.has_peers(RoleId(*id))).map(|(role, _)| role.name.clone());
+        let two = peers.map(|name| (name.clone(), parsed.several_instances(&name)));
+        let layout = layout(&parsed, &two.chain(self.instances.clone()).collect(), &self.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
     }
@@ -144,8 +148,11 @@ impl Wanted {
             .map_while(|rule| descriptor.rule_place(rule))
             .map(String::from)
             .collect();
+        let (requests, roles) = (descriptor.requests(), descriptor.roles());
         let call = |call: &Call| {
-            let args: Vec<String> = call.args.iter().map(|arg| arg.named(descriptor.roles())).collect();
+            let columns = requests.iter().filter(|r| r.name == call.request).flat_map(|r| &r.args);
+            let args: Vec<String> =
+                columns.zip(&call.args).map(|(column, arg)| column.1.print(arg, roles)).collect();
             format!("{}({})", call.request, args.join(", "))
         };
         let asks = |(i, calls): (usize, &Vec<Call>)| {
@@ -160,7 +167,7 @@ impl Wanted {
             ..Options::default()
         };
         let report = search(&mut world, &options);
-        let mut text = asked + &report.to_string();
+        let mut text = format!("{}\n{asked}{report}", counted(roles.iter().copied(), &world.system.layout));
         for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
             text += &world.story(&found.moves);
         }

@@ -35,11 +35,25 @@ impl Trace {
         for line in &self.about {
             let _ = writeln!(teller.out, "{line}");
         }
-        let mut at = 0;
+        let (mut at, mut calm) = (0, 0);
         while at < self.steps.len() {
+            if matches!(self.steps[at].what, What::Invoke { .. } | What::Restart { .. } | What::Heal { .. }) {
+                calm = teller.out.len();
+            }
             at += teller.step(at);
         }
-        teller.out
+        // Where something never happens, timers go round until the run ends.
+        let rest: Vec<&str> = teller.out[calm..].split_inclusive('\n').collect();
+        let [first, last] = AFTER_CALM;
+        if detail == Detail::Everything || rest.len() < 2 * (first + last) {
+            return teller.out;
+        }
+        let left_out = format!(
+            "  … {} lines, without a request or a fault; `--verbose` has them\n",
+            rest.len() - first - last
+        );
+        [&teller.out[..calm], &rest[..first].concat(), &left_out, &rest[rest.len() - last..].concat()]
+            .concat()
     }
 }
 
@@ -53,6 +67,9 @@ struct Teller<'a> {
     cuts: BTreeMap<u64, String>,
     out: String,
 }
+
+/// How many lines are told after the last request or fault, and how many before the end.
+const AFTER_CALM: [usize; 2] = [300, 100];
 
 /// Where the facts of a tick begin.
 const INDENT: usize = 15;

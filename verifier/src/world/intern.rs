@@ -31,6 +31,9 @@ impl<T: Clone + Eq + Hash> Interner<T> {
         self.numbers.insert(thing, number);
         number
     }
+    pub fn all(&self) -> &[T] {
+        &self.things
+    }
     pub fn get(&self, number: u32) -> &T {
         &self.things[number as usize]
     }
