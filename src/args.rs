@@ -201,6 +201,9 @@ pub struct Explain {
     /// Only this role, with all details
     #[arg(value_name = "ROLE")]
     pub role: Option<String>,
+    /// Only this key for partitions: a column, `relation.column` or `relation by expression`
+    #[arg(long, value_name = "KEY", requires = "role")]
+    pub key: Option<String>,
     /// Say of every way why it is right, or what prevents it
     #[arg(long)]
     pub details: bool,

@@ -5,7 +5,7 @@ use crate::check::{diagnostic_json, render_diagnostic};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, RoleId};
-use anabranch_rewriter::explain::{Gain, Obstacle, Outlook, Way, outlook, table};
+use anabranch_rewriter::explain::{Gain, Obstacle, Outlook, Way, outlook_by, table};
 use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -15,7 +15,8 @@ pub fn run(args: &Explain) -> Result {
     let text = source::read(&args.file)?;
     let p = source::one(&args.file, &text, args.protocol.as_deref())?;
     let roles = roles(&p, args.role.as_deref())?;
-    let roles: Vec<Outlook> = roles.into_iter().map(|role| outlook(&p, role)).collect();
+    let roles: Vec<Outlook> =
+        roles.into_iter().map(|role| outlook_by(&p, role, args.key.as_deref())).collect();
     match args.format {
         Format::Text => {
             let file = args.file.display();
@@ -23,7 +24,9 @@ pub fn run(args: &Explain) -> Result {
             if args.details || args.role.is_some() {
                 roles.iter().for_each(|role| details(&args.file, &text, role));
             } else {
-                println!("\nWhy, and how to write it into a plan: anabranch explain {file} ROLE");
+                println!(
+                    "\nWhy, and how to write it into a plan: anabranch explain {file} ROLE [--key COLUMN]"
+                );
                 if roles
                     .iter()
                     .flat_map(|role| &role.ways)

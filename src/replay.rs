@@ -35,7 +35,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     if let Some(path) = &args.test {
         let protocol = format!("crate::{0}::protocol()", file.protocol);
         write(path, &file.as_test(&protocol, &args.file.display().to_string()))?;
-        eprintln!("written: {}", path.display());
+        eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
     }
     match args.format {
         Format::Json => print!("{}", trace.to_json()),

@@ -163,7 +163,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         (Judgement::Different, _) => {
             (Exit::Violation, format!("`{}` is not `{}`: nothing is written", derived.name, base.name))
         }
-        (Judgement::Vacuous, _) => {
+        (Judgement::Vacuous | Judgement::Incomplete, _) => {
             (Exit::Vacuous, format!("nothing could be compared, so nothing is written\n  help: {UNCHECKED}"))
         }
     };

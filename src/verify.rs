@@ -88,9 +88,6 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             counted(protocol.roles().iter().copied(), &layout),
             options.shape.faults
         );
-        if args.deployment.is_none() && args.nodes.is_empty() {
-            eprintln!("other numbers of nodes: --nodes ROLE=N, or --deployment FILE");
-        }
     }
     let bar = bar(args);
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
@@ -104,9 +101,24 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         }
         show(&bar, progress);
     };
-    let report = campaign(&tester, &workload, &options, &tell_now)
+    let mut report = campaign(&tester, &workload, &options, &tell_now)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     bar.finish_and_clear();
+    if args.deployment.is_none() && args.nodes.is_empty() {
+        let ir = first.ir();
+        let alone = ir
+            .roles
+            .iter()
+            .zip(&layout.roles)
+            .filter(|(role, size)| size.instances == 1 && role.part_of.is_none());
+        for (name, n) in
+            alone.map(|(role, _)| (&role.name, ir.several_instances(&role.name))).filter(|(_, n)| *n > 1)
+        {
+            report
+                .left_out
+                .push(format!("several instances of `{name}`: `--nodes {name}={n}`, or `--deployment FILE`"));
+        }
+    }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
     match args.json {
         false => tell(&report, saved.as_deref()),
@@ -306,6 +318,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         Judgement::Matched => Exit::Ok,
         Judgement::Different => Exit::Violation,
         Judgement::Vacuous => Exit::Vacuous,
+        Judgement::Incomplete => Exit::Incomplete,
     })
 }
 

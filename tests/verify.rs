@@ -105,12 +105,54 @@ fn replay_names_the_rule_that_gave_a_row() {
     assert!(said.contains("kept(k) <+ put") && !said.contains("kept(k) <= put"), "{said}");
 }
 
+anabranch::protocol! {
+    /// Counts each request once, and has clients wait for as long as they like.
+    protocol counting;
+    role server;
+    request add(k: u64) -> (n: u64) at server by k, resend;
+    request wait() -> () at server;
+    at server {
+        use module sessions(add, (k: u64), (), first, (n: u64), done);
+        done(r, k, 1) <= first(r, k);
+        durable ghost table taken(req: Req);
+        ghost table twice(req: Req);
+        taken(r) <= first(r, _);
+        twice(r) <= first(r, _), old taken(r);
+        table waits(req: Req);
+        waits(r) <= wait(r);
+        reply wait(r) <~ new waits(r), if false;
+    }
+    never done_twice(r) <= twice(r) at _;
+}
+
+#[test]
+fn sessions_are_not_forgotten_while_clients_repeat() {
+    let line = ["verify", "counting", "--exhaustive", "--ask", "add(1)", "--crashes", "1"];
+    assert!(check(&line, 0).contains("`sessions_over` does not fire"));
+    assert!(
+        check(&[&line[..], &["--firings", "sessions_over=1", "--timers", "1"]].concat(), 1)
+            .contains("done_twice")
+    );
+}
+
+#[test]
+fn a_run_lasts_until_all_clients_have_given_up() {
+    let line = ["verify", "counting", "--seeds", "60", "--faults", "none", "--may-wait", "wait"];
+    assert!(!said(&anabranch(&line)).contains("violated"));
+}
+
 #[test]
 fn as_command() {
     let Some(line) = std::env::var_os("ANABRANCH_LINE") else { return };
     let line = line.into_string().expect("the tests write text");
-    let protocols =
-        [leaky::protocol(), sound::protocol(), skipping::protocol(), waiting::protocol(), brief::protocol()];
+    let protocols = [
+        leaky::protocol(),
+        sound::protocol(),
+        skipping::protocol(),
+        waiting::protocol(),
+        brief::protocol(),
+        counting::protocol(),
+    ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));
     // An `ExitCode` does not say what it is.

@@ -110,7 +110,7 @@ impl Way {
 pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     let mut ways = Vec::new();
     for candidate in cohash::find_keys(p, role) {
-        ways.extend(key_ways(p, role, candidate));
+        ways.extend(key_ways(p, role, [vec![candidate.key], candidate.also].concat(), candidate.verdict));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
     for cut in cuts::cuts(p, &p.role(role).name) {
@@ -215,18 +215,21 @@ fn rules(p: &Protocol, role: RoleId) -> usize {
 }
 
 /// A key by co-hashing; where that is refused, each of the keys that are for this reason with a sequencer.
-fn key_ways(p: &Protocol, role: RoleId, candidate: cohash::Candidate) -> Vec<Way> {
+fn key_ways(
+    p: &Protocol,
+    role: RoleId,
+    keys: Vec<String>,
+    verdict: Result<Justification, Box<Refusal>>,
+) -> Vec<Way> {
     let name = &p.role(role).name;
     let of = |key: &str| format!("partition {name} by {key}");
     let all = rules(p, role);
-    let mut keys = vec![candidate.key.clone()];
-    keys.extend(candidate.also);
-    let rewrite = Rewrite::Cohash { role: name.clone(), key: candidate.key };
+    let rewrite = Rewrite::Cohash { role: name.clone(), key: keys[0].clone() };
     let more = keys.len().saturating_sub(3);
     let first = keys[..keys.len() - more].join(" or ");
     let title = of(&if more == 0 { first } else { format!("{first} (or {more} others)") });
-    let gain = candidate.verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
-    let whole = Way { rewrite, before: None, title, verdict: candidate.verdict, also: Vec::new(), gain };
+    let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
+    let whole = Way { rewrite, before: None, title, verdict, also: Vec::new(), gain };
     if whole.verdict.is_ok() {
         return vec![whole];
     }
@@ -333,13 +336,24 @@ impl Obstacle {
 
 /// Looks at a role from all sides.
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
+    outlook_by(p, role, None)
+}
+
+/// The same; if a key is given, as if there were no other.
+pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let mut ways = ways(p, role);
+    if let Some(key) = key {
+        let rewrite = Rewrite::Cohash { role: p.role(role).name.clone(), key: key.into() };
+        let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+        ways.retain(|way| !way.partitions());
+        ways.splice(..0, key_ways(p, role, vec![key.into()], verdict));
+    }
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let partitioned = p.role(role).partitioned;
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
-        let near = cohash::near(p, role);
+        let near = cohash::near(p, role, key);
         (nearly, tried) = (near.key, near.tried);
-        near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal).whole = true);
+        near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         // The key that the obstacles are about may be one whose turn with a sequencer has not come.
         let sequenced = tried.as_ref().map(|key| sequenced(p, role, key));
         ways.extend(
@@ -351,7 +365,7 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     };
     for way in &ways {
         let Err(refusal) = &way.verdict else { continue };
-        let obstacle = obstacle(&mut obstacles, refusal);
+        let obstacle = obstacle(&mut obstacles, refusal, false);
         match &way.rewrite {
             Rewrite::Split(_, cut) if ways.iter().any(|way| splits(way, cut)) => {}
             Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
@@ -363,10 +377,15 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, obstacles }
 }
 
-/// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so.
-fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal) -> &'a mut Obstacle {
+/// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so. One that keeps the `whole` role from
+/// being partitioned gets no places that only stand against other keys or splits.
+fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &'a mut Obstacle {
+    let start = refusal.diagnostic.primary.0.start();
+    let place = (start.line, start.column + 1);
     let same = |o: &Obstacle| {
-        o.refusal.item.name == refusal.item.name && o.refusal.diagnostic.message == refusal.diagnostic.message
+        o.refusal.item.name == refusal.item.name
+            && o.refusal.diagnostic.message == refusal.diagnostic.message
+            && (whole || !o.whole || o.places.contains(&place))
     };
     let at = all.iter().position(same).unwrap_or_else(|| {
         let refusal = refusal.clone();
@@ -379,8 +398,6 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal) -> &'a mut Obstac
         });
         all.len() - 1
     });
-    let start = refusal.diagnostic.primary.0.start();
-    let place = (start.line, start.column + 1);
     let found = &mut all[at];
     if !found.places.contains(&place) {
         found.places.push(place);

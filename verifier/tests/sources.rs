@@ -55,7 +55,7 @@ fn every_protocol_runs_from_its_source() {
                 match checked.judgement() {
                     Judgement::Matched => {}
                     Judgement::Different => wrong.push(protocol.name),
-                    Judgement::Vacuous => silent.push(protocol.name),
+                    Judgement::Vacuous | Judgement::Incomplete => silent.push(protocol.name),
                 }
             }
             Err(what) => wrong.push(format!("{}: {what}", protocol.name)),

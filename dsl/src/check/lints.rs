@@ -1,9 +1,9 @@
 //! Rules that are allowed and may not mean what was intended.
 
-use super::walk::{aggregates, atoms, bound, exprs, idents};
+use super::walk::{aggregates, atoms, bound, exprs, idents, vars};
 use crate::diag::Diagnostic;
 use crate::ir::{
-    AggregateFn, Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Var, Version,
+    AggregateFn, Atom, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Var, Version,
 };
 use crate::resolve::typed::typed;
 use crate::resolve::types::INTEGERS;
@@ -139,26 +139,34 @@ fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     {
         return;
     }
+    let (mut bound, mut missed) = (new.args.iter().flat_map(vars).collect::<Vec<_>>(), Vec::new());
     for other in plain.iter().filter(|a| !a.negated && a.version == Version::Now) {
         let relation = p.relation(other.rel);
+        // By its whole key it is a look-up, which asks about this moment.
+        let is_known = |arg| !matches!(arg, &Pattern::Wild(_)) && vars(arg).iter().all(|v| bound.contains(v));
+        let looks_up =
+            relation.key.is_some_and(|key| key < other.args.len() && other.args[..key].iter().all(is_known));
+        bound.extend(other.args.iter().flat_map(vars));
         // What always has a row, or never changes, cannot come later.
-        if !matches!(relation.kind, RelationKind::Table | RelationKind::View) {
-            continue;
+        if matches!(relation.kind, RelationKind::Table | RelationKind::View)
+            && !looks_up
+            && !implies(p, new.rel, other.rel, &mut BTreeSet::new())
+            && !consumes(p, rule, other.rel)
+        {
+            missed.push((other.place, &relation.name));
         }
-        if implies(p, new.rel, other.rel, &mut BTreeSet::new()) || consumes(p, rule, other.rel) {
-            continue;
-        }
-        let (a, b) = (&p.relation(new.rel).name, &relation.name);
-        errors.push(
-            Diagnostic::warning(
-                "new-and-more",
-                new.place.0,
-                format!("this happens when `{a}` becomes true, not when `{b}` does later"),
-            )
-            .label(other.place.0, format!("a row of `{b}` that comes after is missed"))
-            .help(format!("write `new ({a}(..), {b}(..))` if whichever comes last should count")),
-        );
     }
+    let Some((_, b)) = missed.first() else { return };
+    let a = &p.relation(new.rel).name;
+    let text = format!("this happens when `{a}` becomes true, not when `{b}` does later");
+    let help = format!(
+        "if it is to happen again for each later row, write `new ({a}(..), {b}(..))`; if not, `#[allow(new-and-more)]`"
+    );
+    let warning = Diagnostic::warning("new-and-more", new.place.0, text).help(help);
+    let label = |warning: Diagnostic, (place, b): &(Place, &String)| {
+        warning.label(place.0, format!("a row of `{b}` that comes after is missed"))
+    };
+    errors.push(missed.iter().fold(warning, label));
 }
 
 /// Whether every row of `a` was derived with one of `b` in the body.

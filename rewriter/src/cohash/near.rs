@@ -32,8 +32,8 @@ const KEYS: usize = 16;
 /// Items for which one rule is the reason, whatever the others do.
 const ALONE: [&str; 6] = ["start", "clock", "ends", "place", "agree", "head"];
 
-/// Looks for the key that the fewest rules prevent. For a role that no key partitions.
-pub fn near(p: &Protocol, role: RoleId) -> Near {
+/// Looks for the key that the fewest rules prevent, or at the one that is given. For a role that no such key partitions.
+pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let mut rest = p.clone();
     let mut refusals = Vec::new();
     // What no key can help.
@@ -43,6 +43,9 @@ pub fn near(p: &Protocol, role: RoleId) -> Near {
         if !put(&mut refusals, &mut rest, role, *refusal) {
             return Near { key: None, tried: None, refusals };
         }
+    }
+    if let Some(key) = given {
+        return along(rest, role, key.into(), refusals);
     }
     let found = find_keys(&rest, role);
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {

@@ -62,18 +62,19 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     out
 }
 
-/// The reasons worth telling: what keeps a role from being partitioned; if nothing can be done at all, or nearly, also what
+/// The reasons worth telling: what keeps a role from being partitioned; if nothing can be done, and no key is worth talking of, also what
 /// prevents most splits.
 fn told(role: &Outlook) -> Vec<&Obstacle> {
     let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).take(REASONS).collect();
     // What all keys share calls for a sequencer, so it must be said why that does not help either.
+    let shares = told.iter().any(|o| o.refusal.item.name == "needs");
     let sequenced = |o: &&Obstacle| {
         let title = role.tried.as_ref().map(|key| format!(" by {key}, with a sequencer"));
         !o.whole && title.is_some_and(|title| o.keys.iter().any(|key| key.ends_with(&title)))
     };
-    told.extend(role.obstacles.iter().find(sequenced).filter(|_| role.nearly.is_none()));
+    told.extend(role.obstacles.iter().find(sequenced).filter(|_| shares && role.nearly.is_none()));
     let idle = !role.ways.iter().any(|way| way.verdict.is_ok() && way.relieves());
-    if idle && role.nearly.is_none() && told.iter().all(|o| o.splits.is_empty()) {
+    if idle && role.nearly.is_none() && role.tried.is_none() && told.iter().all(|o| o.splits.is_empty()) {
         told.extend(role.obstacles.iter().find(|o| !o.whole && !o.splits.is_empty()));
     }
     told

@@ -398,11 +398,12 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         let number = |m: &walk::Mention<'_>| {
             m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
         };
-        let (message, there) = if c.p.rules[id.index()].head.relation().is_some_and(lasts) {
-            (
-                "a start leaves something durable behind, and one node may crash before it has done its share",
-                "this lasts",
-            )
+        let lasting = c.p.rules[id.index()].head.relation().filter(|rel| lasts(*rel)).map(|rel| {
+            let name = &c.p.relation(rel).name;
+            format!("what a start derives may change `{name}` at once, which lasts, and one node may crash before it has done its share")
+        });
+        let (message, there) = if let Some(lasting) = &lasting {
+            (lasting.as_str(), "this lasts")
         } else if of_tick && c.runs[&id].node == Node::Partition {
             (
                 "a start is one tick for all keys, and would be one in each partition",

@@ -242,7 +242,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 "independent",
                 scope.place,
                 format!(
-                    "`{head}`, which has no key, depends on `{}`, which lies in partitions",
+                    "`{head}`, which this key does not spread, depends on `{}`, which lies in partitions",
                     p.relation(read.rel).name
                 ),
                 "the sequencer would need rows of all partitions",

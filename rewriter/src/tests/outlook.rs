@@ -125,3 +125,19 @@ fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
     let node = crate::explain::outlook(&p, anabranch_dsl::ir::RoleId(0));
     assert_eq!(node.tried.as_deref(), Some("name"), "{node:#?}");
 }
+
+#[test]
+fn only_what_stands_against_the_key_is_named() {
+    let text = "protocol p; role store; request set(series: u64, limit: u32) -> () at store;
+        request get(series: u64) -> (rows: Vec<u32>) at store;
+        at store { table limits(series: u64 => limit: u32); reply set(req) <~ set(req, ..);
+        limits(s, max(req => l)) <+ set(req, s, l);
+        reply get(req, collect(l)) <~ get(req, s), limits(s, l); }";
+    let lines = |key| {
+        let store = crate::explain::outlook_by(&parse(text), RoleId(0), key);
+        let whole = store.obstacles.iter().filter(|o| o.whole).flat_map(|o| &o.places);
+        (store.tried.clone(), whole.map(|(line, _)| *line).collect::<Vec<_>>())
+    };
+    assert_eq!(lines(None), (Some("series".into()), vec![5]));
+    assert_eq!(lines(Some("req")), (Some("req".into()), vec![4]));
+}

@@ -58,7 +58,7 @@ pub fn attempt(program: &str, wanted: &Wanted) -> Tried {
         let told = match of_sources(&base, &rewriting.protocol, &Items::default(), wanted) {
             Ok(checked) => match checked.judgement() {
                 Judgement::Matched => continue,
-                Judgement::Vacuous => {
+                Judgement::Vacuous | Judgement::Incomplete => {
                     tried.vacuous += 1;
                     continue;
                 }

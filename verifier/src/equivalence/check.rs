@@ -121,6 +121,8 @@ pub struct Checked {
     pub different: Option<Difference>,
     /// Scripts that were gone through in all orders of events, and others.
     pub scripts: (usize, usize),
+    /// They are those that were asked for.
+    pub named: bool,
     /// The most requests in one of them.
     pub longest: usize,
     /// Of the others: why the first was not.
@@ -170,6 +172,8 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
+    /// Requests were named, and not all that may come of them was seen.
+    Incomplete,
 }
 
 impl Checked {
@@ -179,6 +183,7 @@ impl Checked {
         match () {
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
+            () if self.named && self.open.is_some() => Judgement::Incomplete,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
             () => Judgement::Matched,
         }
@@ -239,6 +244,7 @@ impl Checked {
                 Judgement::Matched => "matched",
                 Judgement::Different => "counterexample",
                 Judgement::Vacuous => "vacuous",
+                Judgement::Incomplete => "incomplete",
             },
             "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
             "longest_script": self.longest,
@@ -366,6 +372,10 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
                 }
             },
+            Judgement::Incomplete => writeln!(
+                f,
+                "INCOMPLETE: these requests have too many orders of events, so only a few were compared: raise `--max-states`, or bound timers by `--firings`"
+            )?,
             Judgement::Vacuous if self.endless() => {
                 writeln!(f, "VACUOUS: {} of the base, so what comes after it was not compared", endless())?;
             }
@@ -456,7 +466,7 @@ pub fn check(
     let read = |variant: usize| all[variant].get_or_init(|| two(variant as u64));
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, wanted)?;
-    let mut checked = Checked::default();
+    let mut checked = Checked { named: !wanted.asks.is_empty(), ..Checked::default() };
     if requests.all.is_empty() {
         return Ok(checked);
     }
@@ -584,6 +594,7 @@ pub fn check(
         if checked.different.is_none() {
             checked.crashes |= scope.crashes > 0;
             let mut pair = worlds((size, 0))?;
+            (pair.base.patience, pair.derived.patience) = (4 * wanted.budget, 4 * wanted.budget);
             checked.add(&clients, compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?);
             checked.saw(&pair);
         }

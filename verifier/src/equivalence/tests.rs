@@ -193,3 +193,30 @@ fn lists_grow_while_they_lead_somewhere() {
     let wrong = compared(8);
     assert!(!wrong.sampled && wrong.to_string().contains("could only answer: Some(7)"), "{wrong}");
 }
+
+/// One instance sends to no other one, and the machine's `Sessions` has another name here.
+#[test]
+fn instances_that_talk_are_compared_with_several() {
+    use check::{Judgement, Wanted, of_sources};
+    let program = |copied: &str| {
+        let text = format!(
+            "protocol p; use crate::Counted; role node; request add(n: u64) -> (copies: u64) at node;
+             message copy(req: Req, from: node) to node; message copied(req: Req, by: node) to node;
+             at node {{ machine m(slot: u64, c: Option<(Req, u64)>) -> (done: Option<(Req, u64)>) = Counted;
+             event numbered(index(), r, n) <= add(r, n); m(s + i, Some((r, n))) <= numbered(i, r, n), old m.next(s);
+             table has(req: Req, by: node); has(r, me) <= m.done(_, Some((r, _))); has(r, by) <= copied(r, by);
+             copy(r, me) @ other <~ m.done(_, Some((r, _))), node(other), if other != me;
+             copied(r, me) @ from <~ copy(r, from), if {copied};
+             view all(r => count(by)) <= has(r, by); reply add(r, n) <~ new all(r, n), if n >= node.len(); }}"
+        );
+        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+    };
+    let compared = |copied: &str| {
+        let wanted = Wanted { budget: 100_000, ..Wanted::default() };
+        of_sources(&program("true"), &program(copied), &Default::default(), &wanted).expect("two programs")
+    };
+    let right = compared("true");
+    assert!(right.judgement() == Judgement::Matched && right.sizes["node"].contains(&3), "{right}");
+    let wrong = compared("node.len() < 3");
+    assert!(wrong.judgement() == Judgement::Different, "{wrong}");
+}

@@ -6,11 +6,13 @@
 use super::search::search;
 use super::{Options, Report};
 use crate::equivalence::scopes::{counted, layout};
+use crate::sim::pace::delay_ms;
 use crate::world::{Call, Scope, System, World};
 use anabranch_core::data::Schema;
 use anabranch_core::node::Protocol;
+use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::RoleId;
+use anabranch_dsl::ir::{RelationKind, RoleId, Timer};
 use std::collections::BTreeMap;
 
 /// What is asked for.
@@ -142,7 +144,7 @@ impl Wanted {
         Ok(Told { text, ..std::cmp::max_by_key(second, first, weight) })
     }
 
-    fn search(&self, descriptor: &'static dyn Protocol, scope: Scope) -> Result<Told, String> {
+    fn search(&self, descriptor: &'static dyn Protocol, mut scope: Scope) -> Result<Told, String> {
         let mut system = self.system(descriptor)?;
         system.places = (0..system.protocol.rules.len() as u32)
             .map_while(|rule| descriptor.rule_place(rule))
@@ -158,7 +160,12 @@ impl Wanted {
         let asks = |(i, calls): (usize, &Vec<Call>)| {
             format!("client.{i} asks {}\n", calls.iter().map(call).collect::<Vec<_>>().join(", "))
         };
-        let asked: String = scope.clients.iter().enumerate().map(asks).collect();
+        let mut asked: String = scope.clients.iter().enumerate().map(asks).collect();
+        let late = outlast_clients(&system, &scope);
+        scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
+        asked.extend(late.iter().map(|name| {
+            format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
+        }));
         let mut world = World::new(system, scope)?;
         let options = Options {
             keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),
@@ -188,6 +195,22 @@ impl Wanted {
         });
         Ok(Told { text, json, code })
     }
+}
+
+/// Timers that take longer than a client repeats a request. A world without time would fire them before a repeat, and a record of requests
+/// would be found forgotten too soon.
+fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
+    let p = &system.protocol;
+    let repeats =
+        p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend));
+    let is_late = |timer: &Timer| {
+        u128::from(delay_ms(p, &system.params, timer.schedule.delays()[0])) > REMEMBERED_FOR.as_millis() / 2
+    };
+    let late = p
+        .relations
+        .iter()
+        .filter(|r| repeats && matches!(&r.kind, RelationKind::Timer(timer) if is_late(timer)));
+    late.map(|r| r.name.clone()).filter(|name| !scope.limits.contains_key(name)).collect()
 }
 
 /// Requests as they are written on the command line: `put("a", 1)`.

@@ -48,7 +48,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         let moves = search.way(state);
         if cut_short {
             let message = format!(
-                "INCOMPLETE: `{name}` has not come about in this run, in which a timer waits that `--firings` lets fire no more"
+                "INCOMPLETE: `{name}` has not come about in this run, in which a timer waits that this scope lets fire no more (`--firings`)"
             );
             search.report.cut_short.push(Found { name, message, moves });
         } else {

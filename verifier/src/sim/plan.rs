@@ -221,6 +221,9 @@ impl Plan {
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
+        // Each request may take a client's whole patience.
+        let slowest = |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + patience_us).sum::<u64>();
+        let busy_us = clients.iter().map(slowest).max().unwrap_or(0);
         Plan {
             seed,
             layout,
@@ -228,8 +231,7 @@ impl Plan {
             clients,
             faults,
             calm_us,
-            // Each request may take a client's whole patience.
-            settle_us: shape.settle_us.max(2 * span_us + (each + 1) * patience_us),
+            settle_us: shape.settle_us.max(2 * span_us + busy_us + patience_us),
             patience_us,
             // In half of the runs all is forgotten that may be, as nodes outside of this world do.
             vary: Vary {

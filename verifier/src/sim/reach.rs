@@ -89,7 +89,7 @@ impl Reach {
                 if !matches!(rule.head, anabranch_dsl::ir::Head::Nothing) {
                     let text = anabranch_dsl::print::rule_text(ir, rule);
                     out.push(format!(
-                        "no run that the interpreter followed used the rule at {}: {text}",
+                        "no run that the interpreter followed (`--compare 1`: all) used the rule at {}: {text}",
                         tester.place(i)
                     ));
                 }
