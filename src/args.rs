@@ -867,7 +867,7 @@ pub struct Verify {
     /// Search every order of events of a small scope, instead of many seeds of a large one
     #[arg(long)]
     pub exhaustive: bool,
-    /// Exhaustive, or with --against: a request, such as 'put("a", 1)'; repeat it for several. One client asks them in this order; more --clients take turns
+    /// Exhaustive, or with --against: a request, such as 'put("a", 1)' or 'ack(id1)', with the id of the first answer; repeat it for several. One client asks them in this order; more --clients take turns
     #[arg(long, value_name = "REQUEST", conflicts_with = "requests")]
     pub ask: Vec<String>,
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show

@@ -11,6 +11,7 @@ use anabranch_dsl::ir::RoleId;
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
 use anabranch_verifier::equivalence::scopes::counted;
+use anabranch_verifier::explore::ENDLESS;
 use anabranch_verifier::explore::command::{Wanted, asked};
 use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
@@ -23,6 +24,8 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
@@ -278,7 +281,15 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         keys: Some(keys),
         ..Wanted::default()
     };
+    // A search may have no end, and tells nothing before it.
+    let (searching, ended) = std::sync::mpsc::channel::<()>();
+    std::thread::spawn(move || {
+        if ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("still searching. {ENDLESS}");
+        }
+    });
     let told = wanted.explore(protocol).map_err(CommandError::usage)?;
+    drop(searching);
     match args.json {
         true => println!("{}", told.json),
         false => print!("{}", told.text),
@@ -306,7 +317,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         limits: limits(&args.firings)?,
         repeats: args.repeats,
         together: args.together,
-        asks: asked(base, &args.ask).map_err(CommandError::usage)?,
+        asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
     };
     let checked =
         check::of_compiled(base, protocol, &BTreeMap::new(), &wanted).map_err(CommandError::usage)?;

@@ -141,6 +141,33 @@ fn a_run_lasts_until_all_clients_have_given_up() {
     assert!(!said(&anabranch(&line)).contains("violated"));
 }
 
+anabranch::protocol! {
+    /// Takes back the tokens that it has given.
+    protocol tokens;
+    role server;
+    request give() -> (token: Option<Id>) at server;
+    request take(token: Id) -> () at server;
+    at server {
+        table given(token: Id);
+        table taken(token: Id);
+        on give(req), let token = unique() {
+            given(token) <=;
+            reply give(req, Some(token)) <~;
+        }
+        taken(token) <= take(_, token), given(token);
+        reply take(req) <~ take(req, _);
+    }
+    sometimes back(token) <= taken(token) at _;
+}
+
+#[test]
+fn a_request_names_the_id_of_an_earlier_answer() {
+    let line = |take| ["verify", "tokens", "--exhaustive", "--ask", "give()", "--ask", take];
+    check(&line("take(id1)"), 0);
+    check(&line("take(#0.0.0)"), 4);
+    assert!(check(&line("take(id2)"), 2).contains("no earlier one"));
+}
+
 #[test]
 fn as_command() {
     let Some(line) = std::env::var_os("ANABRANCH_LINE") else { return };
@@ -152,6 +179,7 @@ fn as_command() {
         waiting::protocol(),
         brief::protocol(),
         counting::protocol(),
+        tokens::protocol(),
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));

@@ -367,7 +367,9 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         let Err(refusal) = &way.verdict else { continue };
         let obstacle = obstacle(&mut obstacles, refusal, false);
         match &way.rewrite {
-            Rewrite::Split(_, cut) if ways.iter().any(|way| splits(way, cut)) => {}
+            // A cut that parts the rules of one head was a bad guess, and says nothing of the program.
+            Rewrite::Split(_, cut)
+                if refusal.item.name == "heads" || ways.iter().any(|way| splits(way, cut)) => {}
             Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
             _ => obstacle.keys.push(way.title.clone()),
         }

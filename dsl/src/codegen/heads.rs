@@ -56,7 +56,12 @@ impl Cx<'_> {
             }
             Emit::Next { rel, args } => {
                 let (row, next) = (self.row(vars, *rel, args), field("x", *rel));
-                quote!(self.#next.push((#row, #rule));)
+                if !self.rel(*rel).ghost {
+                    return quote!(self.#next.push((#row, #rule)););
+                }
+                // What only invariants read is kept for those who check them. The row first: it may draw an id.
+                let row_ty = self.row_ty(*rel);
+                quote!({ let __row: #row_ty = #row; if self.__trace || self.__ghosts { self.#next.push((__row, #rule)); } })
             }
             Emit::Delete { rel, index, args, forget } => {
                 let relation = self.rel(*rel);

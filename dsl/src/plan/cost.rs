@@ -127,7 +127,9 @@ impl Costs<'_> {
                 {
                     continue;
                 }
-                if let Some((what, help)) = self.judge((*first, cols), access, &ops[at + 1..], &tail.emit) {
+                if let Some((what, help)) =
+                    self.judge((*first, cols), &ops[..at], access, &ops[at + 1..], &tail.emit)
+                {
                     let what = format!("for each {} this {what}", self.cause(*first));
                     self.found.push(Costly {
                         place: access.place,
@@ -144,6 +146,7 @@ impl Costs<'_> {
     fn judge(
         &self,
         first: (RelIx, &[Col]),
+        before: &[&Op],
         access: &Access,
         after: &[&Op],
         emit: &Emit,
@@ -156,7 +159,15 @@ impl Costs<'_> {
         {
             return None;
         }
-        let asked: Vec<Slot> = access.cols.iter().flat_map(needs).collect();
+        let mut asked: Vec<Slot> = access.cols.iter().flat_map(needs).collect();
+        // A join may go by way of a third relation.
+        for op in before.iter().rev() {
+            if let Op::Probe(via) = op
+                && via.cols.iter().flat_map(binds).any(|slot| asked.contains(&slot))
+            {
+                asked.extend(via.cols.iter().flat_map(needs));
+            }
+        }
         let joined =
             (0..first.1.len()).filter(|c| binds(&first.1[*c]).iter().any(|slot| asked.contains(slot)));
         let many = !self.few(first.0, joined);

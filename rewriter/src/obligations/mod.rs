@@ -243,7 +243,10 @@ fn heads(c: &Cutting<'_>) -> Result<(), Against> {
     Err(Against::new("heads", c.place(moved), format!("the rules of `{}` cannot be parted", c.name(rel)))
         .here("this rule moves")
         .label(c.place(stays), "this one stays")
-        .help(format!("name `{}` as a whole", c.name(rel))))
+        .help(format!(
+            "let all rules of `{0}` move or stay together: in a plan, name `{0}` as a whole",
+            c.name(rel)
+        )))
 }
 
 fn stream(c: &Cutting<'_>) -> Result<(), Against> {
@@ -366,7 +369,7 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
     Err(Against::new(
         "start",
         place,
-        "this happens in the first tick of the whole role, and each of its nodes will have a first tick of its own",
+        "this also happens whenever the role starts, and each of its nodes will start by itself",
     )
     .here("read here")
     .help(
@@ -639,6 +642,6 @@ fn block(c: &Cutting<'_>) -> Result<(), Against> {
         "the rules of this `on` block do all or nothing, and each half would go by its own arithmetic";
     Err(Against::new("block", c.place(other), message)
         .here("this rule and the other would part")
-        .label(c.place(one), "one of them calculates what may have no value")
+        .label(c.place(one), "the other; some rule of their block calculates what may have no value")
         .help("calculate it before the brace, `on .., let next = n + 1 {`: then it is a condition of both halves"))
 }

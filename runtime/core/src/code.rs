@@ -491,7 +491,7 @@ pub struct Minter {
     ids: Ids,
     /// The tick's seed.
     seed: u64,
-    /// Ids of this tick by a stable hash of place and binding, where a binding may come up again.
+    /// Ids of this tick by a stable hash of place and binding, where a binding may come up again. Where ids are hashes: how often each was drawn.
     drawn: BTreeMap<u64, u64>,
 }
 
@@ -509,7 +509,7 @@ impl Minter {
             drawn: BTreeMap::new(),
         }
     }
-    /// `unique()` at a hole of an expression for one binding; `route` is that of the driving event.
+    /// `unique()` at a hole of an expression for one binding, which comes up once in the tick; `route` is that of the driving event.
     #[inline]
     pub fn unique(
         &mut self,
@@ -523,28 +523,27 @@ impl Minter {
                 self.counter += 1;
                 self.incarnation << 40 | self.counter
             }
-            Ids::Hashed => {
-                let mut hasher = StableHasher::new(self.incarnation);
-                hasher.word(self.tick);
-                hasher.word(u64::from(leaf));
-                hasher.word(hole);
-                binding(&mut hasher);
-                hasher.finish()
-            }
-            Ids::Seeded => {
-                let mut hasher = StableHasher::new(self.seed);
-                hasher.word(0);
-                hasher.word(u64::from(leaf));
-                hasher.word(hole);
-                binding(&mut hasher);
-                hasher.finish()
+            // If a plan draws twice for a binding after all, a counter gives two ids. So must a hash, or no simulation would show it.
+            Ids::Hashed | Ids::Seeded => {
+                let hash = self.hash(leaf, hole, binding);
+                let times = self.drawn.entry(hash).or_default();
+                hash.wrapping_add(std::mem::replace(times, *times + 1))
             }
         };
         Id { route, node: self.node, serial }
     }
-}
 
-impl Minter {
+    fn hash(&self, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableHasher)) -> u64 {
+        let (life, tick) =
+            if self.ids == Ids::Seeded { (self.seed, 0) } else { (self.incarnation, self.tick) };
+        let mut hasher = StableHasher::new(life);
+        hasher.word(tick);
+        hasher.word(u64::from(leaf));
+        hasher.word(hole);
+        binding(&mut hasher);
+        hasher.finish()
+    }
+
     /// The same where the binding may have come up in this tick already.
     pub fn unique_again(
         &mut self,
@@ -554,7 +553,7 @@ impl Minter {
         binding: impl FnOnce(&mut StableHasher),
     ) -> Id {
         if self.ids != Ids::Counted {
-            return self.unique(leaf, hole, route, binding);
+            return Id { route, node: self.node, serial: self.hash(leaf, hole, binding) };
         }
         let key = random(self.tick, leaf, hole, binding);
         if let Some(&serial) = self.drawn.get(&key) {

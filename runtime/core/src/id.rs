@@ -33,7 +33,7 @@ pub struct Id {
 
 impl fmt::Debug for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "#{}.{:x}", self.node, self.serial)
+        write!(f, "#{:x}.{}.{:x}", self.route, self.node, self.serial)
     }
 }
 

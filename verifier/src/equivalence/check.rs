@@ -676,12 +676,21 @@ pub fn check(
         let (mut pair, mut dice) = (worlds((smallest, 0))?, Dice::new(wanted.seed));
         let (until, mut lists) = (checked.looked + wanted.budget / 5, Vec::new());
         // Once the base is too large to be gone through, long runs have to do.
-        let mut fits = ends;
+        let (mut fits, mut pairs) = (ends, false);
         while checked.looked < until && checked.different.is_none() {
             // An unlucky argument bars a way, so lists grow anew while there is time.
             if lists.is_empty() {
                 let most = checked.looked + (until - checked.looked) / 3;
-                lists = deep::lists(&mut pair.base, requests, &roles, &mut dice, &mut checked.looked, most)?;
+                lists = deep::lists(
+                    &mut pair.base,
+                    requests,
+                    &roles,
+                    pairs,
+                    &mut dice,
+                    &mut checked.looked,
+                    most,
+                )?;
+                pairs = !pairs;
                 lists.retain(|calls| calls.len() > 2);
                 lists.reverse();
             }

@@ -18,19 +18,20 @@ const LONGEST: usize = 8;
 const TRIES: usize = 2;
 
 /// Lists for one client that show something new, none of which begins another, the shortest first. Runs count into `looked`, and end
-/// when it has come to `until`. `roles`: who takes each request.
+/// when it has come to `until`. `roles`: who takes each request. With `pairs`, arguments differ more often, and a second row is something new, too.
 pub(super) fn lists(
     base: &mut World,
     requests: &Requests,
     roles: &[usize],
+    pairs: bool,
     dice: &mut Dice,
     looked: &mut usize,
     until: usize,
 ) -> Result<Vec<Vec<Call>>, String> {
     let (requests, layout) = (requests.some(dice), base.system.layout.clone());
-    let (mut states, mut answers) = (BTreeSet::from([BTreeSet::new()]), BTreeSet::new());
+    let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
     let mut found: Vec<Vec<Call>> = Vec::new();
-    let mut open = VecDeque::from([Script::new(1, 90)]);
+    let mut open = VecDeque::from([Script::new(1, if pairs { 65 } else { 90 })]);
     while let Some(before) = open.pop_front() {
         for kind in (0..requests.all.len()).cycle().take(TRIES * requests.all.len()) {
             if *looked >= until {
@@ -41,7 +42,8 @@ pub(super) fn lists(
             let calls = script.clone().calls().remove(0);
             let Some(end) = long::end(base, calls.clone(), dice, looked)? else { continue };
             let answer = (kind, end.refused, end.answer.iter().map(shape).collect::<Vec<_>>());
-            let (other_answer, other_state) = (answers.insert(answer), states.insert(end.filled));
+            let filled: Vec<_> = end.rows.into_iter().map(|(rel, rows)| (rel, pairs && rows > 1)).collect();
+            let (other_answer, other_state) = (answers.insert(answer), states.insert(filled));
             if other_state && calls.len() < LONGEST {
                 open.push_back(script);
             }

@@ -19,7 +19,7 @@ use crate::world::{Call, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of the base that a difference is held against.
 pub const SAMPLE: usize = 200;
@@ -164,8 +164,8 @@ fn prepare(world: &mut World, calls: Vec<Call>, may_crash: bool) -> Result<usize
 
 /// How things stand once all requests are answered.
 pub(super) struct End {
-    /// The relations that have rows.
-    pub filled: BTreeSet<RelId>,
+    /// How many rows relations have, if any.
+    pub rows: BTreeMap<RelId, usize>,
     /// Of the last request.
     pub refused: bool,
     pub answer: Vec<Value>,
@@ -183,9 +183,11 @@ pub(super) fn end(
     let Run { ending, state, .. } = run(world, &outline, 1, dice, looked);
     *looked += STEP * (world.effort().0 - before);
     let Ending::Answered(Shown(mut seen)) = ending else { return Ok(None) };
-    let rows = state.locals.iter().flat_map(|local| &world.locals.key(*local).rows);
-    let filled = rows.map(|row| world.facts.get(*row).rel).collect();
-    Ok(seen.pop().and_then(|last| last.told).map(|(refused, answer)| End { filled, refused, answer }))
+    let mut rows = BTreeMap::new();
+    for row in state.locals.iter().flat_map(|local| &world.locals.key(*local).rows) {
+        *rows.entry(world.facts.get(*row).rel).or_default() += 1;
+    }
+    Ok(seen.pop().and_then(|last| last.told).map(|(refused, answer)| End { rows, refused, answer }))
 }
 
 /// The roles of which the base can do without an instance, for these requests.

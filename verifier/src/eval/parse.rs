@@ -163,6 +163,8 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
     match lit {
         syn::Lit::Bool(b) => Ok((Value::Bool(b.value), Ty::Bool)),
         syn::Lit::Str(s) => Ok((Value::str(&s.value()), Ty::Str)),
+        // No column has characters, so one is a pattern for strings.
+        syn::Lit::Char(c) => Ok((Value::str(&c.value().to_string()), Ty::Str)),
         syn::Lit::ByteStr(s) => Ok((Value::Bytes(Bytes::from(s.value())), Ty::Bytes)),
         syn::Lit::Byte(b) => {
             Ok((Value::Int(i128::from(b.value())), Ty::Int(Width { signed: false, bits: 8 })))

@@ -7,8 +7,10 @@ use super::search::search;
 use super::{Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
-use crate::world::{Call, Scope, System, World};
+use crate::world::ask::replaced;
+use crate::world::{Call, Scope, System, World, told};
 use anabranch_core::data::Schema;
+use anabranch_core::id::Id;
 use anabranch_core::node::Protocol;
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
@@ -105,7 +107,7 @@ impl Wanted {
         equal: bool,
         instances: impl Fn(usize) -> u32,
     ) -> Result<Scope, String> {
-        let (requests, mut all) = (descriptor.requests(), asked(descriptor, &self.asks)?);
+        let (requests, mut all) = (descriptor.requests(), asked(descriptor, &self.asks, self.clients)?);
         if all.is_empty() {
             for (number, request) in requests.iter().cycle().take(self.requests).enumerate() {
                 let args =
@@ -158,7 +160,11 @@ impl Wanted {
             format!("{}({})", call.request, args.join(", "))
         };
         let asks = |(i, calls): (usize, &Vec<Call>)| {
-            format!("client.{i} asks {}\n", calls.iter().map(call).collect::<Vec<_>>().join(", "))
+            let texts: Vec<String> = match self.asks.is_empty() {
+                true => calls.iter().map(call).collect(),
+                false => self.asks.iter().skip(i).step_by(scope.clients.len()).cloned().collect(),
+            };
+            format!("client.{i} asks {}\n", texts.join(", "))
         };
         let mut asked: String = scope.clients.iter().enumerate().map(asks).collect();
         let late = outlast_clients(&system, &scope);
@@ -213,22 +219,48 @@ fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     late.map(|r| r.name.clone()).filter(|name| !scope.limits.contains_key(name)).collect()
 }
 
-/// Requests as they are written on the command line: `put("a", 1)`.
+/// Requests for so many clients, as they are written on the command line: `put("a", 1)`. `id2` stands for the first id in the answer to the
+/// second of them.
 ///
 /// # Errors
-/// What is no request of the protocol.
-pub fn asked(descriptor: &dyn Protocol, texts: &[String]) -> Result<Vec<Call>, String> {
-    let (requests, roles) = (descriptor.requests(), descriptor.roles());
-    let call = |text: &String| {
+/// What is no request of the protocol, and an id that its client has not heard.
+pub fn asked(descriptor: &dyn Protocol, texts: &[String], clients: usize) -> Result<Vec<Call>, String> {
+    // No node draws this one. It is what is asked with if the answer has none.
+    let stand_in = |serial: usize| Id { route: 0, node: u32::MAX, serial: serial as u64 };
+    let (requests, roles, clients) = (descriptor.requests(), descriptor.roles(), clients.max(1));
+    let call = |(place, text): (usize, &String)| {
         let (name, args) = text.split_at(text.find('(').unwrap_or(text.len()));
         let request = requests.iter().find(|r| r.name == name);
         let request = request.ok_or_else(|| format!("there is no request `{name}`"))?;
         let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
-        let wrong = |e| format!("the arguments of `{text}` are no {}: {e}", schema.named(roles));
-        let args = schema.parse(args, roles).map_err(wrong)?;
-        Ok(Call { request: name.into(), at: 0, args: args.columns().to_vec() })
+        let mut args = args.to_string();
+        // The parser stops at each `id2`; what only looks like one, in a string, it passes.
+        let args = loop {
+            let error = match schema.parse(&args, roles) {
+                Ok(args) => break args,
+                Err(error) => error,
+            };
+            let word = args[error.at..].split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
+            let Some(number) = word.strip_prefix("id").and_then(|n| n.parse::<usize>().ok()) else {
+                return Err(format!("the arguments of `{text}` are no {}: {error}", schema.named(roles)));
+            };
+            if !(1..=place).contains(&number) || (number - 1) % clients != place % clients {
+                return Err(format!(
+                    "`{word}` in `{text}`: request {number} is no earlier one of this client"
+                ));
+            }
+            let word = error.at..error.at + word.len();
+            args.replace_range(word, &Schema::Id.print(&Value::Id(stand_in(number - 1)), roles));
+        };
+        let mut heard = |part: &Value| match part {
+            Value::Id(id) if id.node == u32::MAX => {
+                Some(told(id.serial as usize / clients, &[], part.clone()))
+            }
+            _ => None,
+        };
+        Ok(Call { request: name.into(), at: 0, args: replaced(&args, &mut heard).columns().to_vec() })
     };
-    texts.iter().map(call).collect()
+    texts.iter().enumerate().map(call).collect()
 }
 
 /// Requests dealt out in turn to so many clients, and to the `instances` that take each of them.

@@ -89,6 +89,10 @@ impl Default for Options {
     }
 }
 
+/// What to try where a search does not end.
+pub const ENDLESS: &str =
+    "Where rules count the firings of a timer there is no end of states: bound them by `--firings TIMER=N`.";
+
 /// What ended a search before everything was seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bound {
@@ -194,6 +198,7 @@ impl fmt::Display for Report {
             None if self.is_empty() => writeln!(f, "VACUOUS: no request is ever answered in this scope")?,
             None => writeln!(f, "finished: this is all there is in this scope")?,
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
+            Some(Bound::States) => writeln!(f, "INCOMPLETE: stopped by {}. {ENDLESS}", Bound::States)?,
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,
         }
         for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {

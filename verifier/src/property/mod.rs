@@ -201,7 +201,7 @@ impl Properties {
     pub fn violation(&self, property: usize, witness: Witness) -> Violation {
         let name = self.of(property).0.to_string();
         let args: Vec<String> = witness.args.iter().map(|v| self.show(v)).collect();
-        let mut message = format!("`{name}({})` holds", args.join(", "));
+        let mut message = format!("`{name}({})` holds, which must never be", args.join(", "));
         for held in &witness.rows {
             let relation = self.protocol.relation(held.rel);
             let values: Vec<String> = held.row.iter().map(|v| self.show(v)).collect();

@@ -12,7 +12,7 @@ const TOLD: &str = "told";
 /// An argument, or a part of one, that the client takes from what it was told before.
 ///
 /// `operation` counts the client's own operations from 0. `path` leads to the value: first the column of the reply, then a
-/// place in a tuple, list, or variant; what is in an option is at 0. If there is nothing, it is `otherwise`.
+/// place in a tuple, list, or variant; what is in an option is at 0. An empty path leads to the first id. If there is nothing, it is `otherwise`.
 pub fn told(operation: usize, path: &[u32], otherwise: Value) -> Value {
     let path = path.iter().map(|n| Value::Int(i128::from(*n))).collect();
     symbol(TOLD, vec![Value::Int(operation as i128), Value::List(path), otherwise])
@@ -79,14 +79,22 @@ fn filled(call: &Call, find: &mut dyn FnMut(u32, &[Value]) -> Option<Value>) -> 
 }
 
 fn fill(value: &Value, find: &mut dyn FnMut(u32, &[Value]) -> Option<Value>) -> Value {
-    if let Some((operation, path, otherwise)) = reference(value) {
-        return find(operation, path).unwrap_or_else(|| otherwise.clone());
+    replaced(value, &mut |part| {
+        let (operation, path, otherwise) = reference(part)?;
+        Some(find(operation, path).unwrap_or_else(|| otherwise.clone()))
+    })
+}
+
+/// A value with others in place of those parts for which there is one.
+pub(crate) fn replaced(value: &Value, other: &mut dyn FnMut(&Value) -> Option<Value>) -> Value {
+    if let Some(other) = other(value) {
+        return other;
     }
-    let mut all = |items: &[Value]| -> Vec<Value> { items.iter().map(|v| fill(v, find)).collect() };
+    let mut all = |items: &[Value]| -> Vec<Value> { items.iter().map(|v| replaced(v, other)).collect() };
     match value {
         Value::Tuple(items) => Value::Tuple(all(items).into()),
         Value::List(items) => Value::List(all(items).into()),
-        Value::Option(Some(item)) => Value::Option(Some(Box::new(fill(item, find)))),
+        Value::Option(Some(item)) => Value::Option(Some(Box::new(replaced(item, other)))),
         Value::Variant(place, name, items) => Value::Variant(*place, name.clone(), all(items).into()),
         plain => plain.clone(),
     }
@@ -94,7 +102,7 @@ fn fill(value: &Value, find: &mut dyn FnMut(u32, &[Value]) -> Option<Value>) -> 
 
 /// What a path leads to.
 fn part<'v>(values: &'v [Value], path: &[Value]) -> Option<&'v Value> {
-    let (Value::Int(first), rest) = path.split_first()? else { return None };
+    let Some((Value::Int(first), rest)) = path.split_first() else { return first_id(values) };
     let found = values.get(usize::try_from(*first).ok()?)?;
     match (rest, found) {
         ([], _) => Some(found),
@@ -102,6 +110,15 @@ fn part<'v>(values: &'v [Value], path: &[Value]) -> Option<&'v Value> {
         (_, Value::Option(Some(item))) => part(std::slice::from_ref(&**item), rest),
         _ => None,
     }
+}
+
+fn first_id(values: &[Value]) -> Option<&Value> {
+    values.iter().find_map(|value| match value {
+        Value::Id(_) => Some(value),
+        Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => first_id(items),
+        Value::Option(Some(item)) => first_id(std::slice::from_ref(item)),
+        _ => None,
+    })
 }
 
 impl World {

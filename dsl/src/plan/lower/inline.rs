@@ -60,10 +60,10 @@ fn writer(plan: &RolePlan, event: RelIx) -> Option<At> {
     let Emit::Row { args, .. } = &tail.emit else { return None };
     // What is drawn or calculated for the row must be so once: it needs a place that all rules share.
     let alone = pipeline.tails.len() == 1;
-    let variables = args.iter().all(|a| matches!(a, PExpr::Var(_)));
+    let copied = args.iter().all(|a| matches!(a, PExpr::Var(_))) && !tail.ops.iter().any(draws);
     let once = Body::of_tail(&plan.relations, pipeline, tail)
         .determined_by(args.iter().flat_map(visible).collect::<Vec<_>>());
-    ((alone || variables) && once).then_some((s, p, t))
+    ((alone || copied) && once).then_some((s, p, t))
 }
 
 fn run(plan: &RolePlan, step: usize) -> &[Pipeline] {

@@ -101,7 +101,7 @@ impl Schema {
                 };
             }
             (_, Value::Id(id)) => {
-                let _ = write!(out, "#{:x}.{}.{:x}", id.route, id.node, id.serial);
+                let _ = write!(out, "{id:?}");
             }
             (_, Value::Req(req)) => {
                 let _ = write!(out, "{:x}.{}", req.session, req.number);
