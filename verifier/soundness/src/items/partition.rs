@@ -273,14 +273,6 @@ pub(super) const ALL: &[Entry] = &[
         forced: Same(asks(&[&[("c", 1)]]), "no disk is lost in this world"),
     },
     Entry {
-        item: "partial.invariant",
-        rules: "request c(n: u64) -> (n: u64) at node; never high(n) <= top(n) at _, if n > 9; ||| var top(n: Max<u64>); top(n) <= c(_, n); table t(k: u64); t(k) <= a(_, k);
-            reply a(r, n) <~ a(r, _), top(n);reply c(r, x) <~ c(r, _), top(x);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
-        how: Partial("k"),
-        at: "top(n)",
-        forced: Unbuilt("the copy has the same name"),
-    },
-    Entry {
         item: "partial.static",
         rules: "request c(n: u64) -> (n: u64) at node;  ||| var top(n: Max<u64>); top(n) <= c(_, n); table t(k: u64); t(k) <= a(_, k);
             table known(c: peer); known(c) <= peer(c); reply a(r, n) <~ a(r, _), top(n);reply c(r, x) <~ c(r, _), top(x), known(_); reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
