@@ -787,6 +787,9 @@ pub struct Bench {
     /// Which request to send; the protocol's first if absent
     #[arg(long, value_name = "NAME")]
     pub request: Option<String>,
+    /// An argument of it that is not drawn, such as 'people=["a", "b"]'; repeat it for several
+    #[arg(long, value_name = "NAME=VALUE", requires = "request")]
+    pub arg: Vec<String>,
     /// Length of byte strings in requests
     #[arg(long, value_name = "BYTES", default_value_t = 16)]
     pub payload: usize,

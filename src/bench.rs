@@ -100,8 +100,15 @@ struct Running {
 
 fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) -> Result<Running> {
     let shape = Shape { payload: args.payload, ..Shape::default() };
+    let named = |arg: &String| {
+        let wrong = || CommandError::usage(format!("--arg {arg}: write NAME=VALUE"));
+        arg.split_once('=')
+            .map(|(name, value)| (name.trim().to_string(), value.to_string()))
+            .ok_or_else(wrong)
+    };
+    let fixed = args.arg.iter().map(named).collect::<Result<Vec<_>>>()?;
     let mix: Vec<Share> =
-        args.request.iter().map(|r| Share { request: r.clone(), weight: 1, fixed: Vec::new() }).collect();
+        args.request.iter().map(|r| Share { request: r.clone(), weight: 1, fixed: fixed.clone() }).collect();
     let workload = Workload::new(protocol, &deployment.layout(), &mix, &shape)
         .map_err(|e| CommandError::usage(format!("{}: {e}", protocol.name())))?;
     let sizes: Vec<String> = deployment

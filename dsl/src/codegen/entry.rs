@@ -3,7 +3,9 @@
 use super::{Options, expand, stub};
 use crate::diag::{Diagnostic, Severity};
 use crate::ir;
+use crate::print::rule_text;
 use proc_macro2::{TokenStream, TokenTree};
+use std::collections::BTreeMap;
 
 /// Expands the inside of a `protocol!` invocation, which may name files of modules.
 pub fn protocol(input: TokenStream, files: crate::Files) -> TokenStream {
@@ -28,11 +30,28 @@ pub fn protocol(input: TokenStream, files: crate::Files) -> TokenStream {
 
 /// Plans and generates a checked protocol, in plain rules ([`crate::expand`]).
 pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStream, Vec<Diagnostic>> {
-    let protocol = &crate::expand::expand(protocol)?;
+    let protocol = &placed(crate::expand::expand(protocol)?, protocol);
     let plans: Vec<_> = (0..protocol.roles.len() as u32)
         .map(|role| crate::plan::lower::lower(protocol, ir::RoleId(role)))
         .collect();
     expand(protocol, &plans, &crate::print::print(protocol), options)
+}
+
+/// Gives the rules that expansion has left as they were their places in the user's file again.
+fn placed(mut expanded: ir::Protocol, written: &ir::Protocol) -> ir::Protocol {
+    if expanded.rules.len() > written.rules.len() {
+        let text = |p: &ir::Protocol, rule: &ir::Rule| (p.role(rule.role).name.clone(), rule_text(p, rule));
+        let places: BTreeMap<_, _> =
+            written.rules.iter().map(|rule| (text(written, rule), rule.place)).collect();
+        let found: Vec<_> =
+            expanded.rules.iter().map(|rule| places.get(&text(&expanded, rule)).copied()).collect();
+        expanded
+            .rules
+            .iter_mut()
+            .zip(found)
+            .for_each(|(rule, place)| rule.place = place.unwrap_or(rule.place));
+    }
+    expanded
 }
 
 /// A role with the one that it is a part of.

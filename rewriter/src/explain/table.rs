@@ -1,7 +1,7 @@
 //! The page that `anabranch explain` begins with: a table of what can be done, and below it what is in the way.
 
 use super::{Obstacle, Outlook, Way, heads};
-use crate::plan::Rewrite;
+use crate::plan::{Rewrite, auto};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -94,7 +94,9 @@ fn what(way: &Way) -> String {
 }
 
 fn gain(way: &Way) -> String {
-    way.gain.map_or(String::new(), |gain| gain.to_string())
+    let unasked = way.verdict.as_ref().is_ok_and(auto::accepts);
+    let trust = if unasked { "" } else { "; only if what the details take on trust is so" };
+    way.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))
 }
 
 /// A reason: where, what, what it prevents, and what would help.

@@ -212,7 +212,7 @@ impl Checked {
     pub fn covered(&self) -> String {
         let (all, some) = self.scripts;
         let mut out = format!(
-            "{} histories of {} lists of up to {} requests",
+            "{} histories of {} chosen lists of up to {} requests",
             self.histories.0,
             all + some,
             self.longest

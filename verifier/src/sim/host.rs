@@ -2,6 +2,7 @@
 
 use super::faults::{Kind, Point};
 use super::net::Sock;
+use super::shadow::INTERPRETER;
 use super::world::{Event, World};
 use crate::random::Dice;
 use crate::workload::{BEGIN_MS, Pool};
@@ -242,7 +243,8 @@ impl Onlooker for Eye<'_, '_> {
         if let Some(shadow) = &mut world.shadow
             && let Some(difference) = shadow.tick(number, args, result, out, node)
         {
-            return world.violation("interpreter", format!("{}: {difference}", world.place(number)));
+            let help = "unless a key of a message was broken, or a function is not pure, this is a fault of Anabranch: please report it. `--compare 0` runs without the interpreter";
+            return world.violation(INTERPRETER, format!("{}: {difference}\n{help}", world.place(number)));
         }
         if result.is_err() {
             return;

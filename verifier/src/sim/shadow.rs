@@ -14,6 +14,9 @@ use anabranch_dsl::ir::{self, RelId, RoleId, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The property that a difference violates.
+pub(super) const INTERPRETER: &str = "interpreter";
+
 /// Interpreters of all nodes.
 pub(super) struct Shadow {
     protocol: &'static dyn Protocol,

@@ -145,7 +145,10 @@ impl Search<'_> {
 
     /// Runs a plan for so many events at most.
     fn closely(&mut self, plan: &Plan, events: u64) -> Outcome {
-        let outcome = self.tester.run_closely_for(plan, events.min(self.left));
+        let outcome = match self.property == super::shadow::INTERPRETER {
+            true => self.tester.run_compared(plan),
+            false => self.tester.run_closely_for(plan, events.min(self.left)),
+        };
         self.runs += 1;
         self.left -= (outcome.events + outcome.looked / ROWS).min(self.left);
         outcome

@@ -467,7 +467,7 @@ impl System {
                 let name = &self.protocol.role(RoleId(u32::from(seat.role))).name;
                 match self.layout.roles[usize::from(seat.role)].partitions {
                     1 => format!("{name}.{}", seat.instance),
-                    _ => format!("{name}.{}/{}", seat.instance, seat.partition),
+                    _ => format!("{name}.{}.{}", seat.instance, seat.partition),
                 }
             }
             None => format!("client.{}", node - self.layout.nodes()),

@@ -71,13 +71,6 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
                     let writer = Writer { distinct: true, reads: events(plan, p, tail) };
                     writers.entry(Target::Draw).or_default().push(writer);
                 }
-                // Rows scheduled for the next tick are a set.
-                if let Emit::Next { rel, .. } = &tail.emit
-                    && matches!(plan.relation(*rel).class, Class::Event { .. })
-                {
-                    let writer = Writer { distinct: true, reads: vec![] };
-                    writers.entry(Target::Event(*rel)).or_default().push(writer);
-                }
             }
         }
     }
@@ -156,7 +149,9 @@ fn by_writers(own: &[Writer], sources: usize, apart: bool) -> (Dedup, bool) {
 fn target(plan: &RolePlan, emit: &Emit) -> Option<Target> {
     use ir::AggregateFn as F;
     Some(match emit {
-        Emit::Row { rel, .. } if matches!(plan.relation(*rel).class, Class::Event { .. }) => {
+        Emit::Row { rel, .. } | Emit::Next { rel, .. }
+            if matches!(plan.relation(*rel).class, Class::Event { .. }) =>
+        {
             Target::Event(*rel)
         }
         Emit::Contribute { rel, .. } => {
