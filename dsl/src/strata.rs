@@ -136,6 +136,19 @@ pub fn head_exprs(head: &Head) -> Vec<&Expr> {
     }
 }
 
+/// The same, to be changed.
+pub fn head_exprs_mut(head: &mut Head) -> Vec<&mut Expr> {
+    match head {
+        Head::Now { args, .. } | Head::Next { args, .. } => args.iter_mut().collect(),
+        Head::Delete { args, .. } => args.iter_mut().flatten().collect(),
+        Head::Send { args, to, .. } => args.iter_mut().chain([to]).collect(),
+        Head::Reply { req, args, .. } => [req].into_iter().chain(args).collect(),
+        Head::Refuse { req, error, .. } => vec![req, error],
+        Head::Redirect { req, to, .. } => vec![req, to],
+        Head::Nothing => Vec::new(),
+    }
+}
+
 /// Whether an expression holds an aggregate.
 pub fn has_aggregate(expr: &Expr) -> bool {
     expr.holes.iter().any(|h| matches!(h, Hole::Aggregate(_)))

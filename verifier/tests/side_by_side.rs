@@ -29,6 +29,7 @@ mod arithmetic {
     anabranch::protocol! {
         /// Arithmetic that often has no value, wherever a rule may calculate.
         protocol calculations;
+        use std::convert::identity;
         role node;
         request ask(x: u64, y: u64) -> (rest: u64) at node;
         message list(xs: Vec<u8>, n: u8) to node;
@@ -51,6 +52,23 @@ mod arithmetic {
             note(a, b) @ me <~ new ratio(a, b);
             note(u64::from(n), u64::from(s)) @ me <~ new sums(n, s);
             on note(..) {}
+            table other(n: u8);
+            other(vec![xs][0][usize::from(n)]) <= list(xs, n);
+            other([1, 2][usize::from(n)] + "a".as_bytes()[usize::from(n)]) <= list(_, n);
+            other(vec![n - 1; 2][1]) <= list(_, n);
+            other({ let mut p = 1u8; while p < n.max(200) { p *= 2; } p }) <= list(_, n);
+            view gap(first_gap(x)) <= less(1), for x in 0..=255u8;
+            // An atom guards what stands behind it, and a pattern's names end with its rule.
+            event may(o: Option<u8>);
+            table is(o: Option<u8>);
+            may(n.checked_sub(1)) <= list(_, n);
+            is(Some(n)) <= list(_, n);
+            other(v) <= may(o), is(o), let v = o.unwrap();
+            event inner(identity) <= may(Some(identity));
+            other(identity(x)) <= inner(x);
+            table corners(at: (u8, u8));
+            corners((n % 2, 0)) <= list(_, n);
+            view free(x) <= other(x), !corners((x, 0) | (0, x));
         }
     }
 }

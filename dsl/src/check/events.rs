@@ -288,6 +288,15 @@ fn tick_bound(hole: &Hole, expr: &crate::ir::Expr) -> Option<(&'static str, proc
 /// Heads that happen, and expressions that take a value from the tick, need an event.
 fn needs_event(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     if has_event(p, &rule.body) {
+        let prefix = &rule.body[..rule.on.map_or(0, |(_, n)| n)];
+        let draws = |e: &&Expr| holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random));
+        if let Some(e) = body_exprs(prefix).into_iter().find(draws).filter(|_| !has_event(p, prefix)) {
+            let says = "this draws once for all rules of the block, so the block needs an event";
+            errors.push(
+                Diagnostic::error("needs-event", e.place.0, says)
+                    .help("put the event behind `on`, or let each rule draw by itself"),
+            );
+        }
         return;
     }
     let why = match &rule.head {

@@ -64,7 +64,9 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
     let typed = typed(p);
     for (i, name, to) in found {
-        let Some(from) = typed.rules[i].get(&name.to_string()).map(|ty| ty.0.to_string()) else { continue };
+        let Some(from) = typed.rules[i].get(&name.to_string()).map(|told| told.ty.0.to_string()) else {
+            continue;
+        };
         if !fits(&from, &to) {
             let text = format!("`as {to}` makes another number of what does not fit of a `{from}`");
             errors.push(Diagnostic::warning("cast", name.span(), text).help(format!(
@@ -139,6 +141,12 @@ fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     {
         return;
     }
+    // Another rule of the same head may be there for that moment.
+    let waits = |twin: &Rule, rel: RelId| {
+        twin.body
+            .iter()
+            .any(|l| matches!(l, Literal::Atom(a) if a.rel == rel && a.version == Version::New && !a.negated))
+    };
     let (mut bound, mut missed) = (new.args.iter().flat_map(vars).collect::<Vec<_>>(), Vec::new());
     for other in plain.iter().filter(|a| !a.negated && a.version == Version::Now) {
         let relation = p.relation(other.rel);
@@ -152,6 +160,10 @@ fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             && !looks_up
             && !implies(p, new.rel, other.rel, &mut BTreeSet::new())
             && !consumes(p, rule, other.rel)
+            && !p
+                .rules
+                .iter()
+                .any(|twin| twin.head.relation() == rule.head.relation() && waits(twin, other.rel))
         {
             missed.push((other.place, &relation.name));
         }
@@ -317,6 +329,15 @@ fn tick_aggregate(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let Some(counting) = counting else { return };
     if matches!(&rule.head, Head::Now { rel, .. } if matches!(p.relation(*rel).kind, RelationKind::View)) {
         // A view over an event is an error already.
+        return;
+    }
+    // A tick's sum is what a total grows by.
+    let adds = |rel: RelId, r: &Rule| {
+        matches!(r.head, Head::Next { .. }) && atoms(&r.body).iter().any(|(a, _)| a.rel == rel)
+    };
+    if counting.function == AggregateFn::Sum
+        && matches!(&rule.head, Head::Now { rel, .. } if p.rules.iter().any(|r| adds(*rel, r)))
+    {
         return;
     }
     let by = |var: &Var| head_exprs(&rule.head).iter().any(|e| e.var.as_ref() == Some(&var.name));

@@ -379,15 +379,23 @@ impl Cx<'_> {
                 }
                 Col::Match(pattern, slots) => {
                     let (tokens, names) = super::context::distinct(pattern);
-                    let binds = names.iter().zip(slots).filter(|(_, s)| s.1).map(|(name, (s, _))| {
-                        let local = slot(*s);
-                        quote!(let #local = #name;)
+                    // The pattern's own names end with its arm: further on they might hide a function.
+                    let parts: Vec<Ident> = names.iter().map(|_| self.fresh("p")).collect();
+                    let binds = parts.iter().zip(slots).filter(|(_, s)| s.1).map(|(part, (s, _))| {
+                        let (local, ty) = (slot(*s), super::context::sure_type(vars, *s).map(|ty| quote!(: &#ty)));
+                        quote!(let #local #ty = #part;)
                     });
-                    let same = names.iter().zip(slots).filter(|(_, s)| !s.1).map(|(name, (s, _))| {
+                    let same = parts.iter().zip(slots).filter(|(_, s)| !s.1).map(|(part, (s, _))| {
                         let local = slot(*s);
-                        quote!(&& *#name == *#local)
+                        quote!(&& *#part == *#local)
                     });
-                    quote!(if let #tokens = #value { #(#binds)* if true #(#same)* { #inner } })
+                    let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
+                    quote! {
+                        if let #some((#(#parts,)*)) = (if let #tokens = #value { #some((#(#names,)*)) } else { #none }) {
+                            #(#binds)*
+                            if true #(#same)* { #inner }
+                        }
+                    }
                 }
             }
         })

@@ -122,7 +122,7 @@ impl Cx<'_> {
             F::Index | F::IndexBy => quote!(),
         }
     }
-    /// The result of accumulator `j` of `__acc`. `lost` leaves the place where it stands if a sum is beyond its type.
+    /// The result of accumulator `j` of `__acc`. `lost` leaves the place where it stands if it is beyond its type.
     pub fn result_of(&self, f: &AggregateColumn, j: usize, lost: &TokenStream) -> TokenStream {
         let j = syn::Index::from(j);
         let some = quote!(.expect("a group has members"));
@@ -142,7 +142,10 @@ impl Cx<'_> {
             F::MaxBy => quote!(__core::store::fold::max_by(&__acc.#j)#some),
             F::Collect => quote!(__acc.#j.collect()),
             F::Choose => quote!(__core::store::fold::choose(&__acc.#j, __args.seed)#some),
-            F::FirstGap => quote!(__acc.#j.first()),
+            F::FirstGap => quote!(match __acc.#j.first() {
+                ::core::option::Option::Some(__gap) => __gap,
+                ::core::option::Option::None => #lost
+            }),
             F::Index | F::IndexBy => quote!(()),
         }
     }
@@ -167,7 +170,8 @@ impl Cx<'_> {
                     let number = format_ident!("__number{j}");
                     return quote!(let #name = &#number;);
                 }
-                let lost = if f.function == F::Sum { self.give_up(true) } else { quote!() };
+                let lost =
+                    if matches!(f.function, F::Sum | F::FirstGap) { self.give_up(true) } else { quote!() };
                 let value = self.result_of(f, j, &lost);
                 quote!(let #name = &{ #value };)
             });

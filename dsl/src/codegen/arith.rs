@@ -5,7 +5,7 @@
 //! as it would without the look.
 
 use super::context::begin;
-use crate::resolve::vars::{METHODS, may_fail};
+use crate::resolve::vars::{METHODS, calculates, may_fail};
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::parse::{ParseStream, Parser};
@@ -56,6 +56,7 @@ fn is_place(expr: &Expr) -> bool {
         Expr::Path(_) => true,
         Expr::Field(e) => is_place(&e.base),
         Expr::Paren(e) => is_place(&e.expr),
+        Expr::Index(e) => is_place(&e.expr) && calculates(&e.index.to_token_stream()),
         _ => false,
     }
 }
@@ -64,6 +65,13 @@ impl Guards<'_> {
     fn look(&mut self, method: &str) -> Ident {
         self.found = true;
         quote::format_ident!("{method}")
+    }
+
+    /// Expressions with this sign between them.
+    fn list<P: syn::parse::Parse + ToTokens>(&mut self, tokens: &TokenStream) -> Option<TokenStream> {
+        let mut all = Punctuated::<Expr, P>::parse_terminated.parse2(tokens.clone()).ok()?;
+        all.iter_mut().for_each(|e| self.visit_expr_mut(e));
+        Some(all.into_token_stream())
     }
 
     fn binary(&mut self, e: &syn::ExprBinary) -> Option<TokenStream> {
@@ -120,13 +128,20 @@ impl Guards<'_> {
         }
     }
 
-    fn index(&mut self, e: &syn::ExprIndex) -> Option<TokenStream> {
-        if self.closures > 0 || self.exit.is_empty() || !is_place(&e.expr) {
+    /// `named`: what is indexed may be named twice. It then stays a place that can be written.
+    fn index(&mut self, e: &syn::ExprIndex, named: bool) -> Option<TokenStream> {
+        if self.closures > 0 || self.exit.is_empty() {
             return None;
         }
         self.found = true;
         let (base, index, exit) = (&e.expr, &e.index, self.exit);
         let i = local("__i", index);
+        if !named {
+            let b = local("__b", base);
+            return Some(quote!((*match (&#base, #index) {
+                (#b, #i) => { if !__core::arith::At(#b, &#i).reaches() { #exit } &#b[#i] }
+            })));
+        }
         Some(quote!(#base[match #index {
             #i => { if !__core::arith::At(&#base, &#i).reaches() { #exit } #i }
         }]))
@@ -138,7 +153,22 @@ impl VisitMut for Guards<'_> {
         if constant(expr) {
             return;
         }
+        let named = matches!(expr, Expr::Index(e) if is_place(&e.expr));
         visit_mut::visit_expr_mut(self, expr);
+        // With the operand that stands in for a missing value, a loop might never end.
+        let exit = self.exit;
+        match expr {
+            Expr::While(e) => e.body.stmts.insert(
+                0,
+                syn::parse_quote!(if __fault.is_noted() {
+                    break;
+                }),
+            ),
+            Expr::Loop(e) if self.closures == 0 => {
+                e.body.stmts.insert(0, syn::parse_quote!(if __fault.is_noted() { #exit }));
+            }
+            _ => {}
+        }
         let guarded = match expr {
             Expr::Binary(e) => self.binary(e),
             Expr::Unary(e) if matches!(e.op, syn::UnOp::Neg(_)) => {
@@ -149,7 +179,7 @@ impl VisitMut for Guards<'_> {
                 })))
             }
             Expr::MethodCall(e) => self.method(e),
-            Expr::Index(e) => self.index(e),
+            Expr::Index(e) => self.index(e, named),
             _ => None,
         };
         if let Some(tokens) = guarded {
@@ -183,11 +213,9 @@ impl VisitMut for Guards<'_> {
                 m.tokens = quote!(#value #rest);
             }
         } else if ["vec", "format"].iter().any(|known| name == known) {
-            let all = Punctuated::<Expr, syn::Token![,]>::parse_terminated;
-            if let Ok(mut args) = all.parse2(m.tokens.clone()) {
-                args.iter_mut().for_each(|arg| self.visit_expr_mut(arg));
-                m.tokens = args.into_token_stream();
-            }
+            let list =
+                self.list::<syn::Token![,]>(&m.tokens).or_else(|| self.list::<syn::Token![;]>(&m.tokens));
+            m.tokens = list.unwrap_or_else(|| m.tokens.clone());
         }
     }
 }
@@ -224,6 +252,8 @@ mod tests {
         assert_eq!(count("x.pow(2).abs() % y"), (3, 0));
         assert_eq!(count("matches!(x + 1, 3 | 4) && vec![a / b, c].len() as u64 > 1 << n"), (3, 0));
         assert_eq!(count("xs[i + 1]"), (1, 1));
+        assert_eq!(count("s.as_bytes()[i]"), (0, 1));
+        assert_eq!(count("vec![a - 1; 2]"), (1, 0));
         // Nothing leaves a closure.
         assert_eq!(count("ys.iter().map(|i| xs[i])"), (0, 0));
         for fine in

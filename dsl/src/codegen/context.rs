@@ -8,6 +8,7 @@ use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use syn::visit_mut::{self, VisitMut};
 
 /// How messages call what has no name.
 pub const ARGUMENT: &str = "an aggregate's argument";
@@ -233,6 +234,11 @@ pub fn slot(slot: Slot) -> Ident {
     format_ident!("__v{}", slot.0)
 }
 
+/// The type of a variable, if it is to be written down.
+pub fn sure_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
+    vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| &ty.0)
+}
+
 /// The place to blame for a slot.
 pub fn slot_span(vars: &[Variable], slot: Slot) -> Span {
     vars.get(slot.index()).map_or_else(Span::call_site, |v| v.place.0)
@@ -281,30 +287,42 @@ pub fn block(tokens: TokenStream, span: Span) -> TokenStream {
 /// A pattern in which every variable occurs once, and the names of its variables by occurrence: Rust binds none
 /// twice.
 pub fn distinct(pattern: &ir::NestedPattern) -> (TokenStream, Vec<Ident>) {
-    fn walk(tokens: TokenStream, vars: &[ir::Var], names: &mut Vec<Ident>) -> TokenStream {
-        tokens
-            .into_iter()
-            .map(|token| match token {
-                TokenTree::Ident(ident)
-                    if vars.get(names.len()).is_some_and(|v| ident == v.name.as_str()) =>
-                {
-                    let seen = names.contains(&ident);
-                    let name = if seen { format_ident!("__again{}", names.len()) } else { ident };
-                    names.push(name.clone());
-                    TokenTree::Ident(name)
-                }
-                TokenTree::Group(group) => {
-                    let mut inner = Group::new(group.delimiter(), walk(group.stream(), vars, names));
-                    inner.set_span(group.span());
-                    TokenTree::Group(inner)
-                }
-                other => other,
-            })
-            .collect()
+    #[derive(Default)]
+    struct Rename {
+        names: Vec<Ident>,
+        /// How often each has been bound. All alternatives of `a | b` count from the same number.
+        seen: std::collections::BTreeMap<String, usize>,
     }
-    let mut names = Vec::new();
-    let tokens = walk(pattern.tokens.0.clone(), &pattern.vars, &mut names);
-    (tokens, names)
+    impl VisitMut for Rename {
+        fn visit_pat_ident_mut(&mut self, p: &mut syn::PatIdent) {
+            if !crate::resolve::vars::is_constant(&p.ident) || p.subpat.is_some() {
+                let seen = self.seen.entry(p.ident.to_string()).or_default();
+                if *seen > 0 {
+                    p.ident = quote::format_ident!("__again{}_{}", *seen, p.ident);
+                }
+                *seen += 1;
+                self.names.push(p.ident.clone());
+            }
+            visit_mut::visit_pat_ident_mut(self, p);
+        }
+        fn visit_pat_or_mut(&mut self, p: &mut syn::PatOr) {
+            let before = self.seen.clone();
+            for case in &mut p.cases {
+                self.seen.clone_from(&before);
+                self.visit_pat_mut(case);
+            }
+        }
+        fn visit_field_pat_mut(&mut self, p: &mut syn::FieldPat) {
+            p.colon_token.get_or_insert_default();
+            self.visit_pat_mut(&mut p.pat);
+        }
+        fn visit_expr_mut(&mut self, _: &mut syn::Expr) {}
+    }
+    let parsed =
+        syn::parse::Parser::parse2(syn::Pat::parse_multi_with_leading_vert, pattern.tokens.0.clone());
+    let (mut parsed, mut rename) = (parsed.expect("it was read as a pattern"), Rename::default());
+    rename.visit_pat_mut(&mut parsed);
+    (quote!(#parsed), rename.names)
 }
 
 /// An identifier, raw if it must be.

@@ -241,6 +241,17 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             if !__holds { __problems.push(::std::format!("the protocol requires `{}`", #text)); }
         }
     });
+    // A first value belongs to no match that could be given up.
+    let firsts = protocol.relations.iter().filter_map(|r| {
+        let (RelationKind::Var(Some(first)), Some(role)) = (&r.kind, r.role) else { return None };
+        let (name, leaf, role) = (&r.name, first.leaf.0, role.0 as u16);
+        crate::resolve::vars::may_fail(&first.tokens.0).then(|| {
+            quote! {
+                let __all = [#((::std::string::String::from(#texts), __core::data::Data::to_value(&#names))),*];
+                __core::code::check_first(self.leaves(), #leaf, #name, #role, __layout, __all.into(), &mut __problems);
+            }
+        })
+    });
     let nodes = (0..role_count).map(|i| {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
@@ -281,6 +292,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
                 #(let #role_names = __core::code::Instances::<#role_names>::of_layout(__layout, #role_numbers);)*
                 let _ = (#(&#names,)* #(&#role_names,)*);
                 #(#requires)*
+                #(#firsts)*
                 __problems
             }
             fn node(&self, setup: __core::node::Setup) -> ::std::boxed::Box<dyn __core::node::Node> {

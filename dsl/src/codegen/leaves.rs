@@ -11,6 +11,7 @@ use crate::ir::{
     RoleId, Routing,
 };
 use crate::plan::lower::translate::owned_text;
+use crate::resolve::typed::{Known, Vars, typed};
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,8 @@ struct Walk<'a> {
     role: Option<RoleId>,
     /// A closure body of type `Option<T>` for each variable.
     scope: BTreeMap<String, TokenStream>,
+    /// Types of its variables.
+    types: Vars,
     evals: Vec<TokenStream>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
@@ -31,12 +34,14 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         protocol,
         role: None,
         scope: BTreeMap::new(),
+        types: Vars::new(),
         evals: Vec::new(),
         matches: Vec::new(),
         done: BTreeSet::new(),
     };
-    for relation in &protocol.relations {
-        walk.role = relation.role;
+    let typed = typed(protocol);
+    for (relation, types) in protocol.relations.iter().zip(typed.relations) {
+        (walk.role, walk.types) = (relation.role, types);
         walk.scope.clear();
         match &relation.kind {
             RelationKind::Var(Some(first)) => {
@@ -57,12 +62,13 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
             walk.expr(e, number.then(|| quote!(u64)));
         }
     }
-    for rule in &protocol.rules {
-        walk.role = Some(rule.role);
+    for (rule, types) in protocol.rules.iter().zip(typed.rules) {
+        (walk.role, walk.types) = (Some(rule.role), types);
         walk.scope.clear();
         walk.body(&rule.body);
         walk.head(&rule.head);
     }
+    walk.types.clear();
     for invariant in &protocol.invariants {
         walk.role = None;
         walk.scope.clear();
@@ -179,9 +185,10 @@ impl Walk<'_> {
 
     /// Registers an expression.
     fn expr(&mut self, e: &Expr, expected: Option<TokenStream>) {
-        self.expr_with(e, expected, false);
+        self.expr_with(e, expected, false, None);
     }
-    fn expr_with(&mut self, e: &Expr, expected: Option<TokenStream>, items: bool) {
+    /// `items`: it is gone through by a `for`. `fits`: statements that tell the type of `__value`, which is its value or an item.
+    fn expr_with(&mut self, e: &Expr, expected: Option<TokenStream>, items: bool, fits: Option<TokenStream>) {
         // What an aggregate gives as it is has the type of its place, which rustc may need: `min(r.and(Err(e)))`.
         let given = expected.as_ref().filter(|_| e.tokens.0.to_string() == "__hole0");
         let mut witnessed = None;
@@ -230,32 +237,60 @@ impl Walk<'_> {
         let value = match (&expected, items) {
             (_, true) => {
                 let place = begin(tokens);
-                let items = block(tokens.clone(), place);
+                let mut items = block(tokens.clone(), place);
+                if let Some(fits) = fits {
+                    items = quote_spanned!(place=> ::core::iter::IntoIterator::into_iter(#items).map(|__value| { #fits __value }));
+                }
                 let list = quote_spanned!(place=> __core::code::list(#items));
                 quote!(Some(#list))
             }
             (Some(ty), _) => {
                 quote!({ let __value: #ty = { #tokens }; Some(__core::data::Data::to_value(&__value)) })
             }
-            (None, _) => quote!({ let __value = { #tokens }; Some(__core::data::Data::to_value(&__value)) }),
+            (None, _) => {
+                quote!({ let __value = { #tokens }; #fits Some(__core::data::Data::to_value(&__value)) })
+            }
         };
         self.evals.push(quote!(#leaf => { #environment #(#holes)* #(#vars)* #value }));
+    }
+
+    /// The type of a variable, if it is to be written down: as the node has it.
+    fn sure(&self, name: &str) -> Option<&TokenStream> {
+        self.types.get(name).filter(|told| told.known == Known::Sure).map(|told| &told.ty.0)
+    }
+    /// Statements that give `__value` the types of a pattern's variables.
+    fn fits(&self, p: &Pattern) -> Option<TokenStream> {
+        match p {
+            Pattern::Var(v) => {
+                self.sure(&v.name).map(|ty| quote_spanned!(v.place.0=> let _: &#ty = &__value;))
+            }
+            Pattern::Nested(nested) => {
+                let (tokens, names) = super::context::distinct(nested);
+                let typed = names.iter().zip(&nested.vars);
+                let typed =
+                    typed.filter_map(|(name, v)| self.sure(&v.name).map(|ty| quote!(let _: &#ty = #name;)));
+                Some(quote!(if let #tokens = &__value { #(#typed)* }))
+            }
+            Pattern::Wild(_) | Pattern::Value(_) => None,
+        }
     }
 
     fn bind(&mut self, pattern: &NestedPattern, witness: &TokenStream, name: &str) {
         let ((tokens, _), local) = (super::context::distinct(pattern), ident(name));
         // A variable that is bound already compares: its type is known.
         let entry = quote!({ #[allow(unreachable_patterns)] match (|| #witness)()? { #tokens => Some(#local), _ => None } });
-        self.scope.entry(name.to_string()).or_insert(entry);
+        self.name(name, entry);
+    }
+    fn name(&mut self, name: &str, witness: TokenStream) {
+        let witness = self.sure(name).map_or(witness, |ty| quote!(None::<#ty>));
+        self.scope.entry(name.to_string()).or_insert(witness);
     }
 
     /// Registers a pattern against values of a type, and binds its variables.
     fn pattern(&mut self, p: &Pattern, witness: TokenStream, ty: Option<TokenStream>) {
         match p {
             Pattern::Wild(_) => {}
-            Pattern::Var(v) => {
-                self.scope.entry(v.name.clone()).or_insert(witness);
-            }
+            Pattern::Var(v) => self.name(&v.name, witness),
             Pattern::Value(e) => self.expr(e, ty),
             Pattern::Nested(nested) => {
                 let vars: BTreeSet<&str> = nested.vars.iter().map(|v| &*v.name).collect();
@@ -264,8 +299,10 @@ impl Walk<'_> {
                     return;
                 }
                 let (leaf, (tokens, names)) = (nested.leaf.0, super::context::distinct(nested));
+                let fits = self.fits(p);
                 self.matches.push(quote!(#leaf => {
                     let __typed = __core::code::pin(|| #witness, Some(__value))?;
+                    let __typed = { let __value = __typed; #fits __value };
                     #[allow(unreachable_patterns)]
                     match &__typed {
                         #tokens => Some(Some(::std::vec![#(__core::data::Data::to_value(#names)),*])),
@@ -295,12 +332,12 @@ impl Walk<'_> {
                 Literal::NewJoin(inner, _) => self.body(inner),
                 Literal::If(e) => self.expr(e, Some(quote!(bool))),
                 Literal::Let(p, e) => {
-                    self.expr(e, None);
+                    self.expr_with(e, None, false, self.fits(p));
                     let witness = self.witness(e);
                     self.pattern(p, witness, None);
                 }
                 Literal::For(p, e) => {
-                    self.expr_with(e, None, true);
+                    self.expr_with(e, None, true, self.fits(p));
                     let items = self.witness(e);
                     let item = quote_spanned!(begin(&e.tokens.0)=> __core::code::item((|| #items)()?));
                     self.pattern(p, item, None);

@@ -48,6 +48,8 @@ impl Cx<'_> {
         let rows = self.rows_method();
         let clears = self.clears();
         let keys = self.check_keys();
+        let scheduled = self.all().filter(|rel| self.scheduled(*rel) && !self.is_table(*rel));
+        let scheduled = scheduled.map(|rel| self.keyed_event(rel));
         let new = self.construct();
         let fields = self.all_fields();
         let defaults: Vec<_> = fields.iter().map(|(n, _)| n.clone()).collect();
@@ -148,6 +150,7 @@ impl Cx<'_> {
                     if !self.__begun { __core::node::Node::begin(self); }
                     self.__clear();
                     self.__open(__args);
+                    #(#scheduled)*
                     self.__minter.begin(__args.seed);
                     self.__input = 0;
                     __core::code::begin(__out);
@@ -463,37 +466,21 @@ impl Cx<'_> {
         let mut out = quote!();
         for rel in self.all() {
             let add = format_ident!("__add{}", rel.0);
-            match &self.rel(rel).class {
-                Class::Var(first) => {
-                    let relation = self.rel(rel);
-                    let row_ty = self.row_ty(rel);
-                    let row = match first {
-                        None => tuple(
-                            relation.columns.iter().map(|_| quote!(::core::default::Default::default())),
-                        ),
-                        Some(value) => {
-                            let value = self.value(&[], value);
-                            if relation.columns.len() == 1 { quote!((#value,)) } else { value }
-                        }
-                    };
-                    out.extend(quote!(let __row: #row_ty = #row; self.#add(&__row);));
+            let relation = self.rel(rel);
+            let Class::Var(first) = &relation.class else { continue };
+            let row = match first {
+                None => tuple(relation.columns.iter().map(|_| quote!(::core::default::Default::default()))),
+                Some(value) => {
+                    let value = self.value(&[], value);
+                    if relation.columns.len() == 1 { quote!((#value,)) } else { value }
                 }
-                Class::Instances(role) if self.has_deltas(rel) => {
-                    let roles = format_ident!("__roles_{}", role.index());
-                    let deltas = format_ident!("__deltas{}", rel.0);
-                    out.extend(quote!(for __a in self.#roles.iter() { self.#deltas(&(__a,), 1); }));
-                }
-                _ => {}
-            }
+            };
+            let row_ty = self.row_ty(rel);
+            out.extend(quote!(let __row: #row_ty = #row; self.#add(&__row);));
         }
         let dirty = (0..self.plan.recursive.len()).map(|i| format_ident!("__dirty{i}"));
         let body = quote!(#init #out);
         let locals = self.locals(&body);
-        let instances: Vec<_> = self
-            .all()
-            .filter(|&r| matches!(self.rel(r).class, Class::Instances(_)))
-            .filter_map(|r| self.deltas(r))
-            .collect();
         quote! {
             fn __construct(&mut self) {
                 let __args = &__core::node::TickArgs { now_ms: 0, seed: 0 };
@@ -502,11 +489,7 @@ impl Cx<'_> {
                 #body
                 #(self.#dirty = true;)*
             }
-            #(#instances)*
         }
-    }
-    fn has_deltas(&self, rel: RelIx) -> bool {
-        !self.rel(rel).deltas.is_empty()
     }
 
     /// `__begin`: what was restored becomes visible and counts as carried over.

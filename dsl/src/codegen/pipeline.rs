@@ -1,7 +1,7 @@
 //! Pipelines: nested loops around heads.
 
 use super::access::field_ref;
-use super::context::{Cx, begin, slot, slot_span};
+use super::context::{Cx, begin, slot, slot_span, sure_type};
 use super::heads::Mode;
 use super::storage::{Accumulator, Door, Kind, Shape, event_field, field};
 use crate::plan::{
@@ -89,7 +89,7 @@ impl Cx<'_> {
             if let Some(broadcast) = self.broadcast(p, tail, &columns, mode) {
                 return broadcast;
             }
-            let distinct = tail.distinct && self.starts_distinct(p);
+            let distinct = self.gives_distinct(p, tail, 8);
             let fired = fired(tail);
             let emit = self.attempt(|| self.emit(&p.vars, tail, mode, distinct));
             let body = self.ops(&p.vars, &tail.ops, &columns, quote!(#fired #emit));
@@ -213,14 +213,12 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether the rows that a pipeline starts from are different ones.
-    fn starts_distinct(&self, p: &Pipeline) -> bool {
-        match &p.start {
-            Start::Unit => true,
-            Start::Rows { source: Source::New, .. } => true,
-            Start::Rows { rel, source: Source::All, .. } => self.rows_distinct(*rel, 8),
-            Start::Rows { source: Source::Change, .. } => false,
-        }
+    /// Whether a tail gives different rows: it does if the lists that it starts from and probes hold none twice.
+    fn gives_distinct(&self, p: &Pipeline, tail: &Tail, depth: usize) -> bool {
+        let lists = crate::plan::facts::distinct::events(self.plan, p, tail);
+        tail.distinct
+            && !matches!(p.start, Start::Rows { source: Source::Change, .. })
+            && lists.into_iter().all(|rel| self.rows_distinct(rel, depth))
     }
     /// Whether a relation's list holds no row twice. (The plan may leave repetitions that nobody notices.)
     fn rows_distinct(&self, rel: RelIx, depth: usize) -> bool {
@@ -235,14 +233,7 @@ impl Cx<'_> {
                         Emit::Next { rel: r, .. } => *r != rel,
                         Emit::Row { rel: r, .. } if *r == rel => {
                             writers += 1;
-                            t.distinct
-                                && match &q.start {
-                                    Start::Rows { rel, source: Source::All, .. } => {
-                                        self.rows_distinct(*rel, depth - 1)
-                                    }
-                                    Start::Rows { source: Source::New, .. } => true,
-                                    _ => false,
-                                }
+                            self.gives_distinct(q, t, depth - 1)
                         }
                         _ => true,
                     })
@@ -330,15 +321,10 @@ impl Cx<'_> {
             Op::Let(col, e) => {
                 let (name, value) = (self.fresh("x"), self.value(vars, e));
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
-                // What lowering put into a variable was the column of a relation.
                 let ty = match col {
-                    Col::Bind(s) => vars.get(s.index()).filter(|v| v.name.starts_with("__")),
+                    Col::Bind(s) => sure_type(vars, *s).map(|ty| quote!(: #ty)),
                     _ => None,
                 };
-                let ty = ty.and_then(|v| v.ty.as_ref()).map(|ty| {
-                    let ty = &ty.0;
-                    quote!(: #ty)
-                });
                 quote!({ let #name #ty = #value; #bound })
             }
             Op::For(col, e) => {
@@ -351,7 +337,13 @@ impl Cx<'_> {
                 };
                 name.set_span(place);
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
-                quote_spanned!(place=> for #name in #value { #bound })
+                let typed = match col {
+                    Col::Bind(s) => {
+                        sure_type(vars, *s).map(|ty| quote_spanned!(place=> let _: &#ty = &#name;))
+                    }
+                    _ => None,
+                };
+                quote_spanned!(place=> for #name in #value { #typed #bound })
             }
         }
     }

@@ -5,7 +5,7 @@ use super::heads::Mode;
 use super::state::release_name;
 use super::storage::{Shape, chain_field, event_field, field, tuple};
 use crate::ir;
-use crate::plan::{Class, Emit, Fixpoint, Pipeline, RelIx, Step, Unit};
+use crate::plan::{Class, Emit, Fixpoint, PExpr, Pipeline, RelIx, Step, Unit};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
@@ -31,7 +31,15 @@ impl Cx<'_> {
                 let checks = self.keyed_events(pipelines.iter());
                 quote!(#(#bodies)* #flush #checks)
             }
-            Step::Finish(rel) => self.finish(*rel),
+            Step::Finish(rel) => {
+                // A key that shows the whole group has one row.
+                let (spec, key) = (self.aggregate(*rel), self.rel(*rel).key.unwrap_or(0));
+                let shown =
+                    |i: usize| spec.head[..key].iter().any(|e| matches!(e, PExpr::Var(s) if s.index() == i));
+                let holds = !spec.enumerates && (0..spec.group.len()).all(shown);
+                let (finish, check) = (self.finish(*rel), (!holds).then(|| self.keyed_event(*rel)));
+                quote!(#finish #check)
+            }
             Step::Release(unit) => {
                 let release = release_name(*unit);
                 quote!(self.#release(__args);)
@@ -140,7 +148,6 @@ impl Cx<'_> {
         for emit in pipelines.flat_map(|p| &p.tails).map(|t| &t.emit) {
             if let Emit::Row { rel, .. } = emit
                 && matches!(self.rel(*rel).class, Class::Event { aggregate: None })
-                && self.rel(*rel).key.is_some_and(|k| k < self.rel(*rel).columns.len())
             {
                 rels.insert(*rel);
             }
@@ -148,10 +155,12 @@ impl Cx<'_> {
         let checks = rels.into_iter().map(|rel| self.keyed_event(rel));
         quote!(#(#checks)*)
     }
-    /// The check of one keyed event.
+    /// The check of one event, if it has a key.
     pub fn keyed_event(&self, rel: RelIx) -> TokenStream {
         let events = event_field(rel);
-        let key = self.rel(rel).key.expect("keyed");
+        let Some(key) = self.rel(rel).key.filter(|key| *key < self.rel(rel).columns.len()) else {
+            return quote!();
+        };
         let part = tuple((0..key).map(|c| {
             let c = syn::Index::from(c);
             quote!(&__t.#c)

@@ -404,6 +404,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
     !p.negated
         && group.iter().all(in_row)
         && plain_args
+        && args.len() == group.len()
         && filters
         && super::accesses(p).next().is_none()
         && cols.iter().all(|c| matches!(c, Col::Bind(_) | Col::Skip))

@@ -77,7 +77,8 @@ impl<'p> Keys<'p> {
         Keys::find(p, true)
     }
 
-    /// As a node sees it that takes whatever comes: of a message it knows what the declaration says.
+    /// As a node sees it that takes whatever comes: of a message it knows what the declaration says. So it does of a durable table, whose
+    /// rows another version of the program may have written.
     pub fn of_nodes(p: &'p Protocol) -> Keys<'p> {
         Keys::find(p, false)
     }
@@ -87,6 +88,7 @@ impl<'p> Keys<'p> {
         let mut keys = Keys { p, known: all().map(|rel| declared(p, rel)).collect(), writers: vec![] };
         let writers = |rel: RelId| match p.relation(rel).kind {
             RelationKind::Message if !senders => vec![],
+            RelationKind::Table if !senders && p.relation(rel).durable => vec![],
             _ => rule::writers(p, rel),
         };
         let writers: Vec<Vec<Compiled>> = all().map(writers).collect();

@@ -334,12 +334,15 @@ impl<'p> Scope<'p> {
                 self.out.body.fixes(all, vec![term]);
             }
             Hole::Aggregate(a) => {
+                // What an argument draws belongs to the binding, not to the group.
+                let group = std::mem::take(&mut self.out.group);
                 let args: Vec<Term> = (a.args.iter())
                     .map(|e| {
                         let value = self.expr(e);
                         self.out.body.value(value)
                     })
                     .collect();
+                self.out.group = group;
                 let (group, bound) = (&self.out.group, &self.bound);
                 let term = self.out.body.aggregate(a.function, group, &args, bound);
                 use AggregateFn as F;

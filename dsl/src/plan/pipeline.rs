@@ -23,6 +23,8 @@ pub struct Variable {
     pub place: ir::Place,
     /// Its type, if it stands for a column.
     pub ty: Option<ir::Tokens>,
+    /// The type is written down where the variable is bound, so that it does not depend on which rules share the binding.
+    pub sure: bool,
 }
 
 /// A nested loop: for each row of the start, carry out `ops` in order, then every tail.

@@ -14,7 +14,7 @@ pub struct RolePlan {
     pub relations: Vec<Relation>,
     /// The plan relation of a declared one.
     pub of: BTreeMap<ir::RelId, RelIx>,
-    /// Pipelines to be run once at the beginning, in the empty state (rules without positive atoms).
+    /// Pipelines to be run once at the beginning, when there is nothing but instances (rules without other positive atoms).
     pub init: Vec<Pipeline>,
     /// All units of views, each after those that it reads: the order of release in phases A and B and at the
     /// beginning.

@@ -127,7 +127,7 @@ pub enum Class {
         /// What must be stored.
         storage: ViewStorage,
     },
-    /// The static relation of a role's instances: addresses, applied at the beginning.
+    /// The static relation of a role's instances: addresses, there before anything else.
     Instances(ir::RoleId),
     /// `kv(slot, command)`, `kv.load(n, bytes)`, `kv.save(tag)`, `kv.ask(command)`: collected for
     /// [`Step::Machine`](super::Step::Machine) and [`Step::Answers`](super::Step::Answers).

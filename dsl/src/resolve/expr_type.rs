@@ -36,6 +36,14 @@ impl Env<'_> {
         ty
     }
 
+    /// The type of a leaf in the place of a column, where `"text"` is a `String`.
+    pub fn column(&mut self, expr: &Expr) -> Ty {
+        match syn::parse2::<syn::LitStr>(expr.tokens.0.clone()) {
+            Ok(_) if !self.types.imported.contains("String") => Ty::known("String"),
+            _ => self.leaf(expr),
+        }
+    }
+
     /// The type of a leaf.
     pub fn leaf(&mut self, expr: &Expr) -> Ty {
         match &self.parsed[expr.leaf.index()] {

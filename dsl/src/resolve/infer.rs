@@ -27,9 +27,12 @@ pub struct Inference<'a> {
     pub parsed: &'a [Parsed],
 }
 
+/// The variables of a scope: the type of each, and whether it was known before literals without a type became `u64`.
+pub type Scope = BTreeMap<String, (Ty, bool)>;
+
 /// Runs until nothing new is learnt; returns the mismatches, and the types of variables by scope: rules, then
 /// relations, then what stands outside of roles.
-pub fn infer(work: &mut Inference) -> (Vec<Diagnostic>, Vec<BTreeMap<String, Ty>>) {
+pub fn infer(work: &mut Inference) -> (Vec<Diagnostic>, Vec<Scope>) {
     let keys: Vec<Option<usize>> = work.protocol.relations.iter().map(|r| r.key).collect();
     let p = work.protocol;
     let scopes = p.rules.len() + p.relations.len() + p.invariants.len() + 1;
@@ -45,10 +48,12 @@ pub fn infer(work: &mut Inference) -> (Vec<Diagnostic>, Vec<BTreeMap<String, Ty>
         }
         unknown = left;
     }
+    let known = |(name, ty): (&String, &Ty)| (name.clone(), (ty.clone(), work.types.is_complete(ty)));
+    let scopes = vars.iter().map(|vars| vars.iter().map(known).collect()).collect();
     work.types.default_integers();
     let mut errors = Some(Vec::new());
     pass(work, &keys, &mut vars, &mut errors);
-    (errors.unwrap_or_default(), vars)
+    (errors.unwrap_or_default(), scopes)
 }
 
 fn pass(
@@ -289,7 +294,7 @@ impl Walk<'_, '_> {
     fn column(&mut self, rel: RelId, i: usize, expr: &Expr) {
         let relation = self.protocol.relation(rel);
         let Some(ty) = self.env.columns[rel.index()].get(i).cloned() else { return };
-        let found = self.env.leaf(expr);
+        let found = self.env.column(expr);
         let before = self.count();
         let name = &relation.columns[i].name;
         self.agree(&ty, &found, expr.place, &|e, f| {
@@ -320,7 +325,7 @@ impl Walk<'_, '_> {
                 let Some((columns, _)) = self.answers.get(rel) else { return };
                 let RelationKind::Request(request) = &self.protocol.relation(*rel).kind else { return };
                 for ((e, ty), column) in args.iter().zip(columns).zip(&request.reply) {
-                    let found = self.env.leaf(e);
+                    let found = self.env.column(e);
                     let before = self.count();
                     self.agree(ty, &found, e.place, &|t, f| {
                         format!("`{}` of the answer is {t}, but {f} is given", column.name)
@@ -331,7 +336,7 @@ impl Walk<'_, '_> {
             Head::Refuse { rel, req, error } => {
                 self.req(*rel, req);
                 if let Some((_, Some(ty))) = self.answers.get(rel) {
-                    let found = self.env.leaf(error);
+                    let found = self.env.column(error);
                     self.agree(ty, &found, error.place, &|t, f| {
                         format!("the error is {t}, but {f} is given")
                     });

@@ -13,7 +13,28 @@ use std::collections::BTreeMap;
 use syn::parse::Parser;
 
 /// Types by name of variable.
-pub type Vars = BTreeMap<String, Tokens>;
+pub type Vars = BTreeMap<String, Told>;
+
+/// The type of a variable.
+#[derive(Clone, Debug)]
+pub struct Told {
+    /// As Rust.
+    pub ty: Tokens,
+    /// How well it is known.
+    pub known: Known,
+}
+
+/// How well a type is known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Known {
+    /// The rule tells it, and it is made of types that every protocol has. Generated code writes it down where the variable is bound:
+    /// by itself, rustc might make an `i32` of a literal.
+    Sure,
+    /// It has a type of the user's in it, whose name may be incomplete.
+    Foreign,
+    /// Nothing tells the type of a literal in it, so that is `u64` here. To rustc it may be another one.
+    Guessed,
+}
 
 /// What is known of a protocol's variables.
 #[derive(Clone, Default, Debug)]
@@ -59,9 +80,16 @@ pub fn typed(protocol: &Protocol) -> Typed {
     let mut work = Inference { protocol, types, columns, answers, params, parsed: &parsed };
     let (_, scopes) = infer::infer(&mut work);
 
-    let told = |types: &Types, vars: &BTreeMap<String, Ty>| -> Vars {
-        let complete = vars.iter().filter(|(_, ty)| types.is_complete(ty));
-        complete.map(|(name, ty)| (name.clone(), Tokens(types.tokens(ty)))).collect()
+    let told = |types: &Types, vars: &infer::Scope| -> Vars {
+        let told = |(name, (ty, by_rule)): (&String, &(Ty, bool))| {
+            let known = match by_rule {
+                false => Known::Guessed,
+                true if types.is_foreign(ty) => Known::Foreign,
+                true => Known::Sure,
+            };
+            types.is_complete(ty).then(|| (name.clone(), Told { ty: Tokens(types.tokens(ty)), known }))
+        };
+        vars.iter().filter_map(told).collect()
     };
     let (rules, rest) = scopes.split_at(protocol.rules.len());
     let mut out = Typed {
@@ -78,7 +106,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
             columns,
             keys: &keys,
             params,
-            vars: vars.clone(),
+            vars: vars.iter().map(|(name, (ty, _))| (name.clone(), ty.clone())).collect(),
             me,
             mismatches: Vec::new(),
             parsed: &parsed,

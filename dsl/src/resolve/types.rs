@@ -178,6 +178,13 @@ impl Types {
             Ty::Alias(..) | Ty::Opaque(_) => true,
         }
     }
+    /// Whether something in it is a type that we do not know.
+    pub fn is_foreign(&self, ty: &Ty) -> bool {
+        match self.expand(ty) {
+            Ty::Tuple(parts) | Ty::Known(_, parts) => parts.iter().any(|p| self.is_foreign(p)),
+            _ => true,
+        }
+    }
     /// Makes two types equal; false if they cannot be.
     pub fn unify(&mut self, a: &Ty, b: &Ty) -> bool {
         let (a, b) = (self.shallow(a), self.shallow(b));

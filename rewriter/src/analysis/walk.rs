@@ -5,6 +5,7 @@ use anabranch_dsl::ir::{
     Version,
 };
 use anabranch_dsl::strata::head_exprs;
+pub use anabranch_dsl::strata::head_exprs_mut;
 use std::collections::BTreeSet;
 
 pub use anabranch_dsl::check::walk::{body_exprs, exprs, holes};
@@ -257,18 +258,5 @@ pub fn rename_in_expr(expr: &mut Expr, see: &mut dyn FnMut(&mut RelId)) {
             }
             Hole::Unique | Hole::NowMs | Hole::Random => {}
         }
-    }
-}
-
-/// Shows every expression of a head for change.
-pub fn head_exprs_mut(head: &mut Head) -> Vec<&mut Expr> {
-    match head {
-        Head::Now { args, .. } | Head::Next { args, .. } => args.iter_mut().collect(),
-        Head::Delete { args, .. } => args.iter_mut().flatten().collect(),
-        Head::Send { args, to, .. } => args.iter_mut().chain([to]).collect(),
-        Head::Reply { req, args, .. } => [req].into_iter().chain(args).collect(),
-        Head::Refuse { req, error, .. } => vec![req, error],
-        Head::Redirect { req, to, .. } => vec![req, to],
-        Head::Nothing => Vec::new(),
     }
 }

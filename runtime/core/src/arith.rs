@@ -298,41 +298,29 @@ pub trait Reaches: Sized {
     /// Whether there is such a place.
     fn reaches(self) -> bool;
 }
-impl<T, I: SliceIndex<[T]> + Clone> Reaches for At<'_, Vec<T>, I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
+macro_rules! reaches {
+    ($([$($generic:tt)*] $collection:ty => $slice:ty;)*) => {$(
+        impl<I: SliceIndex<$slice> + Clone, $($generic)*> Reaches for At<'_, $collection, I> {
+            #[inline(always)]
+            fn reaches(self) -> bool {
+                self.0.get(self.1.clone()).is_some()
+            }
+        }
+        impl<I: SliceIndex<$slice> + Clone, $($generic)*> Reaches for At<'_, &$collection, I> {
+            #[inline(always)]
+            fn reaches(self) -> bool {
+                self.0.get(self.1.clone()).is_some()
+            }
+        }
+    )*};
 }
-impl<T, I: SliceIndex<[T]> + Clone> Reaches for At<'_, &Vec<T>, I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
-}
-impl<T, I: SliceIndex<[T]> + Clone> Reaches for At<'_, &[T], I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
-}
-impl<I: SliceIndex<[u8]> + Clone> Reaches for At<'_, Bytes, I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
-}
-impl<I: SliceIndex<str> + Clone> Reaches for At<'_, String, I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
-}
-impl<I: SliceIndex<str> + Clone> Reaches for At<'_, &str, I> {
-    #[inline(always)]
-    fn reaches(self) -> bool {
-        self.0.get(self.1.clone()).is_some()
-    }
+reaches! {
+    [T] Vec<T> => [T];
+    [T] [T] => [T];
+    [T, const N: usize] [T; N] => [T];
+    [] Bytes => [u8];
+    [] String => str;
+    [] str => str;
 }
 
 /// The operations above for types of which nothing is known.

@@ -650,6 +650,30 @@ pub fn check_param<T: Data>(
     None
 }
 
+/// Notes if the first value of a variable, the expression `leaf`, has no value at some node of a role.
+pub fn check_first(
+    leaves: &dyn crate::node::Leaves,
+    leaf: u32,
+    name: &str,
+    role: u16,
+    layout: &Layout,
+    params: BTreeMap<String, Value>,
+    problems: &mut Vec<String>,
+) {
+    let size = &layout.roles[usize::from(role)];
+    let seat = |(instance, partition)| crate::node::Seat { role, instance, partition };
+    let mut seats = (0..size.instances).flat_map(|i| (0..size.partitions).map(move |p| (i, p))).map(seat);
+    let mut env = crate::node::Env { layout: layout.clone().into(), seat: seat((0, 0)), params };
+    let lacks = |seat| {
+        env.seat = seat;
+        leaves.eval(leaf, &[], &env).is_none()
+    };
+    if seats.any(lacks) {
+        problems
+            .push(format!("the first value of `{name}` cannot be calculated from these params and sizes"));
+    }
+}
+
 /// Names a type in a closure that is never called; gives a value of that type from an erased one.
 pub fn pin<T: Data>(_witness: impl FnOnce() -> Option<T>, value: Option<&Value>) -> Option<T> {
     T::from_value(value?)

@@ -12,6 +12,7 @@ use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{Env, Leaves};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::*;
+use anabranch_dsl::resolve::typed::{Known, typed};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -135,8 +136,10 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
         errors: Vec::new(),
     };
     let me = |role: RoleId| protocol.family(role).0 as u16;
-    for rule in &protocol.rules {
+    for (rule, types) in protocol.rules.iter().zip(typed(protocol).rules) {
         walk.me = Some(me(rule.role));
+        let sure = types.into_iter().filter(|(_, told)| told.known == Known::Sure);
+        walk.vars = sure.map(|(name, told)| (name, Ty::parse(&told.ty, protocol))).collect();
         walk.rule(rule);
     }
     for relation in &protocol.relations {
@@ -296,7 +299,6 @@ impl Walk<'_> {
     }
 
     fn rule(&mut self, rule: &Rule) {
-        self.vars.clear();
         self.origins.clear();
         self.body(&rule.body);
         match &rule.head {
@@ -353,7 +355,7 @@ impl Walk<'_> {
                 Literal::NewJoin(literals, _) => self.body(literals),
                 Literal::If(e) => drop(self.expr(e, &Ty::Bool)),
                 Literal::Let(p, e) => {
-                    let ty = self.expr(e, &Ty::Unknown);
+                    let ty = self.expr(e, &self.number(p));
                     let tree = self.out.exprs.get(&e.leaf.0).map(|leaf| &leaf.tree);
                     if let (Pattern::Var(var), Some(Tree::Symbol(name, _, Ty::Unknown))) = (p, tree) {
                         self.origins.insert(var.name.clone(), name.clone());
@@ -361,11 +363,17 @@ impl Walk<'_> {
                     self.pattern(p, &ty);
                 }
                 Literal::For(p, e) => {
-                    let ty = self.expr(e, &Ty::List(Box::new(Ty::Unknown))).item();
+                    let ty = self.expr(e, &Ty::List(Box::new(self.number(p)))).item();
                     self.pattern(p, &ty);
                 }
             }
         }
+    }
+
+    /// The type of a pattern, if it is a variable that is known to be an integer.
+    fn number(&self, pattern: &Pattern) -> Ty {
+        let Pattern::Var(var) = pattern else { return Ty::Unknown };
+        self.vars.get(&var.name).and_then(Ty::width).map_or(Ty::Unknown, Ty::Int)
     }
 
     fn bind(&mut self, name: &str, ty: &Ty) {

@@ -7,8 +7,7 @@
 //! know is reported as [`Unsupported`] when the program is taken in ([`Closed::new`]: random programs, which are compared with
 //! compiled code), or it is a symbol ([`Closed::with_symbols`]: any source file).
 //!
-//! **Overflow** wraps, as in release builds: evaluation is then total (but for division by zero), and the
-//! order in which an evaluator applies filters cannot be seen.
+//! Arithmetic that overflows has no value, as in compiled rules.
 //!
 //! Read [`closed`] first; [`ty`], [`tree`], [`pattern`] and [`parse`] are its parser, [`run`] its evaluator, [`items`] what is
 //! known of the Rust around a program, [`symbol`] what becomes of the rest.

@@ -524,6 +524,8 @@ impl Parser<'_> {
             BitAnd(_) => (Op::BitAnd, false),
             BitOr(_) => (Op::BitOr, false),
             BitXor(_) => (Op::BitXor, false),
+            Shl(_) => (Op::Shl, false),
+            Shr(_) => (Op::Shr, false),
             Eq(_) => (Op::Eq, false),
             Ne(_) => (Op::Ne, false),
             Lt(_) => (Op::Lt, false),
@@ -543,8 +545,12 @@ impl Parser<'_> {
         } else {
             want
         };
-        // Both sides have one type: what one does not tell, the other may.
         let (left, ty) = self.expr(&e.left, want, frame)?;
+        if let Op::Shl | Op::Shr = op {
+            let (by, _) = self.expr(&e.right, &Ty::Unknown, frame)?;
+            return Ok((Tree::Binary(op, Box::new(left), Box::new(by), ty.width()), ty));
+        }
+        // Both sides have one type: what one does not tell, the other may.
         let (right, other) = self.expr(&e.right, &ty.clone().or(want.clone()), frame)?;
         let operands = ty.clone().or(other).or(want.clone());
         let left = if ty == Ty::Unknown { self.expr(&e.left, &operands, frame)?.0 } else { left };
@@ -784,6 +790,7 @@ impl Parser<'_> {
                 let (a, _) = argument(0, &own)?;
                 Ok((Tree::Method(method, receiver, vec![a], width), own))
             }
+            Pow => Ok((Tree::Method(method, receiver, vec![argument(0, &number)?.0], width), own)),
             Clamp => {
                 let arguments = vec![argument(0, &own)?.0, argument(1, &own)?.0];
                 Ok((Tree::Method(method, receiver, arguments, width), own))
@@ -954,6 +961,10 @@ fn shape_of(tokens: TokenStream, frame: &Frame, used: &mut Vec<usize>) -> String
                 out.push_str(open);
                 out.push_str(&shape_of(group.stream(), frame, used));
                 out.push_str(close);
+            }
+            TokenTree::Punct(sign) if sign.spacing() == proc_macro2::Spacing::Joint => {
+                out.push(sign.as_char());
+                continue;
             }
             other => out.push_str(&other.to_string()),
         }

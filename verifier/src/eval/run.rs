@@ -320,6 +320,11 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>)
         (Op::BitAnd, ..) => bits(|a, b| a & b),
         (Op::BitOr, ..) => bits(|a, b| a | b),
         (Op::BitXor, ..) => bits(|a, b| a ^ b),
+        (Op::Shl | Op::Shr, ..) => {
+            let (n, by, most) = (int(a, scene)?, int(b, scene)?, width.map_or(64, |width| width.bits));
+            let by = u8::try_from(by).ok().filter(|by| *by < most).ok_or(Stop::Nothing)?;
+            Ok(Value::Int(wrapped(if op == Op::Shl { n << by } else { n >> by }, width)))
+        }
         (Op::Eq, ..) => Ok(Value::Bool(a == b)),
         (Op::Ne, ..) => Ok(Value::Bool(a != b)),
         (Op::Lt, ..) => Ok(Value::Bool(order()?.is_lt())),
@@ -445,6 +450,7 @@ fn method(
                 WrappingMul | CheckedMul => a.checked_mul(b),
                 AbsDiff => a.checked_sub(b).map(i128::abs),
                 DivCeil => a.checked_div(b).map(|n| n + i128::from(a % b != 0)),
+                Pow => u32::try_from(b).ok().and_then(|b| a.checked_pow(b)).filter(|n| width.holds(*n)),
                 _ => None,
             };
             let exact = exact.ok_or(Stop::Nothing)?;

@@ -154,6 +154,8 @@ pub enum Op {
     BitAnd,
     BitOr,
     BitXor,
+    Shl,
+    Shr,
     Eq,
     Ne,
     Lt,
@@ -193,7 +195,7 @@ methods! {
     WrappingAdd "wrapping_add"; WrappingSub "wrapping_sub"; WrappingMul "wrapping_mul";
     SaturatingAdd "saturating_add"; SaturatingSub "saturating_sub";
     CheckedAdd "checked_add"; CheckedSub "checked_sub"; CheckedMul "checked_mul";
-    AbsDiff "abs_diff"; DivCeil "div_ceil"; Min "min"; Max "max"; Clamp "clamp";
+    AbsDiff "abs_diff"; DivCeil "div_ceil"; Pow "pow"; Min "min"; Max "max"; Clamp "clamp";
     IsZero "is_zero"; Millis "as_millis"; Secs "as_secs";
     UnwrapOr "unwrap_or"; UnwrapOrDefault "unwrap_or_default"; UnwrapOrElse "unwrap_or_else"; Unwrap "unwrap" "expect";
     IsSome "is_some"; IsNone "is_none"; IsSomeAnd "is_some_and"; IsNoneOr "is_none_or";

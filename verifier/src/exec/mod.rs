@@ -160,6 +160,13 @@ impl Exec {
         self.machines = self.fresh_machines();
         self.machines.extend(machines);
 
+        for (i, relation) in plan.relations.iter().enumerate() {
+            let Class::Instances(role) = &relation.class else { continue };
+            let whole = self.protocol.family(*role).0 as u16;
+            for instance in 0..self.env.layout.roles[role.index()].instances {
+                self.apply(RelIx(i as u32), &vec![Value::Addr(whole, instance)], true);
+            }
+        }
         for p in &plan.init {
             for emitted in self.run(p, None) {
                 self.accumulate(emitted, 1);
@@ -168,11 +175,6 @@ impl Exec {
         for (i, relation) in plan.relations.iter().enumerate() {
             let rel = RelIx(i as u32);
             let rows: Vec<Row> = match &relation.class {
-                Class::Instances(role) => {
-                    let n = self.env.layout.roles[role.index()].instances;
-                    let whole = self.protocol.family(*role).0 as u16;
-                    (0..n).map(|k| vec![Value::Addr(whole, k)]).collect()
-                }
                 Class::MachineNext(m) => {
                     self.machines.get(m).map(|m| vec![Value::Int(i128::from(m.next))]).into_iter().collect()
                 }

@@ -46,7 +46,12 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
             let distinct = sets && Body::of_tail(&relations, p, tail).determined_by(known);
             p.tails[t].distinct = distinct;
         }
-        fresh(&relations, p);
+    }
+    // In a recursive stratum several pipelines may come to one binding.
+    for step in &mut plan.steps {
+        if let Step::Run(all) = step {
+            all.iter_mut().for_each(|p| fresh(&relations, p));
+        }
     }
     plan.relations = relations;
 
@@ -168,7 +173,7 @@ fn target(plan: &RolePlan, emit: &Emit) -> Option<Target> {
 }
 
 /// The events that a tail's rows come from.
-fn events(plan: &RolePlan, p: &Pipeline, tail: &Tail) -> Vec<RelIx> {
+pub(crate) fn events(plan: &RolePlan, p: &Pipeline, tail: &Tail) -> Vec<RelIx> {
     let mut out = vec![];
     if let Start::Rows { rel, source: Source::All, .. } = &p.start {
         out.push(*rel);

@@ -86,7 +86,8 @@ fn projection(plan: &mut RolePlan, rule: &Rule) -> Option<ViewStorage> {
 fn columns(plan: &RolePlan, spec: &mut AggregateSpec, rule: &Rule) {
     let Emit::Contribute { group, args, .. } = &rule.emit else { panic!("an aggregate") };
     let retracts = rule.body.iter().any(|lit| match lit {
-        Lit::Atom(a) => a.negated || plan.relation(a.rel).removable,
+        // The log of another version of the program may delete what this one never would.
+        Lit::Atom(a) => a.negated || plan.relation(a.rel).removable || is_restored(plan, a.rel),
         Lit::Lookup { .. } => true,
         _ => false,
     });
@@ -96,6 +97,24 @@ fn columns(plan: &RolePlan, spec: &mut AggregateSpec, rule: &Rule) {
         let known = group.iter().copied().chain(args.iter().flat_map(visible));
         f.each_once = f.function == F::CountDistinct && body.determined_by(known);
     }
+}
+
+/// Whether a relation is durable, or a view of what is.
+fn is_restored(plan: &RolePlan, rel: RelIx) -> bool {
+    let (mut open, mut seen) = (vec![rel], vec![rel]);
+    while let Some(rel) = open.pop() {
+        if plan.relation(rel).durable {
+            return true;
+        }
+        for (i, source) in plan.relations.iter().enumerate() {
+            let feeds = source.deltas.iter().flat_map(|p| &p.tails).any(|t| t.emit.now() == Some(rel));
+            if feeds && !seen.contains(&RelIx(i as u32)) {
+                seen.push(RelIx(i as u32));
+                open.push(RelIx(i as u32));
+            }
+        }
+    }
+    false
 }
 
 fn group_size(plan: &mut RolePlan, view: RelIx, spec: &AggregateSpec, rule: &Rule) -> Option<ViewStorage> {
@@ -108,6 +127,11 @@ fn group_size(plan: &mut RolePlan, view: RelIx, spec: &AggregateSpec, rule: &Rul
     let Emit::Contribute { group, .. } = &rule.emit else { return None };
     let of_group: Vec<usize> = group.iter().map(|s| column_of(cols, *s)).collect::<Option<_>>()?;
     let index = exact_index(plan, rel, &of_group)?;
+    // An index tells the sizes of its groups to one view.
+    let taken = |other: &Relation| matches!(&other.class, Class::View { storage: ViewStorage::GroupSize { rel: r, index: i, .. }, .. } if (*r, *i) == (rel, index));
+    if plan.relations.iter().any(taken) {
+        return None;
+    }
     let columns = plain.iter().map(|slot| of_group.get(*slot).copied()).collect();
     let relation = plan.relation(view);
     let lags = relation.probed_by_deltas || relation.track.old;

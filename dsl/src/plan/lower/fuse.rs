@@ -6,7 +6,7 @@
 
 use super::super::pipeline::*;
 use crate::ir;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Fuses what can be of the pipelines of a step. `blocks` says which block each comes from.
 pub fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pipeline> {
@@ -36,17 +36,7 @@ fn join(a: &Pipeline, b: &Pipeline) -> Option<Pipeline> {
     if ops.len() < a.ops.len() && a.tails.len() > 1 {
         return None;
     }
-    let mut shared: BTreeSet<Slot> = BTreeSet::new();
-    if let Start::Rows { cols, .. } = &start {
-        shared.extend(bound(cols));
-    }
-    for op in &ops {
-        match op {
-            Op::Probe(access) => shared.extend(bound(&access.cols)),
-            Op::Let(col, _) | Op::For(col, _) => shared.extend(bound(std::slice::from_ref(col))),
-            Op::If(_) | Op::Absent(_) => {}
-        }
-    }
+    let shared = bound_by(&start, &ops);
     let mut joined = Pipeline { start, vars: a.vars.clone(), ..a.clone() };
     let rest = |p: &Pipeline| p.ops[ops.len()..].to_vec();
     for tail in &mut joined.tails {
@@ -88,23 +78,50 @@ fn bound(cols: &[Col]) -> Vec<Slot> {
 
 /// Columns that do for both: where one binds what the other does not need, it is bound.
 fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Col>> {
-    let one_variable = |x: &Slot| match (a.0.vars.get(x.index()), b.0.vars.get(x.index())) {
-        (Some(own), Some(other)) => own.name == other.name,
+    let (p, q) = (a.0, b.0);
+    // Equal literals are other values where the rules give them other types.
+    let alike = |x: &Slot| match (p.vars.get(x.index()), q.vars.get(x.index())) {
+        (Some(own), Some(other)) => own.name == other.name && own.sure == other.sure && own.ty == other.ty,
         _ => false,
     };
+    let unbound = |p: &Pipeline, x: &Slot| p.tails.iter().all(|tail| !bound_on_way(p, tail).contains(x));
     a.1.iter()
         .zip(b.1)
         .map(|(a, b)| match (a, b) {
             (Col::Skip, Col::Skip) => Some(Col::Skip),
-            (Col::Bind(x), Col::Skip) | (Col::Skip, Col::Bind(x)) if one_variable(x) => Some(Col::Bind(*x)),
-            (Col::Bind(x), Col::Bind(y)) | (Col::Same(x), Col::Same(y)) if x == y => Some(a.clone()),
+            (Col::Bind(x), Col::Skip) if alike(x) && unbound(q, x) => Some(a.clone()),
+            (Col::Skip, Col::Bind(x)) if alike(x) && unbound(p, x) => Some(b.clone()),
+            (Col::Bind(x), Col::Bind(y)) if x == y && alike(x) => Some(a.clone()),
+            (Col::Same(x), Col::Same(y)) if x == y => Some(a.clone()),
             (Col::Check(x), Col::Check(y)) if same_expr(x, y) => Some(a.clone()),
-            (Col::Match(x, vars), Col::Match(y, others)) if x.tokens == y.tokens && vars == others => {
+            (Col::Match(x, vars), Col::Match(y, others))
+                if x.tokens == y.tokens && vars == others && vars.iter().all(|(x, _)| alike(x)) =>
+            {
                 Some(a.clone())
             }
             _ => None,
         })
         .collect()
+}
+
+/// The slots that are bound on the way to a head, each as often as it is.
+pub fn bound_on_way(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
+    let mut slots = bound_by(&p.start, &p.ops);
+    slots.extend(bound_by(&Start::Unit, &tail.ops));
+    slots
+}
+
+fn bound_by(start: &Start, ops: &[Op]) -> Vec<Slot> {
+    let start = match start {
+        Start::Rows { cols, .. } => &cols[..],
+        Start::Unit => &[],
+    };
+    let cols = ops.iter().map(|op| match op {
+        Op::Probe(access) => &access.cols[..],
+        Op::Let(col, _) | Op::For(col, _) => std::slice::from_ref(col),
+        Op::If(_) | Op::Absent(_) => &[],
+    });
+    [start].into_iter().chain(cols).flat_map(bound).collect()
 }
 
 fn same_op((p, a): (&Pipeline, &Op), (q, b): (&Pipeline, &Op)) -> Option<Op> {

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 impl Builder<'_> {
     /// Translates a rule.
     pub fn rule(&mut self, id: ir::RuleId, rule: &ir::Rule) {
+        let rule = &ir::Rule { head: with_owned_texts(self.protocol, &rule.head), ..rule.clone() };
         let Some(exprs) = head_exprs(&rule.head) else { return };
         let event = has_event(self, &rule.body);
         let types = self.typed.rules[id.index()].clone();
@@ -208,6 +209,7 @@ impl Builder<'_> {
                         name: c.name.clone(),
                         place: ir::Place::default(),
                         ty: c.ty.clone(),
+                        sure: false,
                     });
                     slot
                 })
@@ -319,8 +321,11 @@ impl Builder<'_> {
                 ir::Hole::Lookup { .. } if state => Hole::Slot(looked_up[&(e.leaf, i)]),
                 ir::Hole::Lookup { rel, args, .. } => {
                     let rel = self.rel(*rel);
-                    let key: Vec<PExpr> =
-                        args.iter().map(|e| self.over_group(e, names, looked_up, next, state)).collect();
+                    let mut key = vec![];
+                    for (e, column) in args.iter().zip(self.at(rel).columns.clone()) {
+                        let owned = column.ty.and_then(|ty| owned_text(self.protocol, e, &ty));
+                        key.push(self.over_group(owned.as_ref().unwrap_or(e), names, looked_up, next, state));
+                    }
                     let index = self.index(rel, (0..key.len()).collect());
                     self.relations[rel.index()].probed = true;
                     Hole::Lookup { rel, index, key }
@@ -351,12 +356,8 @@ impl Builder<'_> {
                 let rel = self.rel(*rel);
                 let given = (0..args.len()).filter(|c| args[*c].is_some()).collect();
                 let index = self.index(rel, given);
-                let types: Vec<_> = self.at(rel).columns.iter().map(|c| c.ty.clone()).collect();
-                let mut arg = |e: &ir::Expr, ty: Option<ir::Tokens>| {
-                    let owned = ty.and_then(|ty| owned_text(self.protocol, e, &ty));
-                    one(all(self, std::slice::from_ref(owned.as_ref().unwrap_or(e))))
-                };
-                let args = args.iter().zip(types).map(|(e, ty)| e.as_ref().map(|e| arg(e, ty))).collect();
+                let mut arg = |e: &ir::Expr| one(all(self, std::slice::from_ref(e)));
+                let args = args.iter().map(|e| e.as_ref().map(&mut arg)).collect();
                 Emit::Delete { rel, index, args, forget: *forget }
             }
             ir::Head::Send { rel, args, to } => {
@@ -423,6 +424,19 @@ fn typed_exprs<'p>(protocol: &'p ir::Protocol, head: &'p ir::Head) -> Vec<(&'p i
         },
         ir::Head::Redirect { .. } | ir::Head::Nothing => vec![],
     }
+}
+
+/// A head with a `String` for each `"text"` in the place of one.
+fn with_owned_texts(protocol: &ir::Protocol, head: &ir::Head) -> ir::Head {
+    let owned = |(e, ty): (&ir::Expr, ir::Tokens)| Some((e.leaf, owned_text(protocol, e, &ty)?));
+    let mut owned: BTreeMap<_, _> = typed_exprs(protocol, head).into_iter().filter_map(owned).collect();
+    let mut head = head.clone();
+    for e in crate::strata::head_exprs_mut(&mut head) {
+        if let Some(text) = owned.remove(&e.leaf) {
+            *e = text;
+        }
+    }
+    head
 }
 
 fn aggregates(e: &ir::Expr) -> bool {

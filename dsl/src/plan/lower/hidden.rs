@@ -92,16 +92,12 @@ impl Builder<'_> {
         self.rules.push(inner.rule(None, Emit::Row { rel: view, args }));
 
         // Named variables keep the order in which the join names them.
-        for var in names {
-            scope.name(&var.name, var.place, var.ty);
-        }
+        let named: Vec<Slot> =
+            names.into_iter().map(|var| scope.name(&var.name, var.place, var.ty)).collect();
         let cols: Vec<Pat> = vars.iter().map(|v| Pat::Var(scope.bound(&v.name))).collect();
         if !scope.driven {
             scope.driven = true;
-            scope.route = match cols.first() {
-                Some(Pat::Var(slot)) => Some(*slot),
-                _ => None,
-            };
+            scope.route = named.first().copied();
         }
         scope.body.push(Lit::Atom(Atom {
             rel: view,

@@ -175,11 +175,16 @@ fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At) {
         writer.ops.append(&mut tail.ops);
         // What is not a variable becomes one.
         let Emit::Row { args, .. } = &mut tail.emit else { unreachable!("the head writes the event") };
-        for (arg, (name, ty)) in args.iter_mut().zip(types) {
+        for (arg, (name, ty)) in args.iter_mut().zip(types.iter().cloned()) {
             if !matches!(arg, PExpr::Var(_)) {
                 let slot = Slot(writer.vars.len() as u32);
                 let place = crate::ir::Place::default();
-                writer.vars.push(Variable { name: format!("__{name}{}", slot.0), place, ty });
+                writer.vars.push(Variable {
+                    name: format!("__{name}{}", slot.0),
+                    place,
+                    sure: ty.is_some(),
+                    ty,
+                });
                 writer.ops.push(Op::Let(Col::Bind(slot), std::mem::replace(arg, PExpr::Var(slot))));
             }
         }
@@ -191,6 +196,11 @@ fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At) {
             _ => unreachable!("all columns are variables"),
         })
         .collect();
+    // Copies of what binds them stand apart from the head that gave them their types.
+    for (value, (_, ty)) in values.iter().zip(types).filter(|(_, (_, ty))| ty.is_some()) {
+        let var = &mut writer.vars[value.index()];
+        (var.ty, var.sure) = (ty, true);
+    }
     let before = writer.tails[t].ops.clone();
     for driver in drivers {
         let Start::Rows { cols, .. } = driver.start else { unreachable!("driven by an event") };

@@ -3,12 +3,14 @@
 //! Greedy by bound variables. After each atom, everything that has become possible is done at once, filters
 //! before further joins; then the atom comes that promises the fewest rows: one with at most one match, then one
 //! with some column known (the more the better), then lists of events, then instances of roles, then scans.
-//! `if`, `let` and `for` keep their order among themselves, since one may guard the next.
+//! `if`, `let` and `for` keep their order among themselves, since one may guard the next. An atom may do so, too: what calls or
+//! calculates waits for those to its left, unless they would be scans that have nothing to do with what is bound.
 
 use super::super::pipeline::*;
 use super::super::types::*;
 use super::builder::Builder;
 use super::logical::{Atom, Lit, Pat, Rule};
+use crate::resolve::vars;
 use std::collections::BTreeSet;
 
 /// What the pipeline is for.
@@ -107,10 +109,13 @@ impl Planner<'_, '_> {
             let last = |i: usize| matches!(&body[i], Lit::If(PExpr::Sound(_))) && early(i);
             let is_atom = |i: usize| matches!(body[i], Lit::Atom(_));
             // Filters and bindings, in order.
-            if let Some(i) = left.iter().copied().find(|i| !is_atom(*i))
-                && ready(self, i)
-                && !last(i)
-            {
+            let next = left.iter().copied().find(|i| !is_atom(*i)).filter(|i| ready(self, *i) && !last(*i));
+            let guards = |j: &usize| {
+                next.is_some_and(|i| *j < i && !harmless(&body[i]))
+                    && matches!(&body[*j], Lit::Atom(atom) if ready(self, *j) && self.may_guard(atom))
+            };
+            let guards: Vec<usize> = left.iter().copied().filter(guards).collect();
+            if let Some(i) = next.filter(|_| guards.is_empty()) {
                 self.expression(&body[i], early(i));
                 left.retain(|j| *j != i);
                 continue;
@@ -123,7 +128,8 @@ impl Planner<'_, '_> {
                 left.retain(|j| *j != i);
                 continue;
             }
-            let mut atoms = left.iter().copied().filter(|i| is_atom(*i) && !negated(*i)).collect::<Vec<_>>();
+            let among = if guards.is_empty() { &*left } else { &guards };
+            let mut atoms = among.iter().copied().filter(|i| is_atom(*i) && !negated(*i)).collect::<Vec<_>>();
             atoms.sort_by_key(|i| match &body[*i] {
                 Lit::Atom(atom) => (self.cost(atom), *i),
                 _ => unreachable!("an atom"),
@@ -134,6 +140,11 @@ impl Planner<'_, '_> {
             self.ops.push(Op::Probe(access));
             left.retain(|j| *j != i);
         }
+    }
+
+    /// Whether an atom is more than a scan that shares no variable with what is bound.
+    fn may_guard(&self, atom: &Atom) -> bool {
+        self.cost(atom).0 < SCAN || atom.cols.iter().flat_map(Pat::vars).any(|s| self.bound.contains(&s))
     }
 
     fn expression(&mut self, lit: &Lit, early: bool) {
@@ -226,10 +237,23 @@ impl Planner<'_, '_> {
         } else if matches!(relation.class, Class::Instances(_)) {
             3
         } else {
-            4
+            SCAN
         };
         (class, -(known.len() as i32))
     }
+}
+
+/// The class of an atom of which nothing is known.
+const SCAN: u8 = 4;
+
+/// Whether a literal has a value whatever it is given.
+fn harmless(lit: &Lit) -> bool {
+    fn expr(e: &PExpr) -> bool {
+        let PExpr::Rust(e) = e else { return true };
+        let keys = |hole: &Hole| !matches!(hole, Hole::Lookup { key, .. } if !key.iter().all(expr));
+        vars::calculates(&e.expr.tokens.0) && !vars::may_fail(&e.expr.tokens.0) && e.holes.iter().all(keys)
+    }
+    matches!(lit, Lit::If(e) | Lit::Let(_, e) | Lit::For(_, e) if expr(e))
 }
 
 /// Columns that bind a variable which nothing reads are skipped instead.

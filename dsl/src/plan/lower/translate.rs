@@ -6,7 +6,7 @@ use super::super::types::*;
 use super::builder::{Builder, is_event};
 use super::logical::{Atom, Lit, Pat, Rule};
 use crate::ir;
-use crate::resolve::typed::Vars;
+use crate::resolve::typed::{Known, Vars};
 use quote::quote;
 use std::collections::BTreeMap;
 
@@ -59,13 +59,16 @@ impl Scope {
     /// A new hidden variable.
     pub fn hidden(&mut self, what: &str, ty: Option<ir::Tokens>) -> Slot {
         let slot = Slot(self.vars.len() as u32);
-        self.vars.push(Variable { name: format!("__{what}{}", slot.0), place: ir::Place::default(), ty });
+        let name = format!("__{what}{}", slot.0);
+        self.vars.push(Variable { name, place: ir::Place::default(), sure: ty.is_some(), ty });
         slot
     }
 
     /// The slot of a named variable, made if need be.
     pub fn name(&mut self, name: &str, place: ir::Place, ty: Option<ir::Tokens>) -> Slot {
-        let ty = ty.or_else(|| self.types.get(name).cloned());
+        let told = self.types.get(name);
+        let sure = told.is_some_and(|told| told.known == Known::Sure);
+        let ty = ty.or_else(|| told.map(|told| told.ty.clone()));
         if let Some(slot) = self.names.get(name) {
             let known = &mut self.vars[slot.index()].ty;
             if known.is_none() {
@@ -74,7 +77,7 @@ impl Scope {
             return *slot;
         }
         let slot = Slot(self.vars.len() as u32);
-        self.vars.push(Variable { name: name.to_owned(), place, ty });
+        self.vars.push(Variable { name: name.to_owned(), place, ty, sure });
         self.names.insert(name.to_owned(), slot);
         self.named.push(slot);
         slot

@@ -50,13 +50,18 @@ pub fn views(b: &mut Builder<'_>) -> Views {
             continue;
         }
         for body in expand(b, rule) {
+            // Instances are there from the beginning, and never change.
+            let mut waits = false;
             for (at, lit) in body.iter().enumerate() {
-                if let Lit::Atom(atom) = lit {
+                if let Lit::Atom(atom) = lit
+                    && !matches!(b.at(atom.rel).class, Class::Instances(_))
+                {
                     let p = pipeline(b, rule, &body, From::Atom(at, Source::Change), Purpose::Delta, 0);
                     b.relations[atom.rel.index()].deltas.push(p);
+                    waits |= !atom.negated;
                 }
             }
-            if !body.iter().any(|l| matches!(l, Lit::Atom(a) if !a.negated)) {
+            if !waits {
                 init.push(pipeline(b, rule, &body, From::Unit, Purpose::Delta, 0));
             }
         }

@@ -214,7 +214,7 @@ impl<T: Hash + Eq + Clone> Distinct<T> {
 #[derive(Clone, Debug)]
 pub struct Gaps<T> {
     set: RangeSet<T>,
-    /// Numbers added more than once, how often more.
+    /// How much more often a number was added than `set` says; less than 0 for what was retracted before it was.
     more: BTreeMap<T, i64>,
 }
 
@@ -225,27 +225,21 @@ impl<T> Default for Gaps<T> {
 }
 
 impl<T: Integer> Gaps<T> {
-    /// Adds n once, or retracts it once.
+    /// Adds n `sign` times. A retraction may come before what it takes back.
     pub fn add(&mut self, n: T, sign: i64) {
-        if sign > 0 {
-            for _ in 0..sign {
-                if !self.set.insert(n) {
-                    *self.more.entry(n).or_default() += 1;
-                }
-            }
-        } else {
-            for _ in 0..-sign {
-                match self.more.get_mut(&n) {
-                    Some(1) => drop(self.more.remove(&n)),
-                    Some(more) => *more -= 1,
-                    None => assert!(self.set.remove(n), "a number was retracted that was not there"),
-                }
-            }
+        let more = self.more.remove(&n).unwrap_or(0) + sign;
+        let more = match more.signum() {
+            1 => more - i64::from(self.set.insert(n)),
+            -1 => more + i64::from(self.set.remove(n)),
+            _ => 0,
+        };
+        if more != 0 {
+            self.more.insert(n, more);
         }
     }
-    /// The least natural number missing.
-    pub fn first(&self) -> T {
-        self.set.first_gap().expect("a set of all numbers of a type cannot be held in memory")
+    /// The least natural number missing, if its type has one.
+    pub fn first(&self) -> Option<T> {
+        self.set.first_gap()
     }
 }
 
@@ -403,7 +397,7 @@ mod tests {
             different.dedup();
             assert_eq!(distinct.count(), different.len() as u64);
             assert_eq!(bag.distinct(), different.len() as u64);
-            assert_eq!(gaps.first(), (0..).find(|n| !twin.contains(n)).expect("there is one"));
+            assert_eq!(gaps.first(), (0..).find(|n| !twin.contains(n)));
         }
     }
 
