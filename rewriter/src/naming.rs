@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `sends` | the rules send one message, or answer one request in one way |
 //! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all; the event of a block merges no matches that its rules count or draw for, and leaves ids their routing |
+//! | `types` | the type of each variable that becomes a column follows from its rule |
 //! | `alike` | rules that feed one event end in the same broadcast, if in any; of their answers none has to come first, which a later cut could not see any more |
 //!
 //! What the prefix of an `on` block draws belongs to all its rules, and so does what they calculate from it: without a value for
@@ -34,6 +35,7 @@ use anabranch_dsl::ir::{
     RelationKind, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
 use anabranch_dsl::print::body_text;
+use anabranch_dsl::resolve::typed::Known;
 use anabranch_dsl::strata::head_exprs;
 use std::collections::BTreeSet;
 
@@ -139,6 +141,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
     let established = [
         ("sends", "the rules do nothing but send"),
         ("draws", "nothing is drawn for each receiver"),
+        ("types", "columns have the types of the variables"),
         ("alike", "the rules broadcast alike"),
     ];
     let established = established.map(|(name, because)| Evidence {
@@ -210,6 +213,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
             names.push(name);
         }
     }
+    mine.iter().try_for_each(|i| types_follow(p, RuleId(*i as u32), |name| names.contains(&name)))?;
     let made = RelId(out.relations.len() as u32);
     out.relations.push(plain(event, Some(role), RelationKind::Event, columns(&names, place), place));
     let args = names.iter().map(|n| Pattern::Var(Var { name: n.to_string(), place })).collect();
@@ -225,6 +229,22 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     insert(&mut out, mine[0], Rule { role, head, body, on: None, docs: Vec::new(), place });
     out.relations[made.index()].declared_by = Some(RuleId(mine[0] as u32));
     typed(out, made)
+}
+
+/// A literal whose type nothing tells is an `i32` to rustc, and would be a `u64` in a column.
+fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Against> {
+    let types = &anabranch_dsl::resolve::typed::typed(p).rules[id.index()];
+    let guessed =
+        |name: &String| is_column(name) && types.get(name).is_some_and(|told| told.known == Known::Guessed);
+    let used = |e: &Expr| Some((walk::expr_vars(e).into_iter().find(guessed)?, e.place));
+    match walk::exprs(&p.rules[id.index()]).into_iter().find_map(used) {
+        None => Ok(()),
+        Some((name, place)) => {
+            Err(Against::new("types", place, format!("the type of `{name}` does not follow from this rule"))
+                .here("it would become a column")
+                .help("write the type of the number where it is bound: `1u64`"))
+        }
+    }
 }
 
 /// Columns whose types are found later.
@@ -323,6 +343,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
             }
         }
         names = columns.iter().map(|(n, _)| n.clone()).collect::<Vec<_>>();
+        types_follow(p, *id, |name| names.iter().any(|column| column == name))?;
         feeds.push((*id, columns.into_iter().map(|(_, e)| e).collect::<Vec<_>>(), cut[0].body.clone()));
         (head, spread) = (new_head, cut[0].spread.clone());
     } else {

@@ -113,3 +113,11 @@ fn a_block_does_all_or_nothing() {
     assert!(leader.contains("event told(k, v) <= put(_, k, v);"), "{leader}");
     assert!(leader.contains("on told(k, v) {\n        left(k - 1) <=;"), "{leader}");
 }
+
+/// To rustc the literal is an `i32`.
+#[test]
+fn a_literal_without_a_type_becomes_no_column() {
+    let text = program("tell((z - 2) as u64, k, v) @ follower.at(0) <~ put(_, k, v), let z = 1;");
+    refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.types", "(z - 2)");
+    fires(naming(&parse(&text.replace("z = 1", "z = 1i32")), &wanted(&[])));
+}
