@@ -8,7 +8,8 @@
 //! is gone through in all orders of events, too, or where it has too many in random ones, each held against all that the base
 //! shows.
 //!
-//! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new.
+//! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new, and a tenth
+//! to those that end with the same read twice.
 //!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
 //! are such runs, too, where instances send to each other: what can be gone through has one of them, or two.
@@ -228,7 +229,8 @@ impl Checked {
         out += if self.crashes { ", with crashes" } else { ", without crashes" };
         out += if self.limited { ", each timer firing a few times at most" } else { "" };
         if self.long > 0 {
-            out += &format!(", and {} long runs in which timers fire freely", self.long);
+            out += &format!(", and {} long runs", self.long);
+            out += if self.limited { " in which timers fire freely" } else { "" };
         }
         if let Some(why) = &self.breaks {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
@@ -676,12 +678,24 @@ pub fn check(
         let (mut pair, mut dice) = (worlds((smallest, 0))?, Dice::new(wanted.seed));
         let (until, mut lists) = (checked.looked + wanted.budget / 5, Vec::new());
         // Once the base is too large to be gone through, long runs have to do.
-        let (mut fits, mut pairs) = (ends, false);
+        let (mut fits, mut pairs, mut watched) = (ends, false, Vec::new());
+        // Whether all of the base could be seen, so that the list counts.
+        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, calls: &[Call]| {
+            (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
+            let (clients, budget) = ([calls.to_vec()], Budget { derived: states / 5, base: states });
+            let compared = compare(pair, (smallest, 0), &chosen(&clients, 0), budget, false, wanted.seed)?;
+            let fits = !compared.open[0];
+            if fits {
+                checked.add(&clients, compared);
+                checked.saw(pair);
+            }
+            Ok::<bool, String>(fits)
+        };
         while checked.looked < until && checked.different.is_none() {
             // An unlucky argument bars a way, so lists grow anew while there is time.
             if lists.is_empty() {
                 let most = checked.looked + (until - checked.looked) / 3;
-                lists = deep::lists(
+                let found = deep::lists(
                     &mut pair.base,
                     requests,
                     &roles,
@@ -691,23 +705,25 @@ pub fn check(
                     most,
                 )?;
                 pairs = !pairs;
+                lists = found.deep;
+                watched.extend(found.watched);
                 lists.retain(|calls| calls.len() > 2);
                 lists.reverse();
             }
             let Some(calls) = lists.pop() else { break };
-            (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
-            if fits {
-                let (clients, budget) = ([calls.clone()], Budget { derived: states / 5, base: states });
-                let compared =
-                    compare(&mut pair, (smallest, 0), &chosen(&clients, 0), budget, false, wanted.seed)?;
-                fits = !compared.open[0];
-                if fits {
-                    checked.add(&clients, compared);
-                    checked.saw(&pair);
-                    continue;
-                }
+            fits = fits && in_all_orders(&mut checked, &mut pair, &calls)?;
+            if !fits {
+                checked.long_run(&mut pair, calls, false, &[], &mut dice)?;
             }
-            checked.long_run(&mut pair, calls, false, &[], &mut dice)?;
+        }
+        // No long run would come upon the one order that matters here.
+        let until = checked.looked + wanted.budget / 10;
+        watched.sort_by_key(Vec::len);
+        for calls in watched {
+            let over = checked.looked >= until || checked.different.is_some();
+            if over || !in_all_orders(&mut checked, &mut pair, &calls)? {
+                break;
+            }
         }
     }
     checked.looked += long;

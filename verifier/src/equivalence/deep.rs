@@ -17,8 +17,17 @@ const LONGEST: usize = 8;
 /// How often each request is tried after a list, each time with other arguments.
 const TRIES: usize = 2;
 
-/// Lists for one client that show something new, none of which begins another, the shortest first. Runs count into `looked`, and end
-/// when it has come to `until`. `roles`: who takes each request. With `pairs`, arguments differ more often, and a second row is something new, too.
+/// Lists for one client, the shortest first.
+#[derive(Default)]
+pub(super) struct Lists {
+    /// They show something new, and none begins another.
+    pub deep: Vec<Vec<Call>>,
+    /// Requests that change something, then twice one that changes nothing: the second answer may take back what the first has shown.
+    pub watched: Vec<Vec<Call>>,
+}
+
+/// Lets lists grow. Runs count into `looked`, and end when it has come to `until`. `roles`: who takes each request. With `pairs`, arguments
+/// differ more often, and a second row is something new, too.
 pub(super) fn lists(
     base: &mut World,
     requests: &Requests,
@@ -27,30 +36,47 @@ pub(super) fn lists(
     dice: &mut Dice,
     looked: &mut usize,
     until: usize,
-) -> Result<Vec<Vec<Call>>, String> {
+) -> Result<Lists, String> {
     let (requests, layout) = (requests.some(dice), base.system.layout.clone());
     let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
-    let mut found: Vec<Vec<Call>> = Vec::new();
-    let mut open = VecDeque::from([Script::new(1, if pairs { 65 } else { 90 })]);
-    while let Some(before) = open.pop_front() {
+    let mut found = Lists::default();
+    let (mut writes, mut written) = (BTreeSet::new(), Vec::new());
+    let mut open = VecDeque::from([(Script::new(1, if pairs { 65 } else { 90 }), None)]);
+    'grow: while let Some((before, rows)) = open.pop_front() {
         for kind in (0..requests.all.len()).cycle().take(TRIES * requests.all.len()) {
             if *looked >= until {
-                return Ok(found);
+                break 'grow;
             }
             let mut script = before.clone();
             script.ask(&requests, Some(kind), &layout, roles, dice, |_, _| {});
             let calls = script.clone().calls().remove(0);
             let Some(end) = long::end(base, calls.clone(), dice, looked)? else { continue };
             let answer = (kind, end.refused, end.answer.iter().map(shape).collect::<Vec<_>>());
-            let filled: Vec<_> = end.rows.into_iter().map(|(rel, rows)| (rel, pairs && rows > 1)).collect();
+            let filled: Vec<_> = end.rows.iter().map(|(rel, rows)| (*rel, pairs && *rows > 1)).collect();
             let (other_answer, other_state) = (answers.insert(answer), states.insert(filled));
+            if rows.as_ref().is_some_and(|rows| *rows != end.rows) {
+                writes.insert(kind);
+                written.extend(other_state.then(|| (script.clone(), kind)));
+            }
             if other_state && calls.len() < LONGEST {
-                open.push_back(script);
+                open.push_back((script, Some(end.rows)));
             }
             if other_state || other_answer {
-                found.retain(|shorter| !calls.starts_with(shorter));
-                found.push(calls);
+                found.deep.retain(|shorter| !calls.starts_with(shorter));
+                found.deep.push(calls);
             }
+        }
+    }
+    for (script, write) in written {
+        // What another role answers hangs on messages, which may overtake each other.
+        let mut reads: Vec<usize> = (0..requests.all.len()).filter(|kind| !writes.contains(kind)).collect();
+        reads.sort_by_key(|read| roles[*read] == roles[write]);
+        for read in reads {
+            let mut script = script.clone();
+            script.ask(&requests, Some(read), &layout, roles, dice, |_, _| {});
+            let mut calls = script.calls().remove(0);
+            calls.extend(calls.last().cloned());
+            found.watched.push(calls);
         }
     }
     Ok(found)
