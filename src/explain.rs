@@ -5,6 +5,7 @@ use crate::check::{diagnostic_json, render_diagnostic};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_rewriter::cohash::find_keys;
 use anabranch_rewriter::explain::{Gain, Obstacle, Outlook, Way, outlook_by, table};
 use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
@@ -17,6 +18,20 @@ pub fn run(args: &Explain) -> Result {
     let roles = roles(&p, args.role.as_deref())?;
     let roles: Vec<Outlook> =
         roles.into_iter().map(|role| outlook_by(&p, role, args.key.as_deref())).collect();
+    if let Some(key) = &args.key {
+        let unknown = |way: &Way| way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
+        if roles.iter().all(|role| role.ways.iter().any(unknown)) {
+            let of =
+                |role: &Outlook| p.roles.iter().position(|r| r.name == role.role).map(|n| RoleId(n as u32));
+            let keys = roles.iter().filter_map(of).flat_map(|role| find_keys(&p, role));
+            let keys: Vec<String> = keys.flat_map(|c| [c.key].into_iter().chain(c.also)).collect();
+            let help =
+                if keys.is_empty() { String::new() } else { format!("\n  help: try {}", keys.join(", ")) };
+            return Err(CommandError::usage(format!(
+                "`{key}` is no column that anything here could be routed by{help}"
+            )));
+        }
+    }
     match args.format {
         Format::Text => {
             let file = args.file.display();

@@ -86,8 +86,15 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
         let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
-        let down = launchers.filter(Running::is_live).flat_map(|running| running.down).collect();
+        let mut down: BTreeMap<_, _> =
+            launchers.filter(Running::is_live).flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
+        // A launcher learns of an end, and writes it down, a moment later.
+        if let Some(launcher) = Running::read(&args.deployment).filter(Running::is_live) {
+            let how = format!("its launcher (process {}) has not said how yet", launcher.launcher_pid);
+            let gone = |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(NOTHING));
+            rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
+        }
         let troubles = troubles(&rows, &down);
         let well = is_well(&rows, &troubles);
         if !well && start.elapsed() < wait {

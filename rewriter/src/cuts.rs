@@ -100,11 +100,13 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
         (first, rules)
     }));
 
+    // What never changes is copied, and keeps no role busy.
+    let statics = sides::statics(p);
+    let idle = |head: &Head| head.relation().is_none_or(|rel| statics.contains(&rel));
     let mut seen = BTreeSet::new();
     let mut out = Vec::new();
     for (name, rules) in found {
-        let whole =
-            graph.rules.iter().all(|id| rules.contains(id) || p.rules[id.index()].head == Head::Nothing);
+        let whole = graph.rules.iter().all(|id| rules.contains(id) || idle(&p.rules[id.index()].head));
         if rules.is_empty() || whole || !seen.insert(rules.clone()) {
             continue;
         }

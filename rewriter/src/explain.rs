@@ -14,6 +14,7 @@ use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId, Rule};
+use anabranch_dsl::syntax::modules::LIBRARY;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -65,6 +66,7 @@ pub enum Gain {
 impl fmt::Display for Gain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Gain::Keys { of: 0, .. } => write!(f, "each partition takes the messages of its own keys"),
             Gain::Keys { rules, of } if rules == of => {
                 write!(f, "all {of} rules, each partition for its own keys")
             }
@@ -72,7 +74,10 @@ impl fmt::Display for Gain {
                 write!(f, "{rules} of {of} rules, each partition for its own keys; one node runs the rest")
             }
             Gain::Part { rules, of, messages, of_messages, between, .. } => {
-                write!(f, "{rules} of {of} rules, {messages} of {of_messages} messages")?;
+                write!(f, "{rules} of {of} rules")?;
+                if *messages > 0 {
+                    write!(f, ", {messages} of the {of_messages} kinds of messages that it takes or sends")?;
+                }
                 if *between > 0 { write!(f, "; {between} new between the two") } else { Ok(()) }
             }
         }
@@ -376,6 +381,15 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     }
     obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
+    for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
+        // All rules of a module from the library have the place of its name, and nobody can change them.
+        let name = diagnostic.primary.0.source_text().unwrap_or_default();
+        if LIBRARY.iter().any(|(module, _)| *module == name) && p.relations.iter().all(|r| r.name != name) {
+            diagnostic.help = Some(format!(
+                "this is in the rules of the library's `{name}`: use that module in a role of its own, or write what you need of it with your key"
+            ));
+        }
+    }
     Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, obstacles }
 }
 

@@ -172,6 +172,28 @@ fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
     parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
 }
 
+/// Whether a relation always has a row. `around`: the views of which that is being asked.
+fn has_rows(p: &Protocol, rel: RelId, around: &mut Vec<RelId>) -> bool {
+    match p.relation(rel).kind {
+        RelationKind::Var(_) | RelationKind::MachineNext(_) | RelationKind::Instances(_) => true,
+        RelationKind::View if !around.contains(&rel) => {
+            around.push(rel);
+            let mut holds = |literal: &Literal| match literal {
+                Literal::Atom(a) => {
+                    !a.negated && a.args.iter().all(|arg| takes_all(arg, &[])) && has_rows(p, a.rel, around)
+                }
+                Literal::Let(pattern, _) => takes_all(pattern, &[]),
+                _ => false,
+            };
+            let found =
+                p.rules.iter().any(|r| r.head.relation() == Some(rel) && r.body.iter().all(&mut holds));
+            around.pop();
+            found
+        }
+        _ => false,
+    }
+}
+
 /// The state that may get rows from a request in its own tick.
 fn fed(p: &Protocol, request: RelId) -> BTreeSet<RelId> {
     let mut fed = BTreeSet::from([request]);
@@ -354,10 +376,8 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
         match literal {
             Literal::Atom(a) if std::ptr::eq(a, request) => {}
             Literal::Atom(a) => {
-                let always = matches!(
-                    p.relation(a.rel).kind,
-                    RelationKind::Var(_) | RelationKind::MachineNext(_) | RelationKind::Instances(_)
-                ) && a.version != Version::New
+                let always = has_rows(p, a.rel, &mut Vec::new())
+                    && a.version != Version::New
                     && !a.negated
                     && a.args.iter().all(|pat| takes_all(pat, &seen));
                 let its_req = |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));

@@ -61,9 +61,9 @@ impl Leaves<'_> {
                     Diagnostic::error(
                         "syntax",
                         l.span(),
-                        "durations are written so only in timers and parameters",
+                        format!("`{l}` cannot stand in an expression: only alone, in a timer or as a param's default"),
                     )
-                    .help("declare a `param` of type `Duration` and use that"),
+                    .help("write `Duration::from_millis(..)`, or declare a `param` of type `Duration`"),
                 ),
                 TokenTree::Group(g) => {
                     let inner = self.cut_into(&flatten(g.stream()), site, holes);

@@ -95,6 +95,9 @@ pub(super) fn local(
             rule: Some(rule),
         })));
     }
+    if what == "var" && !c.at_group(Delimiter::Parenthesis) {
+        return Err(c.expected("columns in parentheses").help(format!("`var {name}(n: u64) = 0;`")));
+    }
     let (columns, key) = if what == "timer" && !c.at_group(Delimiter::Parenthesis) {
         (Vec::new(), None)
     } else {

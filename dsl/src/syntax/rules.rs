@@ -38,10 +38,11 @@ pub fn rule(
 ) -> Option<Rule> {
     let span = whole(tokens);
     let Some((at, op)) = find_op(tokens) else {
-        errors.push(
-            Diagnostic::error("syntax", span, "this is neither a declaration nor a rule")
-                .help("a rule has one of `<=` (now), `<+` (next tick), `<-` (delete), `<~` (send)"),
-        );
+        let help = match super::cursor::is_word(tokens.first(), "if") {
+            true => "a condition stands in the body of each rule: `t(k) <+ if n > 3;`",
+            false => "a rule has one of `<=` (now), `<+` (next tick), `<-` (delete), `<~` (send)",
+        };
+        errors.push(Diagnostic::error("syntax", span, "this is neither a declaration nor a rule").help(help));
         return None;
     };
     let op_span = join(tokens[at].span(), tokens[at + 1].span());

@@ -96,6 +96,13 @@ pub fn millis(literal: &Literal) -> Result<Option<u64>, Diagnostic> {
         "us" | "ns" => {
             return Err(Diagnostic::error("syntax", literal.span(), "durations are whole milliseconds"));
         }
+        "m" | "d" | "w" | "sec" | "secs" | "mins" | "hour" | "hours" | "day" | "days"
+            if !number.is_empty() =>
+        {
+            let error =
+                Diagnostic::error("syntax", literal.span(), format!("`{unit}` is no unit of time here"));
+            return Err(error.help("there are `ms`, `s`, `min` and `h`"));
+        }
         _ => return Ok(None),
     };
     let value = number.parse::<f64>().ok().map(|n| n * scale).filter(|n| n.fract() == 0.0 && *n < 1e15);

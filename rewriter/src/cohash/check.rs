@@ -500,7 +500,7 @@ fn group(
         )
         .here("each would aggregate its own rows")
         .note(meeting.place, meeting.text.clone())
-        .help("let the head carry the key, so that a group lies in one partition; for an answer, aggregate into an event that has it, or, over all keys, into one that has the request"));
+        .help("let the head carry the key, so that a group lies in one partition; for an answer over all keys, aggregate into an event that has the request"));
     }
     if let Some((id, _)) = scope.rule {
         grounds.rules.entry("group").or_default().insert(id);

@@ -201,7 +201,9 @@ pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
     }
     let mut out: Vec<Candidate> =
         names.iter().filter_map(|key| candidate(p, &mut uses, &owed, key)).collect();
-    let can: Vec<String> = out.iter().filter(|c| c.verdict.is_ok()).map(|c| c.key.clone()).collect();
+    // A truth value makes no key finer by much.
+    let fine = |c: &&Candidate| c.verdict.is_ok() && coarseness(p, c).0 < rank(p, "bool");
+    let can: Vec<String> = out.iter().filter(fine).map(|c| c.key.clone()).collect();
     for (i, a) in can.iter().enumerate() {
         for b in &can[i + 1..] {
             let pair = candidate(p, &mut uses, &owed, &format!("({a}, {b})"));

@@ -50,9 +50,9 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let found = find_keys(&rest, role);
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
         // Without the rules that were left out nothing may be left to meet. With them, `req` will not do.
-        let before = if can.key == "req" { find_keys(p, role) } else { Vec::new() };
+        let before = if is_natural(p, role, &can.key) { Vec::new() } else { find_keys(p, role) };
         let mut keys = before.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also));
-        let key = keys.find(|key| matches!(judge(&rest, role, key), Some(Ok(_))));
+        let key = keys.find(|key| is_natural(p, role, key) && matches!(judge(&rest, role, key), Some(Ok(_))));
         return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
     }
     // What stands against a key that nobody wants is of no use. Wanted is what all inputs have, then what requests are spread by; not `req`.
@@ -68,7 +68,7 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
         Reverse((
             everywhere(key),
             p.relations.iter().filter(|r| spreads(r, key)).count(),
-            key != "req",
+            is_natural(p, role, key),
             known(p, role, key),
         ))
     });
@@ -76,12 +76,22 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
         keys.into_iter().take(KEYS).map(|key| along(rest.clone(), role, key, refusals.clone())).collect();
     let wanted =
         |near: &&Near| near.tried.as_ref().is_some_and(|key| p.relations.iter().any(|r| spreads(r, key)));
-    let nearest = all.iter().filter(|near| near.key.is_some()).min_by_key(|near| near.refusals.len());
+    let natural = |near: &&Near| near.key.as_ref().is_some_and(|key| is_natural(p, role, key));
+    let nearest = all.iter().filter(natural).min_by_key(|near| near.refusals.len());
     all.first().filter(wanted).or(nearest).or(all.first()).cloned().unwrap_or(Near {
         key: None,
         tried: None,
         refusals,
     })
+}
+
+/// Whether somebody would think of a column as a role's key: it comes with an input, and is more than a value of tables.
+fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
+    let place = |r: &Relation| r.columns.iter().position(|c| c.name == key).filter(|_| r.role == Some(role));
+    let mut tables =
+        p.relations.iter().filter(|r| r.is_table()).filter_map(|r| Some((place(r)?, r.key))).peekable();
+    let keys = tables.peek().is_none() || tables.any(|(place, key)| key.is_none_or(|key| place < key));
+    key != "req" && known(p, role, key).0 > 0 && keys
 }
 
 /// What stands against one key.

@@ -687,3 +687,12 @@ fn durable_rows_that_nobody_reads_can_be_moved() {
     let text = anabranch_dsl::print::print(&done.protocol);
     assert!(text.contains("sold(c: u64, k: u64) routed by k;"), "{text}");
 }
+
+#[test]
+fn an_answer_aggregates_where_its_request_is() {
+    let rules = "table t(k: u64, v: u64); t(k, v) <= put(_, k, v); reply put(req) <~ put(req, ..);";
+    let one = format!("{rules} reply get(req, Some(max(v))) <~ get(req, k), t(k, v);");
+    check(&node(KV, &one), "node", "k", Holds(&["put by k", "get by k"]));
+    let all = format!("{rules} reply get(req, Some(max(v))) <~ get(req, _), t(_, v);");
+    check(&node(KV, &all), "node", "k", Refused("agree", "t"));
+}

@@ -46,8 +46,10 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
         splits.take(SPLITS).for_each(|way| row(what(way), gain(way)));
         if can.is_empty() && role.nearly.is_none() && role.ways.iter().any(|way| way.verdict.is_ok()) {
-            let why = "none that requests lead to at once; what timers set off is not counted";
-            row("some splits, in the details".into(), why.into());
+            row(
+                "splits that gain nothing".into(),
+                "a request would cost it as much as now; see the details".into(),
+            );
         }
     }
     let mut out = format!("{protocol}\n\n");

@@ -128,6 +128,17 @@ impl Closure<'_> {
                 }
             }
         }
+        // A `Req` tells for ever what it came with.
+        let asks = |read: &&super::Read| {
+            read.mode == super::Mode::Positive
+                && matches!(self.p.relation(read.rel).kind, anabranch_dsl::ir::RelationKind::Request(_))
+        };
+        for read in self.reads.iter().filter(asks) {
+            body.fixes(
+                vec![term(read.columns[0].0)],
+                read.columns.iter().map(|column| term(column.0)).collect(),
+            );
+        }
         body.fixed(|_| &[], base.iter().map(|t| term(t.0))).has(term(t.0))
     }
 

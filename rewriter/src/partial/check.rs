@@ -659,6 +659,12 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
                 return apart("two partitions may count the same", "count something that tells the key");
             }
         }
+        AggregateFn::MinBy | AggregateFn::MaxBy => {
+            return apart(
+                "each partition would tell the value, and not what it was chosen by",
+                "take the least or greatest of pairs: `max((b, v))` for `max(b => v)`",
+            );
+        }
         _ => {
             return apart(
                 "only counts, sums, least and greatest can be put together",

@@ -205,7 +205,10 @@ impl fmt::Display for Report {
             writeln!(f, "{}\n  after {} moves", found.message, found.moves.len())?;
         }
         for name in &self.never_held {
-            writeln!(f, "`{name}` never held: nothing here tested it")?;
+            writeln!(
+                f,
+                "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers"
+            )?;
         }
         Ok(())
     }

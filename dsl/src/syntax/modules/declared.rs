@@ -159,7 +159,11 @@ impl Module {
                     let text = format!("`{}` is a parameter twice", param.name);
                     errors.push(Diagnostic::error("duplicate", param.name.span(), text));
                 }
-                Ok(param) => read.push(param),
+                // With a wrong name it is a parameter all the same, so that uses are not reported too.
+                Ok(param) => {
+                    errors.extend(named(&param.name).err());
+                    read.push(param);
+                }
                 Err(error) => errors.push(error),
             }
         }
@@ -287,7 +291,6 @@ fn param(tokens: &[TokenTree], outer: Span) -> Result<Param, Diagnostic> {
     };
     let mut c = Cursor::new(tokens, outer);
     let name = c.ident("a parameter")?;
-    named(&name)?;
     if !c.eat(':') {
         return Err(c.expected("`:` and what the parameter stands for").help(kinds()));
     }

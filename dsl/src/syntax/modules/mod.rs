@@ -83,7 +83,15 @@ pub(super) fn expand(
 pub(super) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
     let foreign = |u: &Used, span: Span| u.body.is_none() && within(span, u.at);
     diagnostics.retain(|d| d.code != "unused" || !used.iter().any(|u| foreign(u, d.primary.0)));
+    // An argument that does not fit its parameter does not fit the module's text either.
+    let misfits: Vec<Span> = diagnostics.iter().filter(|d| d.code == "module").map(|d| d.primary.0).collect();
+    diagnostics.retain(|d| {
+        d.code != "syntax" || !misfits.iter().any(|at| within(*at, d.primary.0) && within(d.primary.0, *at))
+    });
     for d in diagnostics {
+        if d.code == "missing-event" && used.iter().any(|u| foreign(u, d.primary.0)) {
+            d.help = Some("the module expects an event: declare it with `event`".into());
+        }
         let mut open = vec![d.primary.0];
         let mut seen: Vec<(usize, usize)> = Vec::new();
         while let Some(place) = open.pop() {
