@@ -92,7 +92,8 @@ impl Dependencies {
 
     /// States what is known of a row.
     pub(crate) fn state(&self, p: &Protocol, closure: &mut Closure<'_>, read: &Read) {
-        if read.mode == Mode::Negated {
+        // What is negated or looked up may be no row.
+        if read.mode != Mode::Positive {
             return;
         }
         for equation in self.0.get(&read.rel).into_iter().flatten() {

@@ -304,9 +304,18 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
                 .label(rule.place, "in this rule")
                 .help("join them where they come from"));
             }
+            // An edge that the part evaluates itself may be of a value that the original skips.
+            if let Some(atom) =
+                m.atom.filter(|_| !s.relation(m.rel).is_event() && !crosses_as_event(s, id, &m))
+            {
+                growing.atom(rule, atom, &rule.body)?;
+            }
             event = Some(m);
         } else {
-            growing.relation(m.rel).map_err(|why| why.label(m.place, "read by a `forget` rule"))?;
+            let Some(atom) = m.atom else { return growing.rule(id) };
+            growing
+                .atom(rule, atom, &rule.body)
+                .map_err(|why| why.label(m.place, "read by a `forget` rule"))?;
         }
     }
     match event {

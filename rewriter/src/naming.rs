@@ -394,18 +394,9 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
     let first = feeds[0].0;
     for (id, args, body) in feeds {
         let rule = &mut out.rules[id.index()];
-        let kept = rule.on.filter(|(_, n)| body.len() >= *n && rule.body[..*n] == body[..*n]);
-        *rule = Rule {
-            role,
-            head: Head::Now { rel: made, args },
-            body,
-            on: kept,
-            docs: rule.docs.clone(),
-            place: rule.place,
-        };
-        if id == first {
-            rule.on = None;
-        }
+        // Without its receivers it would calculate from the prefix alone, and so decide for its whole block.
+        let (head, docs) = (Head::Now { rel: made, args }, rule.docs.clone());
+        *rule = Rule { role, head, body, on: None, docs, place: rule.place };
     }
     let mut body = vec![read(names.iter().map(|n| var(n)).collect())];
     body.extend(spread);
@@ -462,7 +453,7 @@ fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Against> {
             let text: Vec<String> = errors.iter().map(|d| d.message.clone()).collect();
             Err(Against::new(
                 "sends",
-                Place::default(),
+                out.relation(made).place,
                 format!("event `{name}` cannot be declared: {}", text.join("; ")),
             )
             .help("declare the event in the protocol, with its columns"))

@@ -197,17 +197,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     )
                     .here("read here"));
                 }
-                Form::Atom { .. } => {
-                    let atom = m.atom.expect("an atom");
-                    let growth = self
-                        .relation(m.rel)
-                        .map_err(|why| why.label(m.place, format!("`{name}` is read here")))?;
-                    if growth == Growth::Count {
-                        self.threshold(rule, atom, body)?;
-                    } else {
-                        self.merged(rule, atom, body)?;
-                    }
-                }
+                Form::Atom { .. } => self.atom(rule, m.atom.expect("an atom"), body)?,
             }
         }
         for expr in walk::body_exprs(body) {
@@ -216,6 +206,18 @@ impl<'s, 'p> Growing<'s, 'p> {
             }
         }
         Ok(())
+    }
+
+    /// Whether an atom of a body stays true once it is.
+    pub fn atom(&mut self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
+        let name = self.s.name(atom.rel);
+        match self
+            .relation(atom.rel)
+            .map_err(|why| why.label(atom.place, format!("`{name}` is read here")))?
+        {
+            Growth::Count => self.threshold(rule, atom, body),
+            Growth::Rows => self.merged(rule, atom, body),
+        }
     }
 
     /// `new` of a count or of a column that merges happens at every step of it, and the original skips steps; unless the
@@ -374,9 +376,10 @@ fn tested(rule: &Rule, pattern: &Pattern, body: &[Literal], lattice: Lattice) ->
         bound += walk::literal_vars(literal).iter().filter(|v| **v == name).count();
     }
     bound == 1
-        && conditions(body)
-            .iter()
-            .all(|(e, is_if)| !walk::expr_vars(e).contains(&name) || (*is_if && upward(e, &name, lattice)))
+        && conditions(body).iter().all(|(e, is_if)| {
+            !walk::expr_vars(e).contains(&name)
+                || (*is_if && anabranch_dsl::strata::is_upward(e, &name, lattice))
+        })
 }
 
 /// Expressions of a body, those inside of `new (..)` too; `true` marks an `if`.
@@ -394,31 +397,6 @@ fn conditions(body: &[Literal]) -> Vec<(&Expr, bool)> {
         }
     }
     out
-}
-
-fn upward(expr: &Expr, name: &str, lattice: Lattice) -> bool {
-    fn go(e: &syn::Expr, name: &str, lattice: Lattice) -> bool {
-        let is_var = |e: &syn::Expr| matches!(e, syn::Expr::Path(p) if p.path.is_ident(name));
-        let free = |e: &syn::Expr| !anabranch_dsl::resolve::vars::free(e).iter().any(|f| f.ident == name);
-        match e {
-            syn::Expr::Paren(p) => go(&p.expr, name, lattice),
-            syn::Expr::Binary(b) => match b.op {
-                syn::BinOp::And(_) => go(&b.left, name, lattice) && go(&b.right, name, lattice),
-                syn::BinOp::Ge(_) | syn::BinOp::Gt(_) | syn::BinOp::Le(_) | syn::BinOp::Lt(_) => {
-                    let greater = matches!(b.op, syn::BinOp::Ge(_) | syn::BinOp::Gt(_));
-                    let (var, other) = if greater == (lattice == Lattice::Max) {
-                        (&b.left, &b.right)
-                    } else {
-                        (&b.right, &b.left)
-                    };
-                    is_var(var) && free(other) || (free(&b.left) && free(&b.right))
-                }
-                _ => free(e),
-            },
-            _ => free(e),
-        }
-    }
-    syn::parse2::<syn::Expr>(expr.tokens.0.clone()).is_ok_and(|e| go(&e, name, lattice))
 }
 
 /// The static role whose different addresses a view counts, if it counts so.

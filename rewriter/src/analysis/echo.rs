@@ -52,6 +52,17 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
         .copied()
         .filter(|r| matches!(s.relation(*r).kind, RelationKind::Timer(_)) && *r != event)
         .collect();
+    // Until its fact has crossed, a key is at rest.
+    let given = super::sides::given(s.p);
+    let waits = |m: &walk::Mention<'_>| {
+        matches!(m.form, Form::Atom { negated: false, .. }) && !given.contains(&m.rel)
+    };
+    if let Some(timer) = timers.iter().find(|timer| !walk::timer_mentions(s.p, **timer).iter().any(waits)) {
+        let message = format!("`{}` may fire for a key before its fact has crossed", s.name(*timer));
+        return Err(Against::new("echo", s.relation(*timer).place, message)
+            .here("its rows may hold from the beginning")
+            .help("let it wait on a row that the fact brings"));
+    }
     loop {
         let before = (open.len(), timers.len());
         for id in open.clone() {

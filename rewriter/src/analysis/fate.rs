@@ -89,18 +89,10 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     for n in &out.logged {
         at_once(s, &s.crossings[*n])?;
     }
-    let mixed = tables(s).any(|r| s.relation(r).durable) && tables(s).any(|r| !s.relation(r).durable);
-    if mixed {
-        for n in &out.logged {
-            unmixed(s, &s.crossings[*n])?;
-        }
+    for n in &out.logged {
+        unmixed(s, &s.crossings[*n])?;
     }
     Ok(out)
-}
-
-/// Tables and variables of the role that change and are more than a comment.
-fn tables<'a>(s: &'a Sides<'_>) -> impl Iterator<Item = RelId> + 'a {
-    s.relations.keys().copied().filter(|r| s.relation(*r).is_table() && !s.relation(*r).ghost)
 }
 
 /// Something that a crash of one node of a role takes, and that the other nodes would remember: what is in volatile tables

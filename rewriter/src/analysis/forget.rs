@@ -393,15 +393,18 @@ fn answered(
         return Err(not(tomb.place, format!("nothing raises `{}`", s.name(done))));
     }
     // The view joins on the key, and is the only reader.
-    let mut assumptions = Vec::new();
+    let (mut assumptions, mut own_key) = (Vec::new(), None);
     let (deleted, by_key) = key_of(s, id, trigger)?;
     let vague = || not(rule.place, "the deletion does not go by the key".into());
-    for m in walk::body_mentions(&join.body) {
+    if walk::aggregates(join) {
+        return Err(not(join.place, format!("`{}` aggregates what has arrived so far", s.name(view))));
+    }
+    for m in walk::mentions(join) {
         let atom = match (m.form, m.atom) {
             (Form::Atom { negated: false, version: Version::Now, .. }, Some(atom)) if !s.is_static(m.rel) => {
                 atom
             }
-            (_, Some(atom)) if std::ptr::eq(atom, tomb) || s.is_static(m.rel) => continue,
+            (_, atom) if atom.is_some_and(|atom| std::ptr::eq(atom, tomb)) || s.is_static(m.rel) => continue,
             _ => return Err(not(m.place, format!("`{}` is not simply joined", s.name(m.rel)))),
         };
         let key: Option<Vec<usize>> =
@@ -419,6 +422,7 @@ fn answered(
         if s.relation(rel).key.is_some_and(|length| key.iter().any(|column| *column >= length)) {
             return Err(not(s.relation(rel).place, apart(s, rel)));
         }
+        own_key = Some(key);
     }
     // But for its tombstone it is a join like any other. Its halves may go with the answer, and in no other way.
     let mut growing = Growing::new(s);
@@ -442,12 +446,16 @@ fn answered(
     for reader in walk::readers(s.p, view) {
         let r = s.rule(reader);
         let edge = walk::mentions(r).into_iter().filter(|m| m.rel == view).all(|m| {
-            m.drives(s.p) && m.form == Form::Atom { version: Version::New, negated: false, joined: false }
+            // Rows come and go, so an edge that does not name the key may happen for each of them, or for several at once.
+            let names_key = m.atom.is_some_and(|atom| {
+                view_key.iter().all(|k| matches!(atom.args[*k], Pattern::Var(_) | Pattern::Value(_)))
+            });
+            names_key && m.form == Form::Atom { version: Version::New, negated: false, joined: false }
         });
         if !edge {
             return Err(not(
                 r.place,
-                format!("`{}` is read otherwise than as `new {}(..)`", s.name(view), s.name(view)),
+                format!("`{0}` is read otherwise than as `new {0}(..)` with its key", s.name(view)),
             ));
         }
     }
@@ -455,7 +463,7 @@ fn answered(
         return Err(vague());
     }
     let done_key = (0..s.relation(done).columns.len()).collect();
-    Ok((Spent { by: done, key: deleted, by_key: done_key }, vec![view], assumptions))
+    Ok((Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key }, vec![view], assumptions))
 }
 
 fn deletes(rule: &Rule, rel: RelId) -> bool {

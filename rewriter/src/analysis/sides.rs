@@ -435,8 +435,12 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
             .filter(|rel| !out.contains(rel) && matches!(p.relation(*rel).kind, RelationKind::View))
             .filter(|rel| {
                 let rules = walk::writers(p, *rel);
-                let fixed =
-                    |id: &RuleId| walk::mentions(&p.rules[id.index()]).iter().all(|m| out.contains(&m.rel));
+                // What does all or nothing with other rules cannot be copied by itself.
+                let fixed = |id: &RuleId| {
+                    let rule = &p.rules[id.index()];
+                    walk::mentions(rule).iter().all(|m| out.contains(&m.rel))
+                        && !rule.on.is_some_and(|(block, _)| crate::obligations::all_or_nothing(p, block))
+                };
                 !rules.is_empty() && rules.iter().all(fixed)
             })
             .collect();

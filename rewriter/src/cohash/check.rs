@@ -10,7 +10,8 @@ use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::check::walk::{is_fresh, vars};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    Call, Expr, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId, Version,
+    Call, Expr, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId,
+    Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,15 +93,12 @@ pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justifica
     whole(uses)?;
     let grounds = rules(uses, routings)?;
     super::ordered::check(uses, routings)?;
-    // No rule reads an alarm, but each node shows its own.
-    if let Some(alarm) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(|r| r.is_alarm()) {
-        return Err(refuse(
-            "same",
-            alarm.place,
-            format!("`{}` may get a row in every partition", alarm.name),
-        )
-        .here("it rests on what is absent, and a row of one partition is absent in all others")
-        .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
+    // The outside takes these from each node, and joins them with no row that has a place.
+    let leaves = |r: &&Relation| r.is_alarm() || r.call == Some(Call::Made) || r.is_event() && r.durable;
+    if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
+        return Err(refuse("same", told.place, format!("`{}` may get a row in every partition", told.name))
+            .here("it rests on what is absent, and a row of one partition is absent in all others")
+            .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
     }
     Ok(justify(uses, routings, grounds))
 }
@@ -413,7 +411,9 @@ fn scope(
     group(scope, &meeting, grounds)?;
     // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
     let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
-    head(p, scope, &needs, meeting, placed || derived, routings, grounds)
+    // What holds in too many partitions deletes in too many, unless that is by its own key.
+    let deletes = scope.deletes() && !reads.is_empty();
+    head(p, scope, &needs, meeting, placed || derived || deletes, routings, grounds)
 }
 
 /// The term of a relation's routing over given columns.

@@ -90,9 +90,12 @@ impl<'p> Uses<'p> {
     pub fn meeting<'s>(&'s self, scope: &'s Scope<'p>) -> Vec<&'s Read> {
         let all = scope.closure.reads.iter().filter(|r| !self.same.contains(&r.rel));
         if scope.forgets() {
-            let event = |r: &&Read| r.mode == Mode::Positive && self.p.relation(r.rel).is_event();
-            let rest: Vec<&Read> = all.clone().filter(|r| !event(r)).collect();
+            // An event that rests on what is absent may not have happened at all.
             let everywhere = self.everywhere();
+            let event = |r: &&Read| {
+                r.mode == Mode::Positive && self.p.relation(r.rel).is_event() && !everywhere.contains(&r.rel)
+            };
+            let rest: Vec<&Read> = all.clone().filter(|r| !event(r)).collect();
             if rest.is_empty()
                 || rest.iter().any(|r| r.mode == Mode::Positive && !everywhere.contains(&r.rel))
             {

@@ -200,6 +200,10 @@ impl<'p> Closure<'p> {
             let term = match pattern {
                 Pattern::Var(v) => self.variable(&v.name),
                 Pattern::Wild(_) => self.fresh("any"),
+                // `k @ 1` says that `k` is 1, but not where it does not match.
+                Pattern::Nested(n) if atom.negated && n.tokens.0.to_string().contains('@') => {
+                    self.fresh("column")
+                }
                 Pattern::Value(_) | Pattern::Nested(_) => {
                     let term = self.fresh("column");
                     self.unify(pattern, term, &format!("`{}`", relation.name));

@@ -20,6 +20,10 @@ fn text(tokens: &impl ToTokens) -> String {
     tokens.to_token_stream().to_string().replace(" :: ", "::")
 }
 
+fn is_sequence(ty: &str) -> bool {
+    ["[", "Vec", "Bytes"].iter().any(|word| ty.contains(word))
+}
+
 /// An argument without what does not change its value, and what stood before and behind it.
 fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
     match e {
@@ -176,6 +180,14 @@ impl Closure<'_> {
         self.conjuncts(&parsed, &names);
     }
 
+    /// The type of a column that has this value.
+    fn column_type(&self, term: Term) -> Option<String> {
+        self.reads.iter().find_map(|read| {
+            let at = read.columns.iter().position(|column| self.equal(*column, term))?;
+            Some(self.p.relation(read.rel).columns[at].ty.0.to_string())
+        })
+    }
+
     fn conjuncts(&mut self, e: &syn::Expr, names: &Names) {
         let (e, ..) = bare(e);
         if let syn::Expr::Binary(b) = e {
@@ -186,7 +198,11 @@ impl Closure<'_> {
                 }
                 syn::BinOp::Eq(_) => {
                     let (left, right) = (self.rust(&b.left, names), self.rust(&b.right, names));
-                    self.merge(left, right, &format!("`if {}`", text(b)));
+                    // A `Vec` may equal an array or `Bytes`, and has another hash.
+                    let types = [left, right].map(|side| self.column_type(side));
+                    if !matches!(&types, [Some(a), Some(b)] if a != b && (is_sequence(a) || is_sequence(b))) {
+                        self.merge(left, right, &format!("`if {}`", text(b)));
+                    }
                 }
                 _ => {}
             }

@@ -477,7 +477,16 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
 
 fn place(c: &Cutting<'_>) -> Result<(), Against> {
     if c.runs.values().all(|run| run.node != Node::Partition) {
-        return Ok(());
+        let mut later = c.rules().filter(|(.., run)| run.ticks != Ticks::Own);
+        let read = later.find_map(|(_, d, _)| {
+            walk::mentions(d.rule).into_iter().find(|m| c.p.relation(m.rel).replicated)
+        });
+        let Some(read) = read else { return Ok(()) };
+        let message =
+            format!("`{}` is replicated, and would be read at another time than before", c.name(read.rel));
+        return Err(Against::new("place", read.place, message)
+            .here("read here")
+            .help("leave this rule where it is"));
     }
     match deeds::counts_partitions(c.p, c.role) {
         None => Ok(()),

@@ -536,6 +536,8 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
                 args.insert(0, variable(number));
             }
             args.iter_mut().for_each(|a| lookups(a, totals, number));
+        } else if let Hole::Aggregate(aggregate) = hole {
+            aggregate.args.iter_mut().for_each(|a| lookups(a, totals, number));
         }
     }
 }

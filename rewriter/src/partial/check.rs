@@ -10,8 +10,8 @@ use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    AggregateFn, Atom, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Routing, Rule,
-    RuleId, Schedule, Version,
+    AggregateFn, Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Routing,
+    Rule, RuleId, Schedule, Version,
 };
 use std::collections::BTreeSet;
 
@@ -412,8 +412,9 @@ fn applied(
                 .iter()
                 .filter(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel));
             let keyed: Vec<_> = keyed.collect();
-            // A sum must not count what all partitions have.
-            let counted = |rel: RelId| d.kinds[&id] == Kind::Part && everywhere.contains(&rel);
+            // A sum must not count what all partitions have, and nothing is deleted for it.
+            let counted =
+                |rel: RelId| (d.kinds[&id] == Kind::Part || scope.deletes()) && everywhere.contains(&rel);
             let lies = keyed.iter().any(|r| r.mode == Mode::Positive && !counted(r.rel));
             if keyed.is_empty() && d.kinds[&id] == Kind::Part {
                 return Err(refuse(
@@ -580,6 +581,12 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
                     "negate only with variables that atoms of the sequencer before it bind",
                 )
             }
+            // Atoms of the first half are put before it, and a value is drawn for each binding of what stands there.
+            Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)
+                if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random)) =>
+            {
+                (e.place, "it would be drawn for other bindings", "draw it in an event, and read that here")
+            }
             Literal::NewJoin(_, place) => {
                 (*place, "new at the decision alone", "derive an event from it, and read that here")
             }
@@ -643,7 +650,12 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     }
     // A group is one of the head's variables, and parts are put together by its columns.
     let is_column = |var: &String| head.iter().any(|e| e.var.as_ref() == Some(var));
-    if !head.iter().filter(|e| walk::aggregate(e).is_none()).flat_map(|e| &e.vars).all(is_column) {
+    if !head
+        .iter()
+        .filter(|e| walk::aggregate(e).is_none())
+        .flat_map(|e| walk::expr_vars(e))
+        .all(|var| is_column(&var))
+    {
         return apart(
             "two groups may have the same columns, and would be taken for one",
             "bind what it groups by with `let`, and write that variable into the head",

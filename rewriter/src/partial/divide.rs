@@ -1,10 +1,13 @@
 //! Which relations and rules of a role go to the sequencer, which stay with the partitions, and which are in between.
 
+use crate::analysis::walk;
 use crate::cohash::uses::{Scope, Uses};
 use crate::cohash::{infer, infer::Start};
 use crate::keys::{Mode, Read};
 use crate::routing::{Key, Routings, is_input};
-use anabranch_dsl::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version};
+use anabranch_dsl::ir::{
+    Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where a rule runs.
@@ -230,11 +233,9 @@ fn mask(
                 rule.body.clear();
                 rule.head = Head::Nothing;
             }
-            Some(Kind::Part) => rule.head = Head::Nothing,
+            Some(Kind::Part) => behead(rule),
             Some(Kind::Partition | Kind::Applied) => {}
-            None if head.is_some_and(|h| shared.contains(&h) || parts.contains(&h)) => {
-                rule.head = Head::Nothing;
-            }
+            None if head.is_some_and(|h| shared.contains(&h) || parts.contains(&h)) => behead(rule),
             None => {}
         }
     }
@@ -244,6 +245,16 @@ fn mask(
         }
     }
     out
+}
+
+/// Takes a rule's head away. What it looks up must still meet the body.
+fn behead(rule: &mut Rule) {
+    let head = std::mem::replace(&mut rule.head, Head::Nothing);
+    for e in anabranch_dsl::strata::head_exprs(&head) {
+        if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Lookup { .. })) {
+            rule.body.push(Literal::Let(Pattern::Wild(e.place), e.clone()));
+        }
+    }
 }
 
 pub(super) fn local_head(rule: &Rule) -> Option<RelId> {

@@ -121,3 +121,12 @@ fn a_literal_without_a_type_becomes_no_column() {
     refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.types", "(z - 2)");
     fires(naming(&parse(&text.replace("z = 1", "z = 1i32")), &wanted(&[])));
 }
+
+/// In the block, without its receivers, its arithmetic would count for the answer too.
+#[test]
+fn a_rule_that_feeds_the_event_leaves_its_block() {
+    let rules = "tell(0, k, v) @ f <~ put(_, k, v), follower(f); table t(k: u64); \
+                 on put(_, k, v) { t(k) <=; tell(k - 1, k, v) @ f <~ follower(f); }";
+    let leader = block(&fires(naming(&parse(&program(rules)), &wanted(&[]))), "leader");
+    assert!(leader.contains("told(k - 1, k, v) <= put(_, k, v);"), "{leader}");
+}
