@@ -264,8 +264,10 @@ fn only_upwards_in(name: &str, lattice: Lattice, body: &[Literal], bound: &mut u
         }
         Literal::NewJoin(inner, _) => only_upwards_in(name, lattice, inner, bound),
         Literal::If(e) if !mentions(e, name) => true,
-        Literal::If(e) => syn::parse2(e.tokens.0.clone()).is_ok_and(|e| upward(&e, name, lattice)),
-        Literal::Let(_, e) | Literal::For(_, e) => !mentions(e, name),
+        Literal::If(e) => is_upward(e, name, lattice),
+        Literal::Let(p, e) | Literal::For(p, e) => {
+            !mentions(e, name) && !crate::check::walk::vars(p).iter().any(|v| v == name)
+        }
     })
 }
 
@@ -278,7 +280,12 @@ fn mentions(expr: &Expr, name: &str) -> bool {
     expr.vars.iter().any(|v| v == name) || expr.holes.iter().any(inside)
 }
 
-/// Whether a condition is a conjunction in which the variable is only compared upwards.
+/// Whether a condition stays true while a variable grows: it is a conjunction in which that is only compared upwards, and no key of a look-up.
+pub fn is_upward(condition: &Expr, name: &str, lattice: Lattice) -> bool {
+    !mentions(&Expr { vars: Vec::new(), ..condition.clone() }, name)
+        && syn::parse2(condition.tokens.0.clone()).is_ok_and(|e| upward(&e, name, lattice))
+}
+
 fn upward(expr: &syn::Expr, name: &str, lattice: Lattice) -> bool {
     let is_var = |e: &syn::Expr| matches!(e, syn::Expr::Path(p) if p.path.is_ident(name));
     let free = |e: &syn::Expr| !crate::resolve::vars::free(e).iter().any(|f| f.ident == name);

@@ -69,7 +69,37 @@ mod arithmetic {
             table corners(at: (u8, u8));
             corners((n % 2, 0)) <= list(_, n);
             view free(x) <= other(x), !corners((x, 0) | (0, x));
+            other(match n { v if 9 / v > 4 => 1, _ => 0 }) <= list(_, n);
+            other(std::num::NonZeroU8::new((n - 1) | n).unwrap().get()) <= list(_, n);
+            on list(..), for z in 199..200 { parts(z + z, 0) <=; other(z) <=; }
         }
+    }
+}
+
+mod mixes {
+    anabranch::protocol! {
+        /// Views whose arithmetic has no value while only some of a tick's rows have come, and an alarm of one rule.
+        protocol halfway;
+        role node;
+        request put(x: u64) -> () at node;
+        at node {
+            reply put(req) <~ put(req, _);
+            var low(n: Max<u64>);
+            var high(n: Max<u64>);
+            low(x) <= put(_, x);
+            high(x) <= put(_, x);
+            view over(h - l) <= high(h), low(l);
+            view under(l - h) <= high(h), low(l);
+            table pairs(x: u64, i: u64);
+            pairs(x, i) <= put(_, x), for i in 0..2;
+            view size(x => count(i)) <= pairs(x, i);
+            view extra(x, n - 2) <= size(x, n);
+            table lives(n: u64);
+            lives(n) <= start(n);
+            view alarm(why: String);
+            alarm(format!("life {n}")) <= lives(n);
+        }
+        never odd() <= over(a) at _, under(b) at _, extra(_, c) at _, if a + b + c > 0;
     }
 }
 
@@ -272,6 +302,26 @@ fn what_has_no_value_is_a_violation() {
     let violation = violation.expect("somebody divides by zero");
     assert_eq!(violation.property, "no-value", "{}", violation.text);
     assert!(violation.text.contains("side_by_side.rs:"), "{}", violation.text);
+}
+
+#[test]
+fn mixes_that_no_tick_shows_are_no_violation() {
+    let tester =
+        Tester::new(mixes::halfway::protocol(), Layout::of(&[1]), Default::default()).expect("its own text");
+    let workload = Workload::random(tester.protocol, tester.layout.clone());
+    let outcome = tester.run_compared(&tester.plan(&Shape::default(), &workload, 0));
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    assert!(outcome.calls.iter().any(|call| matches!(call.end, End::Ok(_))));
+}
+
+/// Nodes that are compared keep all their rows for that; those that serve do not.
+#[test]
+fn an_alarm_is_seen_without_tracing() {
+    use anabranch_core::node::{Outbox, Seat, Setup, TickArgs};
+    let seat = Seat { role: 0, instance: 0, partition: 0 };
+    let mut node = mixes::halfway::protocol().node(Setup::first(Arc::new(Layout::of(&[1])), seat));
+    node.tick(&TickArgs { now_ms: 0, seed: 0 }, &mut Outbox::default()).expect("nothing breaks");
+    assert_eq!(node.rows("alarm").map(|rows| rows.len()), Some(1));
 }
 
 #[test]

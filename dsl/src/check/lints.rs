@@ -1,13 +1,15 @@
 //! Rules that are allowed and may not mean what was intended.
 
-use super::walk::{aggregates, atoms, bound, exprs, idents, vars};
+use super::walk::{aggregates, atoms, bound, exprs, idents, lookups, vars};
 use crate::diag::Diagnostic;
 use crate::ir::{
-    AggregateFn, Atom, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Var, Version,
+    AggregateFn, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Var,
+    Version,
 };
 use crate::resolve::typed::typed;
 use crate::resolve::types::INTEGERS;
 use crate::strata::head_exprs;
+use quote::ToTokens;
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
 
@@ -20,6 +22,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         tick_aggregate(p, rule, errors);
         same_tick(p, rule, errors);
         compares(rule, errors);
+        unguarded(p, rule, errors);
     }
     casts(p, errors);
 }
@@ -102,6 +105,61 @@ fn compares(rule: &Rule, errors: &mut Vec<Diagnostic>) {
             }
         }
         seen.extend(found);
+    }
+}
+
+/// What may fail, and is evaluated where its writer takes it to be guarded.
+fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+    let unwraps = |e: &Expr| {
+        let mut words = BTreeSet::new();
+        idents(&e.tokens.0, &mut words);
+        words.contains("unwrap") || words.contains("expect")
+    };
+    let reads = atoms(&rule.body).len() + exprs(rule).into_iter().flat_map(lookups).count();
+    if let Some(e) = exprs(rule).into_iter().find(|e| unwraps(e))
+        && reads > 1
+        && !super::events::has_event(p, &rule.body)
+    {
+        let text = "a rule without an event follows its inputs row by row: this may meet one without the other, and panic";
+        errors.push(Diagnostic::warning("unguarded", e.place.0, text).help("match it: `let Some(v) = ..`"));
+    }
+    /// The names behind `&&` and `||`, and in branches.
+    struct Behind(BTreeSet<String>);
+    impl<'ast> Visit<'ast> for Behind {
+        fn visit_expr(&mut self, e: &'ast syn::Expr) {
+            let behind = match e {
+                syn::Expr::Binary(b) if matches!(b.op, syn::BinOp::And(_) | syn::BinOp::Or(_)) => {
+                    b.right.to_token_stream()
+                }
+                syn::Expr::If(i) => i
+                    .else_branch
+                    .iter()
+                    .map(|(_, e)| e.to_token_stream())
+                    .chain([i.then_branch.to_token_stream()])
+                    .collect(),
+                _ => return visit::visit_expr(self, e),
+            };
+            idents(&behind, &mut self.0);
+            visit::visit_expr(self, e);
+        }
+    }
+    let fails = |key: &Expr| unwraps(key) || key.tokens.0.to_string().contains(" - ");
+    for e in exprs(rule) {
+        for (i, hole) in e.holes.iter().enumerate() {
+            let Hole::Lookup { args, place, .. } = hole else { continue };
+            let mut behind = Behind(BTreeSet::new());
+            if args.iter().any(fails)
+                && let Ok(parsed) = syn::parse2(e.tokens.0.clone())
+            {
+                behind.visit_expr(&parsed);
+            }
+            if behind.0.contains(&format!("__hole{i}")) {
+                let text = "this is looked up before the expression around it is evaluated, whatever that asks first";
+                errors.push(Diagnostic::warning("unguarded", place.0, text).help(
+                    "give it a key in every case, as by `saturating_sub`; or write a rule for each case",
+                ));
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 
 use super::context::begin;
 use crate::resolve::vars::{METHODS, calculates, may_fail};
-use proc_macro2::{Ident, Span, TokenStream};
+use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::parse::{ParseStream, Parser};
 use syn::punctuated::Punctuated;
@@ -20,7 +20,10 @@ pub fn guarded(tokens: &TokenStream, exit: &TokenStream) -> Option<TokenStream> 
         return None;
     }
     let mut expr = syn::parse2::<Expr>(tokens.clone()).ok()?;
-    let mut guards = Guards { exit, closures: 0, found: false };
+    let mut words = std::collections::BTreeSet::new();
+    crate::check::walk::idents(tokens, &mut words);
+    let (calls, keeps) = (!calculates(tokens), words.contains("let") || words.contains("mut"));
+    let mut guards = Guards { exit, closures: 0, calls, keeps, found: false };
     guards.visit_expr_mut(&mut expr);
     guards.found.then(|| expr.into_token_stream())
 }
@@ -29,6 +32,10 @@ struct Guards<'a> {
     exit: &'a TokenStream,
     /// How many closures are around: nothing leaves them.
     closures: usize,
+    /// Something is called, which must not be given what stands in for a missing value.
+    calls: bool,
+    /// Places may be written, or borrowed for longer than a statement.
+    keeps: bool,
     found: bool,
 }
 
@@ -62,9 +69,12 @@ fn is_place(expr: &Expr) -> bool {
 }
 
 impl Guards<'_> {
-    fn look(&mut self, method: &str) -> Ident {
+    /// The end of a statement that looks at operands.
+    fn look(&mut self, method: &str) -> TokenStream {
         self.found = true;
-        quote::format_ident!("{method}")
+        let (method, exit) = (quote::format_ident!("{method}"), self.exit);
+        let leaves = (self.calls && self.closures == 0).then(|| quote!(if __fault.is_noted() { #exit }));
+        quote!(#method(__fault); #leaves)
     }
 
     /// Expressions with this sign between them.
@@ -95,13 +105,13 @@ impl Guards<'_> {
         if assigns {
             return Some(quote!({
                 let mut #r = #right;
-                __core::arith::Two(&mut #left, &mut #r).#look(__fault);
+                __core::arith::Two(&mut #left, &mut #r).#look
                 #left #op #r;
             }));
         }
         Some(quote!((match (#left, #right) {
             (mut #l, mut #r) => {
-                __core::arith::Two(&mut #l, &mut #r).#look(__fault);
+                __core::arith::Two(&mut #l, &mut #r).#look
                 #l #op #r
             }
         })))
@@ -115,13 +125,13 @@ impl Guards<'_> {
             None if *look == "may_neg" => {
                 let look = self.look(look);
                 Some(quote!((match #receiver {
-                    mut #l => { __core::arith::One(&mut #l).#look(__fault); #l.#method() }
+                    mut #l => { __core::arith::One(&mut #l).#look #l.#method() }
                 })))
             }
             Some(arg) if e.args.len() == 1 && *look != "may_neg" => {
                 let (look, r) = (self.look(look), local("__r", arg));
                 Some(quote!((match (#receiver, #arg) {
-                    (mut #l, mut #r) => { __core::arith::Two(&mut #l, &mut #r).#look(__fault); #l.#method(#r) }
+                    (mut #l, mut #r) => { __core::arith::Two(&mut #l, &mut #r).#look #l.#method(#r) }
                 })))
             }
             _ => None,
@@ -130,7 +140,7 @@ impl Guards<'_> {
 
     /// `named`: what is indexed may be named twice. It then stays a place that can be written.
     fn index(&mut self, e: &syn::ExprIndex, named: bool) -> Option<TokenStream> {
-        if self.closures > 0 || self.exit.is_empty() {
+        if self.closures > 0 || self.exit.is_empty() || !named && self.keeps {
             return None;
         }
         self.found = true;
@@ -155,19 +165,12 @@ impl VisitMut for Guards<'_> {
         }
         let named = matches!(expr, Expr::Index(e) if is_place(&e.expr));
         visit_mut::visit_expr_mut(self, expr);
-        // With the operand that stands in for a missing value, a loop might never end.
-        let exit = self.exit;
-        match expr {
-            Expr::While(e) => e.body.stmts.insert(
-                0,
-                syn::parse_quote!(if __fault.is_noted() {
-                    break;
-                }),
-            ),
-            Expr::Loop(e) if self.closures == 0 => {
-                e.body.stmts.insert(0, syn::parse_quote!(if __fault.is_noted() { #exit }));
-            }
-            _ => {}
+        // Nothing leaves a closure, and with the operand that stands in for a missing value a loop might never end.
+        if let Expr::While(e) = expr {
+            let leave = syn::parse2(quote!(if __fault.is_noted() {
+                break;
+            }));
+            e.body.stmts.insert(0, leave.expect("a statement"));
         }
         let guarded = match expr {
             Expr::Binary(e) => self.binary(e),
@@ -175,7 +178,7 @@ impl VisitMut for Guards<'_> {
                 let (look, inner, l) = (self.look("may_neg"), &e.expr, local("__l", &e.expr));
                 let op = &e.op;
                 Some(quote!((match #inner {
-                    mut #l => { __core::arith::One(&mut #l).#look(__fault); #op #l }
+                    mut #l => { __core::arith::One(&mut #l).#look #op #l }
                 })))
             }
             Expr::MethodCall(e) => self.method(e),
@@ -199,7 +202,11 @@ impl VisitMut for Guards<'_> {
     fn visit_expr_const_mut(&mut self, _: &mut syn::ExprConst) {}
     fn visit_type_mut(&mut self, _: &mut syn::Type) {}
     fn visit_generic_argument_mut(&mut self, _: &mut syn::GenericArgument) {}
-    fn visit_pat_mut(&mut self, _: &mut syn::Pat) {}
+    fn visit_pat_mut(&mut self, pattern: &mut syn::Pat) {
+        if let syn::Pat::Guard(pattern) = pattern {
+            self.visit_expr_mut(&mut pattern.guard);
+        }
+    }
     fn visit_item_mut(&mut self, _: &mut syn::Item) {}
     /// Macros whose arguments are expressions, or begin with one.
     fn visit_macro_mut(&mut self, m: &mut syn::Macro) {
@@ -210,7 +217,13 @@ impl VisitMut for Guards<'_> {
             };
             if let Ok((mut value, rest)) = first.parse2(m.tokens.clone()) {
                 self.visit_expr_mut(&mut value);
-                m.tokens = quote!(#value #rest);
+                let mut rest = rest.into_iter().peekable();
+                let is_if = |token: &TokenTree| matches!(token, TokenTree::Ident(word) if word == "if");
+                let pattern: TokenStream =
+                    std::iter::from_fn(|| rest.next_if(|token| !is_if(token))).collect();
+                let (word, guard) = (rest.next(), rest.collect());
+                let guard = self.list::<syn::Token![,]>(&guard).unwrap_or(guard);
+                m.tokens = quote!(#value #pattern #word #guard);
             }
         } else if ["vec", "format"].iter().any(|known| name == known) {
             let list =
@@ -254,6 +267,7 @@ mod tests {
         assert_eq!(count("xs[i + 1]"), (1, 1));
         assert_eq!(count("s.as_bytes()[i]"), (0, 1));
         assert_eq!(count("vec![a - 1; 2]"), (1, 0));
+        assert_eq!(count("match z { v if 9 / v > 1 => matches!(v, w if w - 1 > 0), _ => false }"), (2, 0));
         // Nothing leaves a closure.
         assert_eq!(count("ys.iter().map(|i| xs[i])"), (0, 0));
         for fine in

@@ -37,6 +37,8 @@ pub struct Cx<'a> {
     pub fields: RefCell<BTreeMap<String, TokenStream>>,
     /// Whether rows for tables may be put there at once: nothing around borrows the node.
     pub direct: Cell<bool>,
+    /// Whether the code under construction follows a change, with the weight `__w`.
+    pub weighted: Cell<bool>,
     /// The event whose list the pipeline under construction goes over.
     pub start: Cell<Option<RelIx>>,
     /// How the code under construction gives its match up, and whose match it is.
@@ -65,6 +67,7 @@ impl<'a> Cx<'a> {
             errors: RefCell::default(),
             fields: RefCell::default(),
             direct: Cell::new(false),
+            weighted: Cell::new(false),
             start: Cell::new(None),
             exits: RefCell::default(),
             blamed: Cell::new(None),
@@ -130,7 +133,10 @@ impl<'a> Cx<'a> {
     /// Gives the match up, and says so if it is `counted`. Nothing where there is none.
     pub fn give_up(&self, counted: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
-        let count = if counted { quote!(self.__lost.add(#place);) } else { quote!() };
+        let count = counted.then(|| match self.weighted.get() {
+            true => quote!(self.__lost.weigh(#place, __w);),
+            false => quote!(self.__lost.add(#place);),
+        });
         match self.exits.borrow_mut().last_mut() {
             None => quote!(),
             Some(exit) => {

@@ -142,7 +142,7 @@ pub fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -
     }
 }
 
-/// Whether any pipeline reads a relation's rows other than as changes or news.
+/// Whether any pipeline reads a relation's rows other than as changes or news, or the host does.
 fn probed(plan: &RolePlan, ix: RelIx) -> bool {
     let of = |p: &Pipeline| {
         let scans = matches!(&p.start, Start::Rows { rel, source: Source::All, .. } if *rel == ix);
@@ -152,7 +152,8 @@ fn probed(plan: &RolePlan, ix: RelIx) -> bool {
         crate::plan::Class::Event { aggregate: Some(spec) } => looked_up(&spec.head).contains(&ix),
         _ => false,
     };
-    plan.relations.iter().any(|r| r.deltas.iter().any(of) || spec(r))
+    plan.relation(ix).shown
+        || plan.relations.iter().any(|r| r.deltas.iter().any(of) || spec(r))
         || plan.init.iter().any(of)
         || plan.recursive.iter().any(|u| u.members.contains(&ix) || u.seeds.iter().chain(&u.steps).any(of))
         || plan.standing.iter().any(|s| s.view == ix)

@@ -158,7 +158,9 @@ impl Cx<'_> {
                     __core::code::finish(__out);
                     #keys
                     if self.__trace { self.__collect(); }
+                    self.__lost.settle();
                     self.__after(__args)?;
+                    self.__lost.settle();
                     self.__end();
                     self.__answers.finish(__out);
                     __out.lost.join(&self.__lost);
@@ -467,6 +469,7 @@ impl Cx<'_> {
         for rel in self.all() {
             let add = format_ident!("__add{}", rel.0);
             let relation = self.rel(rel);
+            assert!(!relation.shown || self.store(rel).enumerable, "the host can read alarms");
             let Class::Var(first) = &relation.class else { continue };
             let row = match first {
                 None => tuple(relation.columns.iter().map(|_| quote!(::core::default::Default::default()))),

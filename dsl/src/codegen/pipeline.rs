@@ -19,7 +19,9 @@ impl Cx<'_> {
             Start::Rows { rel, .. } => Some(*rel),
             Start::Unit => None,
         });
+        self.weighted.set(mode == Mode::Delta);
         let out = self.whole_pipeline(p, mode);
+        self.weighted.set(false);
         self.start.set(None);
         self.direct.set(false);
         out

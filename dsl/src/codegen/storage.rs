@@ -375,6 +375,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
     let stored =
         matches!(&relation.class, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Set });
     let plain = !relation.track.old
+        && !relation.shown
         && !relation.track.timer
         && relation.checked_key.is_none()
         && relation.key.is_none()

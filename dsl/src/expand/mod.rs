@@ -181,6 +181,14 @@ fn unknown(p: &Protocol) -> Vec<Diagnostic> {
             );
         }
     }
+    for rule in p.rules.iter().filter(|rule| p.role(rule.role).held) {
+        if let Head::Send { rel, .. } = &rule.head
+            && p.relation(*rel).delivery.logged
+        {
+            let help = "after a crash it would leave without what it was held for: let the part send it";
+            refuse("logged, and sent by a role that is held", rule.place, &p.relation(*rel).name, help);
+        }
+    }
     for relation in &p.relations {
         if relation.delivery.sealed {
             refuse(

@@ -96,6 +96,7 @@ pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
             angles.note(toks.last(), &rest[..len]);
         } else {
             angles.bracket(kind);
+            angles.word(&rest[..len]);
         }
         let column = source[line_start..at].chars().count();
         let text = rest[..len].trim_end_matches('\r').to_string();
@@ -120,7 +121,10 @@ fn walk(stream: &TokenStream, out: &mut Vec<Tok>, angles: &mut Angles) {
     let mut trees = stream.clone().into_iter().peekable();
     while let Some(tree) = trees.next() {
         match tree {
-            TokenTree::Ident(ident) => out.push(Tok::new(Kind::Word, ident.to_string())),
+            TokenTree::Ident(ident) => {
+                angles.word(&ident.to_string());
+                out.push(Tok::new(Kind::Word, ident.to_string()));
+            }
             TokenTree::Literal(literal) => out.push(Tok::new(Kind::Literal, literal.to_string())),
             TokenTree::Group(group) => {
                 let (open, close) = match group.delimiter() {
@@ -178,6 +182,12 @@ impl Angles {
             Kind::Open => self.open.push(0),
             Kind::Close => drop(self.open.pop()),
             _ => {}
+        }
+    }
+    /// No type goes on over these words.
+    fn word(&mut self, word: &str) {
+        if let (Some(open), "if" | "let" | "for") = (self.open.last_mut(), word) {
+            *open = 0;
         }
     }
     /// How much of an operator is one token here.

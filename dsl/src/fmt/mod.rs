@@ -65,7 +65,9 @@ pub fn format_file(source: &str) -> Result<String, FormatError> {
         let inside = &toks[open + 1..close];
         out.push_str(&source[done..from]);
         let body = arrange(inside, indent + 4);
-        if !same(inside, &body) {
+        // Where this lexer cuts an operator wrongly, it does so before and after. The parser does not.
+        let parses = |text: &str| crate::parse_str(text).diagnostics.iter().all(|d| d.code != "syntax");
+        if !same(inside, &body) || !parses(&body) && parses(&source[from..toks[close].start]) {
             return Err(FormatError::Changed { line: line_of(source, from) });
         }
         if !inside.is_empty() {

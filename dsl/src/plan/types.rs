@@ -77,6 +77,8 @@ pub struct Relation {
     /// Whether anything at all reads its rows other than as changes or news: probes, look-ups, scans,
     /// acceptance of timer rows. A view without it needs no storage except for inspection.
     pub probed: bool,
+    /// The host reads all its rows: an alarm or a warning.
+    pub shown: bool,
     /// How equal rows come about (events) and what must be done about them.
     pub dedup: Dedup,
 }

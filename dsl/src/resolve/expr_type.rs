@@ -21,8 +21,18 @@ pub struct Env<'a> {
     pub me: Option<Ty>,
     /// Look-ups whose key has another type: where, what is expected, what is found, of which column.
     pub mismatches: Vec<(crate::ir::Place, Ty, Ty, RelId, usize)>,
+    /// Sums of what is no integer.
+    pub sums: Vec<(crate::ir::Place, Ty)>,
     /// Parsed expressions.
     pub parsed: &'a [super::leaf::Parsed],
+}
+
+/// Whether a condition is `let ..`, or has one among its parts.
+fn binds(condition: &syn::Expr) -> bool {
+    match condition {
+        syn::Expr::Binary(b) => binds(&b.left) || binds(&b.right),
+        other => matches!(other, syn::Expr::Let(_)),
+    }
 }
 
 impl Env<'_> {
@@ -68,6 +78,16 @@ impl Env<'_> {
             Hole::Aggregate(a) => {
                 use AggregateFn::*;
                 let mut args: Vec<Ty> = a.args.iter().map(|arg| self.leaf(arg)).collect();
+                if a.function == Sum
+                    && matches!(
+                        args.first().map(|ty| self.types.expand(ty)),
+                        Some(Ty::Known(..) | Ty::Tuple(_))
+                    )
+                {
+                    self.sums.extend(
+                        args.first().filter(|ty| !self.types.is_integer(ty)).map(|ty| (a.place, ty.clone())),
+                    );
+                }
                 match a.function {
                     Count | CountDistinct | Index | IndexBy => Ty::known("u64"),
                     Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap => {
@@ -136,17 +156,19 @@ impl Env<'_> {
                     _ => self.types.fresh(),
                 }
             }
-            E::Unary(u) => match u.op {
-                syn::UnOp::Deref(_) => self.types.fresh(),
-                _ => self.expr(&u.expr, holes, local),
-            },
+            // For a type of the user's an operator may give any other.
+            E::Unary(u) => {
+                let ty = self.expr(&u.expr, holes, local);
+                let truth = matches!(self.types.expand(&ty), Ty::Known(name, _) if name == "bool");
+                if truth || self.types.is_integer(&ty) { ty } else { self.types.fresh() }
+            }
             E::Binary(b) => {
                 let left = self.expr(&b.left, holes, local);
                 let right = self.expr(&b.right, holes, local);
                 use syn::BinOp::*;
                 match b.op {
                     Eq(_) | Ne(_) | Lt(_) | Le(_) | Gt(_) | Ge(_) | And(_) | Or(_) => Ty::known("bool"),
-                    Shl(_) | Shr(_) => left,
+                    Shl(_) | Shr(_) if self.types.is_integer(&left) => left,
                     // Arithmetic keeps the type only where both sides are integers; `Duration * 2` does not.
                     _ if self.types.is_integer(&left) && self.types.is_integer(&right) => {
                         self.types.unify(&left, &right);
@@ -158,7 +180,7 @@ impl Env<'_> {
             E::Cast(c) => self.types.parse(&c.ty),
             E::If(i) => {
                 // A binding of `if let` may hide a variable: look only at what has no own names.
-                if matches!(&*i.cond, E::Let(_)) {
+                if binds(&i.cond) {
                     return match &i.else_branch {
                         Some((_, other)) => self.expr(other, holes, local),
                         None => self.types.fresh(),

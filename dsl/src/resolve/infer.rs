@@ -37,6 +37,19 @@ pub fn infer(work: &mut Inference) -> (Vec<Diagnostic>, Vec<Scope>) {
     let p = work.protocol;
     let scopes = p.rules.len() + p.relations.len() + p.invariants.len() + 1;
     let mut vars: Vec<BTreeMap<String, Ty>> = vec![BTreeMap::new(); scopes];
+    // What the prefix of a block binds has one type in all its rules.
+    let mut shared = BTreeMap::new();
+    for (rule, vars) in p.rules.iter().zip(&mut vars) {
+        let Some((block, n)) = rule.on else { continue };
+        let patterns = rule.body[..n].iter().filter_map(|literal| match literal {
+            Literal::Let(pattern, _) | Literal::For(pattern, _) => Some(pattern),
+            _ => None,
+        });
+        for name in patterns.flat_map(crate::check::walk::vars) {
+            let ty = shared.entry((block, name.clone())).or_insert_with(|| work.types.fresh());
+            vars.insert(name, ty.clone());
+        }
+    }
     let mut unknown = usize::MAX;
     loop {
         pass(work, &keys, &mut vars, &mut None);
@@ -75,6 +88,7 @@ fn pass(
             vars: std::mem::take(&mut vars[scope]),
             me,
             mismatches: Vec::new(),
+            sums: Vec::new(),
             parsed,
         };
         let mut walk = Walk { env, protocol: p, answers, errors, seen: BTreeMap::new() };
@@ -89,6 +103,11 @@ fn pass(
                 )
             });
             walk.labelled(before, column.place.0, format!("column `{}` of `{}`", column.name, relation.name));
+        }
+        for (place, found) in std::mem::take(&mut walk.env.sums) {
+            walk.agree(&Ty::known("u64"), &found, place, &|_, f| {
+                format!("`sum` adds integers, but this is {f}")
+            });
         }
         vars[scope] = walk.env.vars;
         scope += 1;

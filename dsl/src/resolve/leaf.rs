@@ -161,7 +161,15 @@ impl Leaves<'_> {
     /// Look-ups are made with the rule's variables, before the expression around them is evaluated. So none may name what that
     /// expression has bound anew.
     fn looks_outside(&mut self, hole: &Hole, around: &BTreeSet<String>) -> bool {
-        let Hole::Lookup { args, place, .. } = hole else { return true };
+        let Hole::Lookup { rel, args, place } = hole else { return true };
+        let table = &self.relations[rel.index()].name;
+        if around.contains(table) {
+            let text =
+                format!("this looks up the relation `{table}`, not the variable that is bound around it");
+            self.errors
+                .push(Diagnostic::error("lookup", place.0, text).help("give one of the two another name"));
+            return false;
+        }
         let inner = args.iter().flat_map(|e| &e.holes).all(|hole| self.looks_outside(hole, around));
         let Some(name) = args.iter().flat_map(|e| &e.vars).find(|v| around.contains(*v)) else {
             return inner;

@@ -109,6 +109,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
             vars: vars.iter().map(|(name, (ty, _))| (name.clone(), ty.clone())).collect(),
             me,
             mismatches: Vec::new(),
+            sums: Vec::new(),
             parsed: &parsed,
         };
         for arg in arguments(&rule.head) {

@@ -181,6 +181,7 @@ impl Types {
     /// Whether something in it is a type that we do not know.
     pub fn is_foreign(&self, ty: &Ty) -> bool {
         match self.expand(ty) {
+            Ty::Known(name, _) if self.imported.contains(&name) => true,
             Ty::Tuple(parts) | Ty::Known(_, parts) => parts.iter().any(|p| self.is_foreign(p)),
             _ => true,
         }

@@ -15,7 +15,7 @@
 //! come before those by reference ([`Passes`]), which do nothing and are there for every type.
 
 use crate::data::Bytes;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::slice::SliceIndex;
 use std::time::Duration;
 
@@ -38,9 +38,25 @@ impl Fault {
 
 /// Matches of rules that were given up since their arithmetic had no value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lost(Cell<(u64, &'static str)>);
+pub struct Lost(Cell<(u64, &'static str)>, RefCell<Vec<(&'static str, i64)>>);
 
 impl Lost {
+    /// A match of a view comes, or goes. Views follow row by row, so one may come of a mix of rows that is gone again before anybody looks.
+    #[cold]
+    pub fn weigh(&self, place: &'static str, weight: i64) {
+        let mut open = self.1.borrow_mut();
+        match open.iter_mut().find(|(known, _)| *known == place) {
+            Some((_, sum)) => *sum += weight,
+            None => open.push((place, weight)),
+        }
+    }
+    /// All views are up to date: the matches that have stayed count.
+    #[inline]
+    pub fn settle(&mut self) {
+        while let Some((place, sum)) = self.1.get_mut().pop() {
+            (0..sum).for_each(|_| self.add(place));
+        }
+    }
     /// One more, of the rule at this place.
     #[cold]
     pub fn add(&self, place: &'static str) {

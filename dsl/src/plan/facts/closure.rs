@@ -30,6 +30,13 @@ impl<'r> Body<'r> {
                     let cells = a.cols.iter().map(|p| body.pattern(p)).collect();
                     body.steps.read(a.rel, cells, false);
                 }
+                // A key that is only checked may have two rows while changes go through.
+                Lit::Lookup { rel, key, values, result } if relations[rel.index()].checked_key.is_some() => {
+                    let cells = body.all(key).into_iter().chain(body.all(values)).map(Cell::Is).collect();
+                    body.steps.read(*rel, cells, false);
+                    let (values, result) = (body.all(values), body.slot(*result));
+                    body.steps.fixes(values, vec![result]);
+                }
                 Lit::Lookup { key, result, .. } => {
                     let (key, result) = (body.all(key), body.slot(*result));
                     body.steps.fixes(key, vec![result]);

@@ -101,7 +101,8 @@ impl<'a> Builder<'a> {
         // What is called leaves the node as durable events do, but not by way of the log.
         own.durable = relation.durable || relation.call == Some(ir::Call::Made);
         own.ghost = relation.ghost;
-        own.probed |= relation.is_alarm();
+        own.shown = relation.is_alarm();
+        own.probed |= own.shown;
         self.of.insert(id, rel);
         if let (Some(k), true) =
             (self.at(rel).key, matches!(self.at(rel).class, Class::Table | Class::Var(_)))
@@ -134,6 +135,7 @@ impl<'a> Builder<'a> {
             removable: false,
             probed_by_deltas: false,
             probed: false,
+            shown: false,
         });
         rel
     }

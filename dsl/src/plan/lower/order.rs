@@ -246,14 +246,14 @@ impl Planner<'_, '_> {
 /// The class of an atom of which nothing is known.
 const SCAN: u8 = 4;
 
-/// Whether a literal has a value whatever it is given.
+/// Whether a literal has a value, and at once, whatever it is given.
 fn harmless(lit: &Lit) -> bool {
     fn expr(e: &PExpr) -> bool {
         let PExpr::Rust(e) = e else { return true };
         let keys = |hole: &Hole| !matches!(hole, Hole::Lookup { key, .. } if !key.iter().all(expr));
         vars::calculates(&e.expr.tokens.0) && !vars::may_fail(&e.expr.tokens.0) && e.holes.iter().all(keys)
     }
-    matches!(lit, Lit::If(e) | Lit::Let(_, e) | Lit::For(_, e) if expr(e))
+    matches!(lit, Lit::If(e) | Lit::Let(_, e) if expr(e))
 }
 
 /// Columns that bind a variable which nothing reads are skipped instead.

@@ -59,6 +59,19 @@ impl Filling {
     ) -> Option<Filling> {
         let before = errors.len();
         let mut filling = Filling::default();
+        // Defaults may speak of what the module declares.
+        let own = declares.iter().filter(|name| module.params.iter().all(|param| param.name != **name));
+        filling.own = own.map(|name| (name.to_string(), hidden(called, name))).collect();
+        let mut words = BTreeSet::new();
+        crate::check::walk::idents(&module.body.iter().cloned().collect(), &mut words);
+        for word in ["unique", "random", "now_ms"] {
+            if module.span.is_none() && globals.contains(word) && words.contains(word) {
+                let text = format!("this module means the language's `{word}()`, which the protocol hides");
+                errors.push(
+                    Diagnostic::error("module", called.span(), text).help("import yours under another name"),
+                );
+            }
+        }
         for (param, given) in module.params.iter().zip(given) {
             let given = match (given, &param.default) {
                 (Some(given), _) => given,
@@ -138,6 +151,9 @@ impl Filling {
             if let Some(Bound::Tokens(tokens)) = self.params.get_mut(&param.name.to_string()) {
                 *tokens = names.tokens(tokens, Part::Rule, false, &mut Vec::new());
                 variables(tokens, Part::Rule, &mut brought);
+                let mut looked_up = Vec::new();
+                relations_in(tokens, false, &BTreeSet::new(), &mut looked_up);
+                brought.extend(looked_up.iter().map(ToString::to_string));
             }
         }
         // A module of the protocol sees the protocol's names; one of the library was written without them.
@@ -222,7 +238,14 @@ impl Filling {
                             } else if new.is_empty() && is_punct(out.last(), ',') {
                                 out.pop();
                             }
-                            out.extend(new);
+                            // A range is given without parentheses, for timers.
+                            let range = (0..new.len()).any(|i| is_pair(&new, i, ['.', '.']));
+                            match range && is_punct(next, '.') && !is_pair(tokens, at + 1, ['.', '.']) {
+                                true => out.push(
+                                    Group::new(Delimiter::Parenthesis, new.into_iter().collect()).into(),
+                                ),
+                                false => out.extend(new),
+                            }
                         }
                     }
                 }
@@ -241,7 +264,8 @@ impl Filling {
                         self.strings(&inside, errors);
                     }
                     let of_struct = g.delimiter() == Delimiter::Brace
-                        && matches!(before, Some(TokenTree::Ident(name)) if is_constant(name));
+                        && matches!(before, Some(TokenTree::Ident(name)) if is_constant(name))
+                        && !is_word(next, "else");
                     out.push(group(g, self.tokens(&inside, inner, of_struct, errors)));
                 }
                 _ => out.push(tree.clone()),
