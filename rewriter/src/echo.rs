@@ -10,7 +10,7 @@
 //! | `independent` | what stays reads nothing that the part derives |
 //! | `event` | one event crosses, and no state (what `forget` rules read aside); its key comes once, ever: assumed |
 //! | `key` | columns of the event stand, equal, in every atom and every local head of every rule of the cone, and in what an aggregate groups by; before the `=>` where there is one |
-//! | `echo` | what the cone reads beyond itself and its timers are echoes ([`crate::analysis::echo`]) |
+//! | `echo` | what the cone reads beyond itself and its timers are echoes ([`crate::analysis::echo`]); nothing fires or is forgotten before the fact, and where something is forgotten the fact takes one tick |
 //! | `machine` | it feeds no machine |
 //!
 //! **Mechanism.** The event crosses; echoes are redirected to the part. Rules of the cone may delete, negate, replace and
@@ -25,7 +25,7 @@ use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::obligations::prompt;
 use crate::verdict::{Assumption, Outcome};
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId};
+use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in items.
@@ -96,7 +96,8 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
             }
         }
     }
-    forgets(s, cone)?;
+    forgets(s, cone, event)?;
+    at_rest(s, cone)?;
     let names: Vec<String> = key.iter().map(|c| s.relation(event).columns[*c].name.clone()).collect();
     let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
     shown.assumptions.extend(prompt(s.p, &rules));
@@ -114,7 +115,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 /// The one event that crosses.
-fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<anabranch_dsl::ir::RelId, Against> {
+fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
     let read: Vec<_> = s
         .crossings
         .iter()
@@ -140,14 +141,35 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<anabranch_dsl::ir::RelId, Ag
     }
 }
 
+/// Until its fact has crossed, nothing happens to a key by itself: no timer fires, and nothing is forgotten for what it lacks.
+fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+    let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
+    let acts = |rel: &&RelId| {
+        matches!(s.relation(**rel).kind, RelationKind::Timer(_))
+            || crate::analysis::walk::readers(s.p, **rel).iter().any(forgets)
+    };
+    let Some(rel) = echoing::stirring(s, cone).iter().find(acts).copied() else { return Ok(()) };
+    let message = format!("`{}` may have a row for a key before its fact has crossed", s.name(rel));
+    Err(Against::new("echo", s.relation(rel).place, message)
+        .here("it does not wait for anything that the fact brings")
+        .help("let it read a row that only the fact brings"))
+}
+
 /// `forget` rules: one event, and nothing that is negated or exact from across.
-fn forgets(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
     for id in &cone.rules {
         let rule = s.rule(*id);
         if !matches!(rule.head, Head::Delete { forget: true, .. }) {
             continue;
         }
         cone::forgets_early(s, cone, *id, "key")?;
+        // Its event may have come after the fact's whole macro-step, and be taken in the first tick of it.
+        if let Some(longer) = echoing::prolongs(s, cone, event) {
+            let message = format!("this may forget in the midst of what `{}` sets off", s.name(event));
+            return Err(Against::new("echo", rule.place, message)
+                .label(s.rule(longer).place, "it goes on in the next tick")
+                .help("let the fact write with `<=` alone"));
+        }
         let crossing = s.crossings.iter().filter(|c| c.to == cone::down(s) && c.rules.contains(id));
         let mut seen = 0;
         for c in crossing {

@@ -157,12 +157,23 @@ impl Work {
             s.statics.iter().copied().filter(|r| s.relation(*r).role == Some(s.role)).collect();
         let makes = |id: &RuleId| local_head(s.p, s.rule(*id)).filter(|h| own.contains(h));
         let mut needed: BTreeMap<RelId, BTreeSet<Side>> = BTreeMap::new();
-        for (id, side) in &s.rules {
-            if makes(id).is_none() {
-                for m in walk::mentions(s.rule(*id)).iter().filter(|m| own.contains(&m.rel)) {
-                    needed.entry(m.rel).or_default().insert(*side);
+        for (id, side) in s.rules.iter().filter(|(id, _)| makes(id).is_none()) {
+            // A join that crosses is made by the other side.
+            let mut rule = s.rule(*id).clone();
+            let joins: Vec<Literal> =
+                rule.body.extract_if(.., |l| s.crossing_join(l, *side).is_some()).collect();
+            for (read, side) in [(walk::mentions(&rule), *side), (walk::body_mentions(&joins), side.other())]
+            {
+                for m in read.iter().filter(|m| own.contains(&m.rel)) {
+                    needed.entry(m.rel).or_default().insert(side);
                 }
             }
+        }
+        for rel in own
+            .iter()
+            .filter(|rel| walk::readers(s.p, **rel).is_empty() && walk::timers_on(s.p, **rel).is_empty())
+        {
+            needed.entry(*rel).or_default().insert(Side::Stays);
         }
         for (rel, side) in &s.relations {
             for m in walk::timer_mentions(s.p, *rel).iter().filter(|m| own.contains(&m.rel)) {
@@ -208,9 +219,13 @@ impl Work {
                 }
             }
         }
-        // Copies of views read copies.
+        // Views of the part read copies.
         let copies = self.copies.clone();
-        for rule in self.p.rules.iter_mut().skip(s.p.rules.len()) {
+        let is_view =
+            |n: usize| n >= s.p.rules.len() || s.p.rules[n].head.relation().is_some_and(|h| own.contains(&h));
+        for (_, rule) in
+            self.p.rules.iter_mut().enumerate().filter(|(n, rule)| rule.role == self.new && is_view(*n))
+        {
             rename(rule, &mut |rel| *rel = copies.get(rel).copied().unwrap_or(*rel));
         }
     }

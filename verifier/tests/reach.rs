@@ -295,12 +295,12 @@ mod empty {
 }
 
 /// A property that was never put to the test makes a campaign vacuous; one that was in part, and a rule that was never used, are
-/// told. And the default faults leave out what cannot happen to one node.
+/// told. And the default faults leave out what cannot happen without messages.
 #[test]
 fn a_verdict_that_rests_on_nothing_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
     assert_eq!(report.vacuous, ["`never large` asks about `lost`: no such row ever was"], "{report}");
-    assert_eq!(report.left_out, ["reorder: no message goes from one node to another"]);
+    assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
     let told =
         |text: &str| assert!(report.untried.iter().any(|what| what.contains(text)), "{:?}", report.untried);
     told("lost(x) <= put(_, x)");

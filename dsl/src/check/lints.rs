@@ -173,7 +173,10 @@ fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             )
     };
     let found: Vec<&Atom> = atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| outside(a)).collect();
-    if let [first, second, ..] = found[..] {
+    // One that is joined with itself is about those of one tick.
+    if let Some(first) = found.first()
+        && let Some(second) = found.iter().find(|a| a.rel != first.rel)
+    {
         let (a, b) = (&p.relation(first.rel).name, &p.relation(second.rel).name);
         errors.push(
             Diagnostic::warning(
@@ -258,12 +261,19 @@ fn implies(p: &Protocol, a: RelId, b: RelId, seen: &mut BTreeSet<RelId>) -> bool
             .all(|r| atoms(&r.body).iter().any(|(atom, _)| !atom.negated && implies(p, atom.rel, b, seen)))
 }
 
-/// Whether this rule, or another of its `on` block, deletes from a table: then it is about the rows that
+/// Whether this rule, or another that the same thing sets off, deletes from a table: then it is about the rows that
 /// are there.
 fn consumes(p: &Protocol, rule: &Rule, table: RelId) -> bool {
-    let deletes = |r: &Rule| matches!(&r.head, Head::Delete { rel, .. } if *rel == table);
-    let group = rule.on.map(|(g, _)| g);
-    deletes(rule) || group.is_some() && p.rules.iter().any(|r| r.on.map(|(g, _)| g) == group && deletes(r))
+    let drivers = |r: &Rule| -> BTreeSet<RelId> {
+        let drives = |a: &&Atom| !a.negated && (a.version == Version::New || p.relation(a.rel).is_event());
+        atoms(&r.body).into_iter().map(|(a, _)| a).filter(drives).map(|a| a.rel).collect()
+    };
+    let deletes = |r: &&Rule| matches!(&r.head, Head::Delete { rel, .. } if *rel == table);
+    let (group, own) = (rule.on.map(|(g, _)| g), drivers(rule));
+    let together = |r: &Rule| {
+        r == rule || group.is_some() && r.on.map(|(g, _)| g) == group || !own.is_empty() && drivers(r) == own
+    };
+    p.rules.iter().filter(deletes).any(together)
 }
 
 /// `new v(k, n), if n == 3`: the count may go from 2 to 4 in one tick.
@@ -393,8 +403,13 @@ fn tick_aggregate(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let adds = |rel: RelId, r: &Rule| {
         matches!(r.head, Head::Next { .. }) && atoms(&r.body).iter().any(|(a, _)| a.rel == rel)
     };
-    if counting.function == AggregateFn::Sum
-        && matches!(&rule.head, Head::Now { rel, .. } if p.rules.iter().any(|r| adds(*rel, r)))
+    let reads = |rel: RelId| adds(rel, rule) || exprs(rule).into_iter().flat_map(lookups).any(|l| l.0 == rel);
+    let grows = |rel: RelId, r: &Rule| {
+        let own = |head: RelId| adds(head, r) || exprs(r).into_iter().flat_map(lookups).any(|l| l.0 == head);
+        adds(rel, r) && (counting.function == AggregateFn::Sum || r.head.relation().is_some_and(own))
+    };
+    if matches!(&rule.head, Head::Now { rel, .. } if p.rules.iter().any(|r| grows(*rel, r)))
+        || matches!(&rule.head, Head::Next { rel, .. } if reads(*rel))
     {
         return;
     }

@@ -6,7 +6,7 @@
 
 use super::walk::{atoms, exprs, holes, lookups, vars};
 use crate::diag::Diagnostic;
-use crate::ir::{Atom, Expr, Head, Hole, Literal, Protocol, RelId, RelationKind, Rule, Version};
+use crate::ir::{Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
 use crate::keys::Keys;
 use crate::strata::head_exprs;
 use std::collections::BTreeMap;
@@ -97,12 +97,23 @@ fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
         Head::Redirect { .. } => Some("redirects a client"),
         Head::Next { rel, .. } if p.relation(*rel).is_table() => {
             let own = rule.body.iter().filter_map(|l| match l {
-                Literal::Atom(a) if a.rel == *rel && !a.negated => Some(a.args.iter().flat_map(vars)),
+                Literal::Atom(a) if a.rel == *rel && !a.negated => {
+                    // A row that must have a value which the head replaces is not found again.
+                    let replaced = |(was, is): (&Pattern, &Expr)| {
+                        matches!(was, Pattern::Value(e) if is.vars.is_empty() && e.tokens.0.to_string() != is.tokens.0.to_string())
+                    };
+                    let mut values = a.args.iter().zip(head_exprs(&rule.head)).skip(p.relation(*rel).key.unwrap_or(usize::MAX));
+                    (!values.any(replaced)).then(|| a.args.iter().flat_map(vars))
+                }
                 _ => None,
             });
-            let own: Vec<String> = own.flatten().collect();
+            let events = atoms(&rule.body).into_iter().filter(|(a, _)| p.relation(a.rel).is_event());
+            let given: Vec<String> = events.flat_map(|(a, _)| a.args.iter().flat_map(vars)).collect();
+            let own: Vec<String> = own.flatten().filter(|v| !given.contains(v)).collect();
             let adds = |e: &&Expr| {
+                let copies = |v: &String| e.tokens.0.to_string().replace(' ', "") == format!("{v}.clone()");
                 e.var.is_none()
+                    && !own.iter().any(copies)
                     && (e.vars.iter().any(|v| own.contains(v)) || lookups(e).iter().any(|l| l.0 == *rel))
             };
             head_exprs(&rule.head).iter().any(adds).then_some("adds to what was there")

@@ -71,7 +71,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             }
             guards.extend(driver(&now, id).filter(|_| now != **rule).map(|request| guard(p, &now, request)));
         }
-        if !covers(&guards) && are_independent(&guards[..takers.len()]) {
+        if !covers(&guards) && are_independent(&guards[..takers.len()]) && !asked_in_two_ways(p, &takers) {
             let mut warning = Diagnostic::warning(
                 "lost-request",
                 relation.place.0,
@@ -153,6 +153,21 @@ fn are_independent(guards: &[Guard]) -> bool {
     let all: Vec<BTreeSet<String>> = guards.iter().map(others).collect();
     let differing = all.iter().flatten().filter(|text| !all.iter().all(|of_one| of_one.contains(*text)));
     differing.collect::<BTreeSet<_>>().len() < 2
+}
+
+/// Whether the rules ask about one table in ways that may complement each other: by two values in a column, or by an atom and a look-up.
+fn asked_in_two_ways(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
+    let all = takers.iter().flat_map(|(rule, _)| super::walk::atoms(&rule.body)).map(|(a, _)| a);
+    let state: Vec<&Atom> = all.filter(|a| !p.relation(a.rel).is_event()).collect();
+    let asks = |pattern: &Pattern| matches!(pattern, Pattern::Value(_) | Pattern::Nested(_));
+    let differ = |(x, y): (&Pattern, &Pattern)| asks(x) && asks(y) && pattern_text(x) != pattern_text(y);
+    let conditions = takers.iter().flat_map(|(rule, _)| &rule.body).filter_map(|literal| match literal {
+        Literal::If(e) | Literal::Let(_, e) => Some(e),
+        _ => None,
+    });
+    let looked_up: BTreeSet<RelId> = conditions.flat_map(super::walk::lookups).map(|l| l.0).collect();
+    let twin = |a: &Atom, b: &Atom| a.rel == b.rel && a.args.iter().zip(&b.args).any(differ);
+    state.iter().any(|a| looked_up.contains(&a.rel) || state.iter().any(|b| twin(a, b)))
 }
 
 /// Whether a pattern takes every value: it has tuples, structs and new variables alone.

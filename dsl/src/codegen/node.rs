@@ -49,7 +49,7 @@ impl Cx<'_> {
         let clears = self.clears();
         let keys = self.check_keys();
         let scheduled = self.all().filter(|rel| self.scheduled(*rel) && !self.is_table(*rel));
-        let scheduled = scheduled.map(|rel| self.keyed_event(rel));
+        let scheduled = scheduled.map(|rel| self.keyed_next(rel));
         let new = self.construct();
         let fields = self.all_fields();
         let defaults: Vec<_> = fields.iter().map(|(n, _)| n.clone()).collect();
@@ -150,13 +150,13 @@ impl Cx<'_> {
                     if !self.__begun { __core::node::Node::begin(self); }
                     self.__clear();
                     self.__open(__args);
-                    #(#scheduled)*
                     self.__minter.begin(__args.seed);
                     self.__input = 0;
                     __core::code::begin(__out);
                     #(#calls)*
                     __core::code::finish(__out);
                     #keys
+                    #(#scheduled)*
                     if self.__trace { self.__collect(); }
                     self.__lost.settle();
                     self.__after(__args)?;

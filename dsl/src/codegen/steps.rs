@@ -158,6 +158,23 @@ impl Cx<'_> {
     /// The check of one event, if it has a key.
     pub fn keyed_event(&self, rel: RelIx) -> TokenStream {
         let events = event_field(rel);
+        match self.store(rel).shape {
+            Shape::Event { set: true } => self.one_for_a_key(rel, quote!(self.#events.as_slice())),
+            _ => self.one_for_a_key(rel, quote!(self.#events[..])),
+        }
+    }
+    /// The same for what `<+` has given it for the next tick.
+    pub fn keyed_next(&self, rel: RelIx) -> TokenStream {
+        let (next, check) = (field("x", rel), self.one_for_a_key(rel, quote!(__rows[..])));
+        if check.is_empty() {
+            return check;
+        }
+        quote!(if self.#next.len() > 1 {
+            let __rows: ::std::vec::Vec<_> = self.#next.iter().map(|(__row, _)| __row).collect();
+            #check
+        })
+    }
+    fn one_for_a_key(&self, rel: RelIx, slice: TokenStream) -> TokenStream {
         let Some(key) = self.rel(rel).key.filter(|key| *key < self.rel(rel).columns.len()) else {
             return quote!();
         };
@@ -165,10 +182,6 @@ impl Cx<'_> {
             let c = syn::Index::from(c);
             quote!(&__t.#c)
         }));
-        let slice = match self.store(rel).shape {
-            Shape::Event { set: true } => quote!(self.#events.as_slice()),
-            _ => quote!(self.#events[..]),
-        };
         let (name, rules) = (self.name(rel), self.writers(rel));
         quote! {
             if let Some(__at) = __core::code::find_conflict(&#slice, |__t| #part) {

@@ -359,7 +359,7 @@ fn a_table_may_have_one_row_per_request() {
     let t = "table t(i: Id => req: Req); on r(req, x), let i = unique() { t(i, req) <=; }";
     let end = "reply r(req, 1) <~ d(_), t(_, req);";
     assert!(keys(&format!("{t} {end}")));
-    assert!(keys(&format!("{} {end}", t.replace("table", "durable table"))), "a request is sent once");
+    assert!(!keys(&format!("{} {end}", t.replace("table", "durable table"))), "another version wrote it");
     // A request that was sent elsewhere may come back, whoever sends it; another rule may write.
     assert!(!keys(&format!("{t} {end} redirect r(req, me) <~ r(req, 7);")));
     assert!(!keys(&format!("{t} {end} }} at b {{ redirect r(req, a.at(0)) <~ e(req);")));

@@ -7,7 +7,7 @@
 use super::against::Against;
 use super::sides::{Side, Sides};
 use super::walk::{Form, Mention};
-use anabranch_dsl::ir::{Head, RelId, RelationKind, RuleId};
+use anabranch_dsl::ir::{Head, Literal, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;
 
 /// The downstream side of a cut, divided.
@@ -80,6 +80,18 @@ pub fn down(s: &Sides<'_>) -> Side {
 
 /// A `forget` rule may be late, but not early: so it must not go by the absence of what may be on its way.
 pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Against> {
+    let drives = |literal: &&Literal| {
+        super::walk::body_mentions(std::slice::from_ref(*literal)).iter().any(|m| m.drives(s.p))
+    };
+    if s.rule(id).body.iter().filter(drives).count() > 1 {
+        return Err(Against::new(
+            "one-atom",
+            s.rule(id).place,
+            "two events may meet here that came in different ticks",
+        )
+        .here("one of them is late")
+        .help("let a `forget` rule have one event"));
+    }
     let absent = |m: &Mention<'_>| !matches!(m.form, Form::Atom { negated: false, .. });
     let Some(m) = s.reads(id).into_iter().find(|m| absent(m) && cone.relations.contains(&m.rel)) else {
         return Ok(());

@@ -52,17 +52,6 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
         .copied()
         .filter(|r| matches!(s.relation(*r).kind, RelationKind::Timer(_)) && *r != event)
         .collect();
-    // Until its fact has crossed, a key is at rest.
-    let given = super::sides::given(s.p);
-    let waits = |m: &walk::Mention<'_>| {
-        matches!(m.form, Form::Atom { negated: false, .. }) && !given.contains(&m.rel)
-    };
-    if let Some(timer) = timers.iter().find(|timer| !walk::timer_mentions(s.p, **timer).iter().any(waits)) {
-        let message = format!("`{}` may fire for a key before its fact has crossed", s.name(*timer));
-        return Err(Against::new("echo", s.relation(*timer).place, message)
-            .here("its rows may hold from the beginning")
-            .help("let it wait on a row that the fact brings"));
-    }
     loop {
         let before = (open.len(), timers.len());
         for id in open.clone() {
@@ -176,6 +165,56 @@ fn seen(s: &Sides<'_>, mentions: Vec<walk::Mention<'_>>) -> Vec<Seen> {
     moving.map(|m| Seen { rel: m.rel, args: of(&m), place: m.place }).collect()
 }
 
+/// The relations of the cone that may have rows for a key before its fact has crossed. Messages do not count: they must be echoes.
+pub fn stirring(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
+    let mut found = BTreeSet::new();
+    loop {
+        let waits = |reads: Vec<walk::Mention<'_>>| {
+            reads.iter().filter(|m| matches!(m.form, Form::Atom { negated: false, .. })).any(|m| {
+                cone.relations.contains(&m.rel) && !found.contains(&m.rel)
+                    || s.relation(m.rel).kind == RelationKind::Message
+            })
+        };
+        let stirs = |rel: &&RelId| match s.relation(**rel).kind {
+            _ if found.contains(*rel) || s.side(**rel) != Some(super::cone::down(s)) => false,
+            RelationKind::Var(_) => true,
+            RelationKind::Timer(_) => !waits(s.timer_reads(**rel)),
+            _ => walk::writers(s.p, **rel)
+                .into_iter()
+                .any(|id| !matches!(s.rule(id).head, Head::Delete { .. }) && !waits(s.reads(id))),
+        };
+        match cone.relations.iter().find(stirs) {
+            Some(rel) => found.insert(*rel),
+            None => return found,
+        };
+    }
+}
+
+/// A rule by which the macro-step of the crossing fact may have a second tick. Echoes and timers come after that step.
+pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
+    let mut found = stirring(s, cone);
+    found.insert(event);
+    let rules = bound_rules(s, cone);
+    loop {
+        let runs = |id: &RuleId| {
+            let mut positive =
+                s.reads(*id).into_iter().filter(|m| matches!(m.form, Form::Atom { negated: false, .. }));
+            positive.all(|m| found.contains(&m.rel) || s.is_static(m.rel))
+        };
+        let running: Vec<RuleId> = rules.iter().copied().filter(runs).collect();
+        if let Some(id) =
+            running.iter().find(|id| matches!(s.rule(**id).head, Head::Next { .. } | Head::Delete { .. }))
+        {
+            return Some(*id);
+        }
+        let before = found.len();
+        found.extend(running.iter().filter_map(|id| local_head(s.p, s.rule(*id))));
+        if found.len() == before {
+            return None;
+        }
+    }
+}
+
 /// The look-ups of the cone: their keys are expressions, so they are not followed.
 pub fn lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
     let all = rules.iter().flat_map(|id| walk::mentions(s.rule(*id)));
@@ -193,6 +232,13 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
         seen: &mut BTreeSet<(RelId, Vec<usize>)>,
         top: RelId,
     ) -> Result<(), Against> {
+        // No rule sends the answer to a call, or that a client has gone, and it comes all the same.
+        if s.relation(message).call.is_some() {
+            let text = format!("`{}` may come before what it should answer", s.name(message));
+            return Err(Against::new("echo", s.relation(message).place, text)
+                .here("it comes from outside")
+                .help("let the half that stays read it"));
+        }
         if !seen.insert((message, at.to_vec())) {
             return Ok(());
         }
@@ -224,10 +270,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
                 .iter()
                 .filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None })
                 .filter(|a| {
-                    // No rule sends the answer to a call, and it comes all the same.
-                    let sent =
-                        s.relation(a.rel).kind == RelationKind::Message && s.relation(a.rel).call.is_none();
-                    !a.negated && a.version == Version::Now && sent
+                    !a.negated && a.version == Version::Now && s.relation(a.rel).kind == RelationKind::Message
                 });
             let fits = triggers.any(|t| {
                 let place =

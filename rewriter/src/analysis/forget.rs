@@ -236,7 +236,7 @@ fn spent(
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
         let counts = walk::writers(s.p, read).iter().any(|writer| walk::aggregates(s.rule(*writer)));
-        if s.relation(read).key.is_some() && !counts {
+        if s.relation(read).key.is_some() && !(counts && s.relation(read).kind == RelationKind::View) {
             return Err(not(s.relation(read).place, apart(s, read)));
         }
         if let Some(timer) = walk::timers_on(s.p, read).first() {
@@ -373,7 +373,13 @@ fn answered(
             (Head::Next { args, .. }, [Literal::Atom(a)])
                 if a.rel == view && a.version == Version::New && !a.negated =>
             {
-                args.len() == view_key.len()
+                let mut seen = BTreeSet::new();
+                let any = |x: &Pattern| {
+                    matches!(x, Pattern::Wild(_)) || var(x).is_some_and(|v| seen.insert(v.to_owned()))
+                };
+                a.args.iter().all(any)
+                    && !w.on.is_some_and(|(block, _)| crate::obligations::all_or_nothing(s.p, block))
+                    && args.len() == view_key.len()
                     && args
                         .iter()
                         .zip(&view_key)

@@ -113,16 +113,17 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     Ok(grounds)
 }
 
-/// Whether a role works on each key by itself, with these routings and others that follow. One that is partitioned by hand need not.
-pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> bool {
+/// The routings, of these and others that follow, by which a role works on each key by itself. One that is partitioned by hand need not.
+pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option<Routings> {
     let mut undivided = p.clone();
     undivided.roles[role.index()].partitioned = false;
     let mut uses = Uses::of(&undivided, role);
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
         rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
     };
-    owed(&uses).is_ok()
-        && super::infer::search(&mut uses, &super::Start { given, key: None }, judge).1.is_ok()
+    owed(&uses).ok()?;
+    let (routings, verdict) = super::infer::search(&mut uses, &super::Start { given, key: None }, judge);
+    verdict.ok().map(|()| routings)
 }
 
 /// What no key can help.

@@ -59,7 +59,7 @@ impl Start {
     /// A key's relation, or the first relation that can be routed by it: inputs come first, being declared so.
     pub(crate) fn of(p: &Protocol, uses: &Uses<'_>, key: &Key) -> Option<Start> {
         let rels: Vec<RelId> = match &key.relation {
-            Some(name) => vec![find(p, uses.role, name)?],
+            Some(name) => vec![find(p, uses.role, name).filter(|r| !uses.same.contains(r))?],
             None => {
                 let mut all: Vec<RelId> = uses.own().filter(|r| !uses.same.contains(r)).collect();
                 all.sort_by_key(|r| (!uses.needs.contains_key(r), !is_input(p.relation(*r)), *r));

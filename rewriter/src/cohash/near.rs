@@ -78,7 +78,8 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
         |near: &&Near| near.tried.as_ref().is_some_and(|key| p.relations.iter().any(|r| spreads(r, key)));
     let natural = |near: &&Near| near.key.as_ref().is_some_and(|key| is_natural(p, role, key));
     let nearest = all.iter().filter(natural).min_by_key(|near| near.refusals.len());
-    all.first().filter(wanted).or(nearest).or(all.first()).cloned().unwrap_or(Near {
+    let other = || all.iter().find(|near| near.key.as_ref().is_some_and(|key| keys_a_table(p, role, key)));
+    all.first().filter(wanted).or(nearest).or_else(other).or(all.first()).cloned().unwrap_or(Near {
         key: None,
         tried: None,
         refusals,
@@ -92,6 +93,12 @@ fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
         p.relations.iter().filter(|r| r.is_table()).filter_map(|r| Some((place(r)?, r.key))).peekable();
     let keys = tables.peek().is_none() || tables.any(|(place, key)| key.is_none_or(|key| place < key));
     key != "req" && known(p, role, key).0 > 0 && keys
+}
+
+/// Whether a column stands before the `=>` of one of a role's tables.
+fn keys_a_table(p: &Protocol, role: RoleId, key: &str) -> bool {
+    let mut tables = p.relations.iter().filter(|r| r.is_table() && r.role == Some(role));
+    key != "req" && tables.any(|r| r.columns[..r.key.unwrap_or(0)].iter().any(|c| c.name == key))
 }
 
 /// What stands against one key.

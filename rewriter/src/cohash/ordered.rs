@@ -2,8 +2,8 @@
 //!
 //! An ordered *input* is sliced: each partition takes its part of a unit, at its own time. That is right if there is one
 //! stream and nothing else tells the partitions apart (the receiver has no other inputs), or if the sender might as well have
-//! sent the slices one by one, since it is partitioned by the same key. In the first case nothing that leaves may say `once`: two
-//! facts of one unit that send the same would send it once in the original, and twice from two partitions.
+//! sent the slices one by one, since it is partitioned by the same key. In the first case what a unit sets off must not last, since a crash
+//! may keep one slice and lose another; nor may it draw, number or send `once`, which each partition would do by itself.
 //!
 //! An ordered *output* becomes one stream from each partition, and nothing orders the streams among each other. That is right in two cases:
 //! - *Nobody sees an order between keys.* Each receiver could be partitioned by the key, or is; and the sender is `held`, or nothing
@@ -16,10 +16,11 @@
 use super::check::{keeps_apart, refuse, sends};
 use super::uses::Uses;
 use crate::analysis::{units, walk};
-use crate::keys::{Closure, Term};
+use crate::keys::{Closure, Mode, Term};
+use crate::obligations::Deeds;
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::Refusal;
-use anabranch_dsl::ir::{AggregateFn, Head, Protocol, RelId, RelationKind, RoleId, Routing, Rule};
+use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId};
 
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     taken(uses, routings)?;
@@ -145,48 +146,51 @@ fn by_key(p: &Protocol, role: RoleId, to: RoleId, routings: &Routings) -> bool {
         let Some(key) = keys.into_iter().find(is_senders) else { return false };
         there.0.insert(rel, key);
     }
-    streams(p, to).next().is_none() && keeps_apart(p, to, there)
+    streams(p, to).next().is_none() && keeps_apart(p, to, there).is_some()
 }
 
-/// What a sliced unit makes leave may leave twice: two of its facts may send the same, from two partitions.
+/// A unit that comes apart is a tick in each partition. Nothing may show that it was one.
 fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
-    let ordered = |rel: &RelId| is_input(p.relation(*rel)) && p.relation(*rel).delivery.ordered;
-    let Some(stream) = uses.own().find(ordered) else { return Ok(()) };
-    let apart = |rule: &Rule| match &rule.head {
-        Head::Send { rel, .. } => {
-            p.relation(*rel).role == Some(uses.role) && !agrees(p, rule, routings.0.get(rel))
+    let sending = inputs(p, uses.role, true)
+        .flat_map(|rel| p.rules.iter().filter(move |r| sends(r, rel)).map(move |r| (rel, r)));
+    let sending: Vec<(RelId, &Rule)> = sending.collect();
+    let Some(&(stream, first)) = sending.iter().find(|(rel, rule)| !agrees(p, rule, routings.0.get(rel)))
+    else {
+        return Ok(());
+    };
+    let own: Vec<RuleId> = p.rules_of(uses.role).map(|(id, _)| id).collect();
+    let deeds = Deeds::of(p);
+    let shows = |id: RuleId| {
+        let rule = &p.rules[id.index()];
+        let lasts =
+            rule.head.relation().map(|rel| p.relation(rel)).is_some_and(|r| r.durable || r.delivery.logged);
+        match () {
+            () if lasts => {
+                Some((rule.place, "this lasts, and one partition may crash before it has done its share"))
+            }
+            () if deeds[id.index()].is_of_tick(p) => {
+                Some((rule.place, "this draws, numbers or sends `once` for the whole unit"))
+            }
+            () => None,
         }
-        _ => false,
     };
-    let numbers = |rule: &Rule| {
-        let numbering = |f| matches!(f, AggregateFn::Index | AggregateFn::IndexBy);
-        anabranch_dsl::check::walk::aggregates(rule).iter().any(|a| numbering(a.function))
-    };
-    let once = |rule: &&Rule| match &rule.head {
-        Head::Send { rel, .. } => p.relation(*rel).delivery.once || p.relation(*rel).delivery.logged,
-        _ => numbers(rule),
-    };
-    let mut own = p.rules_of(uses.role).map(|(_, rule)| rule);
-    match own.find(once) {
-        Some(rule) if p.rules.iter().any(apart) => {
-            let name = &p.relation(stream).name;
-            Err(refuse("ordered", rule.place, format!("a unit of `{name}` would come apart"))
-                .here("its facts give this together in the original, and by themselves in each partition")
-                .note(p.relation(stream).place, "the stream")
-                .help(
-                    "partition the sender by the same key first, or leave out `once` if nobody minds repeats",
-                ))
-        }
-        _ => Ok(()),
-    }
+    let other = sending.iter().find(|(_, rule)| rule.role != first.role);
+    let other = other.map(|(_, rule)| {
+        (rule.place, "two partitions may take the units of two senders in different orders")
+    });
+    let set_off = walk::set_off(p, &own, inputs(p, uses.role, true).collect());
+    let Some((place, why)) = other.or_else(|| set_off.into_iter().find_map(shows)) else { return Ok(()) };
+    Err(refuse("ordered", place, format!("a unit of `{}` would come apart", p.relation(stream).name))
+        .here(why)
+        .note(p.relation(stream).place, "the stream")
+        .help("partition the sender by the same key first"))
 }
 
 /// Whether a sender that is partitioned already sends facts of one key from rules of that key.
 fn agrees(p: &Protocol, rule: &Rule, routing: Option<&Routing>) -> bool {
     let (Some(routing), true) = (routing, p.role(rule.role).partitioned) else { return false };
-    let written = super::complete(p, rule.role, Routings::written(p, rule.role));
-    let mut all = written;
+    let Some(mut all) = keeps_apart(p, rule.role, Routings::written(p, rule.role)) else { return false };
     if let Some(rel) = rule.head.relation() {
         all.0.insert(rel, routing.clone());
     }
@@ -206,7 +210,11 @@ fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     let Some(sent) = rule.head.relation() else { return false };
     let columns: Vec<Term> = closure.head.iter().flatten().copied().collect();
     let Some(sent) = term(&mut closure, sent, &columns) else { return false };
-    let reads = closure.reads.clone();
+    // Only a row that lies in one partition tells which one runs the rule.
+    let uses = Uses::of(p, role);
+    let everywhere = uses.everywhere();
+    let mut reads = closure.reads.clone();
+    reads.retain(|r| r.mode == Mode::Positive && !uses.same.contains(&r.rel) && !everywhere.contains(&r.rel));
     let own = |rel: RelId| p.relation(rel).role == Some(role);
     // All that a rule reads here meets; one routing found stands for all.
     let told = reads

@@ -232,7 +232,11 @@ fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
         let atoms = anabranch_dsl::check::walk::atoms(body);
         atoms.into_iter().filter(|(a, _)| !a.negated).any(|(a, _)| {
             let holds = |i: &usize| matches!(&a.args[*i], Pattern::Var(v) if v.name == var);
-            (0..a.args.len()).filter(holds).any(|i| column(p, a.rel, i, request, seen))
+            (0..a.args.len()).filter(holds).any(|i| {
+                // What was taken for granted on a way that fails counts no more.
+                let mut further = seen.clone();
+                column(p, a.rel, i, request, &mut further).then(|| *seen = further).is_some()
+            })
         })
     }
     fn column(p: &Protocol, rel: RelId, i: usize, request: RelId, seen: &mut Seen) -> bool {
@@ -313,17 +317,17 @@ fn recorded(p: &Protocol, rule: &Rule) -> bool {
 
 /// Whether all that a rule says to a request, and whether it says it, follows from the request alone.
 fn follows(p: &Protocol, rule: &Rule) -> bool {
-    fn go(p: &Protocol, rule: &Rule, request: RelId, seen: &mut BTreeSet<RelId>) -> bool {
+    fn go(p: &Protocol, rule: &Rule, req: &Expr, request: RelId, seen: &mut BTreeSet<RelId>) -> bool {
         let statics = crate::analysis::sides::statics(p);
         let found: Vec<_> = walk::mentions(rule).into_iter().filter(|m| !statics.contains(&m.rel)).collect();
         let [read] = &found[..] else { return false };
         let draws = walk::exprs(rule).into_iter().any(|e| !walk::holes(e).is_empty());
         let positive = matches!(read.form, walk::Form::Atom { version: Version::Now, negated: false, .. });
-        if draws || !positive {
-            return false;
-        }
+        let holds = |arg: &Pattern| matches!(arg, Pattern::Var(v) if Some(&v.name) == req.var.as_ref());
+        let column = read.atom.and_then(|atom| atom.args.iter().position(holds));
+        let (Some(column), false, true) = (column, draws, positive) else { return false };
         if read.rel == request {
-            return true;
+            return column == 0;
         }
         let writers = walk::writers(p, read.rel);
         matches!(p.relation(read.rel).kind, RelationKind::Event)
@@ -331,11 +335,11 @@ fn follows(p: &Protocol, rule: &Rule) -> bool {
             && !writers.is_empty()
             && writers.iter().all(|w| {
                 let rule = &p.rules[w.index()];
-                matches!(rule.head, Head::Now { .. }) && go(p, rule, request, seen)
+                matches!(&rule.head, Head::Now { args, .. } if go(p, rule, &args[column], request, seen))
             })
     }
-    let Some(request) = rule.head.relation() else { return false };
-    !matches!(rule.head, Head::Redirect { .. }) && go(p, rule, request, &mut BTreeSet::new())
+    let (Some(request), Some((req, _))) = (rule.head.relation(), answer(rule)) else { return false };
+    !matches!(rule.head, Head::Redirect { .. }) && go(p, rule, req, request, &mut BTreeSet::new())
 }
 
 /// The one tick from which all answers to a request stem.

@@ -55,6 +55,14 @@ impl<'p> Deeds<'p> {
         walk::ids(p).map(|id| Deeds::of_rule(p, &first, id)).collect()
     }
 
+    /// Whether it does something once for a whole tick, that several ticks would do once each.
+    pub fn is_of_tick(&self, p: &Protocol) -> bool {
+        self.draws.is_some()
+            || self.numbers.is_some()
+            || !self.lots.is_empty()
+            || self.sends.is_some_and(|rel| p.relation(rel).delivery.once)
+    }
+
     fn of_rule(p: &'p Protocol, first: &FirstTick, id: RuleId) -> Deeds<'p> {
         let rule = &p.rules[id.index()];
         let reads = walk::mentions(rule);

@@ -395,9 +395,6 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
                 || relation.kind.machine().is_some()
         };
         let deeds = &c.deeds[id.index()];
-        let of_tick = deeds.draws.is_some()
-            || !deeds.lots.is_empty()
-            || deeds.sends.is_some_and(|rel| c.p.relation(rel).delivery.once);
         let number = |m: &walk::Mention<'_>| {
             m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
         };
@@ -407,7 +404,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         });
         let (message, there) = if let Some(lasting) = &lasting {
             (lasting.as_str(), "this lasts")
-        } else if of_tick && c.runs[&id].node == Node::Partition {
+        } else if deeds.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
             (
                 "a start is one tick for all keys, and would be one in each partition",
                 "this draws, numbers or sends `once` for the whole tick",

@@ -196,7 +196,7 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
 fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let head = match scope.rule {
-            Some((id, _)) if d.kinds[&id] != Kind::Sequencer => continue,
+            Some((id, _)) if !matches!(d.kinds[&id], Kind::Sequencer | Kind::Sealed) => continue,
             Some((_, rule)) => local_head(rule),
             None => scope.writes.filter(|w| d.shared.contains(w)),
         };
@@ -218,6 +218,9 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 &[],
                 "let the sequencer's rules read inputs, parameters and the role's instances alone",
             ));
+        }
+        if scope.rule.is_some_and(|(id, _)| d.kinds[&id] == Kind::Sealed) {
+            continue;
         }
         let foreign =
             scope.closure.reads.iter().find(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel));

@@ -318,7 +318,7 @@ fn what_is_answered_may_go() {
         "{VOTES}
 table done(t: u64);
 view answer(r, t) <= committed(t), asked(r, t), !done(t);
-reply ask(r, true) <~ new answer(r, _);
+reply ask(r, true) <~ new answer(r, t);
 done(t) <+ new answer(_, t);
 asked(r, t) <- new answer(r, t);"
     );

@@ -132,7 +132,7 @@ fn only_what_stands_against_the_key_is_named() {
         request get(series: u64) -> (rows: Vec<u32>) at store;
         at store { table limits(series: u64 => limit: u32); reply set(req) <~ set(req, ..);
         limits(s, max(req => l)) <+ set(req, s, l);
-        reply get(req, collect(l)) <~ get(req, s), limits(s, l); }";
+        reply get(req, collect(l)) <~ get(req, s), limits(s, l), limits(0, _); }";
     let lines = |key| {
         let store = crate::explain::outlook_by(&parse(text), RoleId(0), key);
         let whole = store.obstacles.iter().filter(|o| o.whole).flat_map(|o| &o.places);

@@ -48,11 +48,11 @@ pub fn number<'a>(all: impl Iterator<Item = &'a Contribution>, functions: usize,
 /// Computes an expression over slots, if it has a value.
 pub type Evaluate<'e> = dyn Fn(&PExpr, &dyn Fn(Slot) -> Value) -> Option<Value> + 'e;
 
-/// Whether a sum is one of its type.
+/// Whether a sum or a gap is one of its type.
 fn holds(protocol: &Protocol, function: &AggregateColumn, result: &Value) -> bool {
     let ty = function.args.first().and_then(|ty| ty.as_ref()).map(|ty| Ty::parse(ty, protocol));
     match (function.function, ty.and_then(|ty| ty.width()), result) {
-        (F::Sum, Some(width), Value::Int(n)) => width.holds(*n),
+        (F::Sum | F::FirstGap, Some(width), Value::Int(n)) => width.holds(*n),
         _ => true,
     }
 }

@@ -7,7 +7,8 @@
 
 use super::Found;
 use super::search::Search;
-use anabranch_dsl::ir::PropertyKind;
+use anabranch_dsl::check::walk;
+use anabranch_dsl::ir::{Hole, PropertyKind};
 
 /// Complete histories, and `eventually` properties that fail.
 pub(super) fn conclude(search: &mut Search<'_>) {
@@ -46,7 +47,13 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        if cut_short {
+        let rules = search.world.system.protocol.rules.iter();
+        if rules.flat_map(walk::exprs).flat_map(walk::holes).any(|hole| *hole == Hole::NowMs) {
+            let message = format!(
+                "INCOMPLETE: `{name}` has not come about in this run, in which `now_ms()` stands still"
+            );
+            search.report.cut_short.push(Found { name, message, moves });
+        } else if cut_short {
             let message = format!(
                 "INCOMPLETE: `{name}` has not come about in this run, in which a timer waits that this scope lets fire no more (`--firings`)"
             );

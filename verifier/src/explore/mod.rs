@@ -155,6 +155,8 @@ pub struct Report {
     pub kinds: [usize; 4],
     /// Whether clients ask something, and none is ever answered.
     pub unanswered: bool,
+    /// Whether some run ends with a client that waits.
+    pub waits: bool,
     /// Histories of states, if the scope keeps them.
     pub histories: BTreeSet<History>,
     /// Histories of complete runs, if ends were asked for.
@@ -200,6 +202,12 @@ impl fmt::Display for Report {
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
             Some(Bound::States) => writeln!(f, "INCOMPLETE: stopped by {}. {ENDLESS}", Bound::States)?,
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,
+        }
+        if self.waits && !self.is_empty() {
+            writeln!(
+                f,
+                "in some runs a request is never answered, and what its client would ask next is not tried"
+            )?;
         }
         for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {
             writeln!(f, "{}\n  after {} moves", found.message, found.moves.len())?;

@@ -259,6 +259,8 @@ impl Search<'_> {
             if moves.is_empty() {
                 let hash = self.content(&state);
                 self.report.last.insert(hash);
+                let mut clients = state.clients.iter().zip(&self.world.scope.clients);
+                self.report.waits |= clients.any(|(client, asks)| (client.op as usize) < asks.len());
             }
             let chosen = match self.options.keys.is_empty() {
                 true => None,

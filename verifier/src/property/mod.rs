@@ -147,13 +147,11 @@ impl Properties {
     }
 
     /// The relations that a property asks about and of which no row ever fitted, and whether there is any other; `matched` is of
-    /// [`Monitor::matched`]. As long as no row fitted at all, the property was not put to the test. Of one that forbids any row
-    /// of a relation (`never late(t) <= late(t) at _`) that cannot be told: there is none as long as all is well.
+    /// [`Monitor::matched`]. As long as no row fitted at all, the property was not put to the test. Of one that forbids single
+    /// rows (`never late(t) <= late(t) at _`) that cannot be told: there is none as long as all is well.
     pub fn unasked(&self, property: usize, matched: u64) -> (Vec<&str>, bool) {
         let invariant = &self.protocol.invariants[property];
-        if let [Literal::Atom(atom)] = &invariant.body[..]
-            && atom.args.iter().all(|p| matches!(p, Pattern::Wild(_) | Pattern::Var(_)))
-        {
+        if let [Literal::Atom(_)] = &invariant.body[..] {
             return (Vec::new(), true);
         }
         let (open, fitted): (Vec<_>, Vec<_>) = self.asks(invariant).partition(|(bit, _)| bit & !matched != 0);

@@ -35,6 +35,8 @@ pub struct Monitor<'p> {
     matched: Vec<u64>,
     /// Those that have not, by relation: property, bit and atom.
     open: BTreeMap<RelId, Vec<(usize, u64, &'p Atom)>>,
+    /// Nodes of whose rows it has not been told yet.
+    untold: BTreeSet<usize>,
 }
 
 impl<'p> Monitor<'p> {
@@ -47,8 +49,14 @@ impl<'p> Monitor<'p> {
                 open.entry(atom.rel).or_default().push((i, bit, atom));
             }
         }
+        let read = |seat: &Seat| {
+            let mut roles =
+                properties.reads().iter().filter_map(|rel| properties.protocol().relation(*rel).role);
+            roles.any(|role| role.index() == usize::from(seat.role))
+        };
         Monitor {
             properties,
+            untold: (0..seats.len()).filter(|node| read(&seats[*node])).collect(),
             seats,
             rows,
             held: BTreeMap::new(),
@@ -128,7 +136,10 @@ impl<'p> Monitor<'p> {
     pub fn changed(&mut self, changes: impl IntoIterator<Item = Change>) -> Vec<Violation> {
         let mut added: Vec<(usize, RelId, Vec<Row>)> = Vec::new();
         let mut removed = BTreeSet::new();
+        // What holds from the start is completed by no change.
+        let mut first = false;
         for Change { node, rel, came, went } in changes {
+            first |= self.untold.remove(&node) && self.untold.is_empty();
             if came.is_empty() && went.is_empty() {
                 continue;
             }
@@ -142,7 +153,7 @@ impl<'p> Monitor<'p> {
                 added.push((node, rel, came));
             }
         }
-        if added.is_empty() && removed.is_empty() {
+        if added.is_empty() && removed.is_empty() && !first {
             return Vec::new();
         }
         for (node, rel, rows) in &added {
@@ -153,10 +164,15 @@ impl<'p> Monitor<'p> {
                 !fits
             });
         }
-        self.look(&added, &removed)
+        self.look(&added, &removed, first)
     }
 
-    fn look(&mut self, added: &[(usize, RelId, Vec<Row>)], removed: &BTreeSet<RelId>) -> Vec<Violation> {
+    fn look(
+        &mut self,
+        added: &[(usize, RelId, Vec<Row>)],
+        removed: &BTreeSet<RelId>,
+        first: bool,
+    ) -> Vec<Violation> {
         let properties = self.properties;
         let mut holding = std::mem::take(&mut self.holding);
         let states = self.states();
@@ -181,7 +197,8 @@ impl<'p> Monitor<'p> {
                 })
             };
             // A row that went can complete a body only through a negated atom; any row through a sum or a count.
-            let whole = always
+            let whole = first
+                || always
                 || atoms().any(|(_, a)| a.negated && removed.contains(&a.rel))
                 || !atoms().any(|(_, a)| !a.negated && properties.reads().contains(&a.rel))
                 || properties.adds_up(i);

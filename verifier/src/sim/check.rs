@@ -116,8 +116,10 @@ pub(super) struct Checks<'p> {
     patience_us: u64,
     /// Rows that properties were shown: what looking costs.
     pub looked: u64,
-    /// Since when each `eventually always` holds.
+    /// Since when each `eventually` holds.
     since_us: BTreeMap<usize, u64>,
+    /// Whether faults have stopped.
+    is_calm: bool,
 }
 
 impl<'p> Checks<'p> {
@@ -166,6 +168,7 @@ impl<'p> Checks<'p> {
             patience_us,
             looked: 0,
             since_us: BTreeMap::new(),
+            is_calm: false,
         }
     }
 
@@ -188,9 +191,20 @@ impl<'p> Checks<'p> {
         if self.monitor.is_none() {
             return false;
         }
+        // What is to hold once may do so for one macro-step.
+        let now_or_never = self.is_calm && self.awaits(false);
         let passed = &mut self.passed[number as usize];
         *passed += u32::from(!now);
-        *passed >= self.every || now && *passed > 0
+        *passed >= self.every || (now || now_or_never) && *passed > 0
+    }
+
+    /// Whether some `eventually` does not hold yet; `lasting`: with `always` or without.
+    pub fn awaits(&self, lasting: bool) -> bool {
+        let Some(properties) = self.properties else { return false };
+        (0..properties.len()).any(|i| {
+            matches!(properties.of(i).1, PropertyKind::Eventually { always, .. } if lasting || !always)
+                && !self.since_us.contains_key(&i)
+        })
     }
 
     /// Looks at all nodes that have run since the last look, as they are now, between two macro-steps.
@@ -234,6 +248,7 @@ impl<'p> Checks<'p> {
 
     /// Faults have stopped, and all nodes are up. Properties have just been looked at.
     pub fn calm(&mut self, now_us: u64) {
+        self.is_calm = true;
         self.monitor.iter_mut().for_each(Monitor::calm);
         self.hold(now_us);
     }
@@ -308,7 +323,7 @@ impl<'p> Checks<'p> {
         let properties = self.properties?;
         for i in 0..properties.len() {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };
-            let late = |since: &u64| always && *since > rest_us + within_ms * 1000;
+            let late = |since: &u64| *since > rest_us + within_ms * 1000;
             if self.since_us.get(&i).is_none_or(late) {
                 let how = if always { "did not hold from then on, beginning" } else { "did not hold" };
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");

@@ -159,8 +159,8 @@ impl Faults {
                 out.push(format!("{kind}: {why}"));
             }
         };
-        if !sends || tester.layout.nodes() == 1 {
-            leave(Kind::Reorder, "no message goes from one node to another");
+        if !sends {
+            leave(Kind::Reorder, "no rule sends a message");
         }
         if speculates {
             leave(Kind::Reorder, "what nodes take is noted in order where they speculate");

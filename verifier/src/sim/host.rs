@@ -585,7 +585,7 @@ impl World<'_> {
         }
         let home = &mut self.homes[node as usize];
         let taken = match home.reorder {
-            Some((until, by)) if now < until && from != node => {
+            Some((until, by)) if now < until => {
                 let mut taken = Vec::new();
                 for message in self.shapes.split(messages).unwrap_or_default() {
                     let home = &mut self.homes[node as usize];

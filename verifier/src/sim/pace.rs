@@ -14,6 +14,8 @@ pub struct Pace {
     steps_us: Vec<u64>,
     /// No run lasts longer: something goes on for ever, and would fill it.
     most_us: u64,
+    /// What a duration that a rule computes may come to, as a multiple of a parameter.
+    computed_us: u64,
 }
 
 /// How long a run is.
@@ -55,9 +57,14 @@ impl Pace {
     /// The times of a protocol's timers, with the parameters of a deployment.
     pub fn of(protocol: &Protocol, params: &BTreeMap<String, Value>) -> Pace {
         let millis = |delay: &Delay| delay_ms(protocol, params, delay);
-        let (mut delays, mut most_us) = (Vec::new(), u64::MAX);
+        let (mut delays, mut most_us, mut computed_us) = (Vec::new(), u64::MAX, 0);
+        let durations = protocol.params.iter().filter(|p| matches!(p.default, Some(Constant::Millis(_))));
+        let longest = durations.map(|p| millis(&Delay::Param(p.name.clone()))).max().unwrap_or(0);
         for relation in &protocol.relations {
             let RelationKind::Timer(timer) = &relation.kind else { continue };
+            if let Schedule::After { delay: Delay::Column(_), .. } = &timer.schedule {
+                computed_us = longest.saturating_mul(2000);
+            }
             let (first, jitter) = match &timer.schedule {
                 Schedule::After { delay, jitter } => (millis(delay), jitter),
                 Schedule::Every { from: from @ Delay::Column(_), jitter, .. } => (millis(from), jitter),
@@ -76,7 +83,7 @@ impl Pace {
             sum = sum.saturating_add(ms.saturating_mul(1000));
             sum
         };
-        Pace { steps_us: delays.into_iter().map(step).collect(), most_us }
+        Pace { steps_us: delays.into_iter().map(step).collect(), most_us, computed_us }
     }
 
     /// How long a run is in which timers have their say: every second time all of them, one after the other.
@@ -89,7 +96,7 @@ impl Pace {
 
     /// Until all that waits for timers is over.
     pub fn whole_us(&self) -> u64 {
-        self.steps_us.last().map_or(0, |last| (*last).min(self.most_us))
+        self.steps_us.last().map_or(0, |last| (*last).max(self.computed_us).min(self.most_us))
     }
 }
 
@@ -112,7 +119,7 @@ mod tests {
         );
         let protocol = parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics));
         let pace = Pace::of(&protocol, &BTreeMap::new());
-        assert_eq!(pace, Pace { steps_us: vec![300_000, 2_300_000], most_us: 400_000_000 });
+        assert_eq!(pace, Pace { steps_us: vec![300_000, 2_300_000], most_us: 400_000_000, computed_us: 0 });
         let spans = |pace: &Pace| -> BTreeSet<u64> {
             (0..20).filter_map(|seed| Some(pace.span(&mut Dice::new(seed))?.us)).collect()
         };

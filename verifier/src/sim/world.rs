@@ -255,7 +255,8 @@ impl<'a> World<'a> {
             if self.settled && self.checks.is_timed(self.now_us..at, self.rest_us) {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
             }
-            if at > last || at > rest_until {
+            // A property may allow more time than the plan does.
+            if at > rest_until || at > last && !(rest_until < u64::MAX && self.checks.awaits(true)) {
                 break;
             }
             if self.outcome.events >= self.most_events {
