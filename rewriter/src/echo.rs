@@ -157,19 +157,25 @@ fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
 
 /// `forget` rules: one event, and nothing that is negated or exact from across.
 fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
+    // Its event may have come after the fact's whole macro-step, and be taken in the first tick of it.
+    let meets = |id: &RuleId| match s.rule(*id).head {
+        Head::Delete { forget: true, rel, .. } => cone.rules.contains(id) || cone.relations.contains(&rel),
+        _ => false,
+    };
+    if let Some(id) = s.rules_on(cone::down(s)).find(meets)
+        && let Some(longer) = echoing::prolongs(s, cone, event)
+    {
+        let message = format!("this may forget in the midst of what `{}` sets off", s.name(event));
+        return Err(Against::new("echo", s.rule(id).place, message)
+            .label(s.rule(longer).place, "it goes on in the next tick")
+            .help("let the fact write with `<=` alone"));
+    }
     for id in &cone.rules {
         let rule = s.rule(*id);
         if !matches!(rule.head, Head::Delete { forget: true, .. }) {
             continue;
         }
         cone::forgets_early(s, cone, *id, "key")?;
-        // Its event may have come after the fact's whole macro-step, and be taken in the first tick of it.
-        if let Some(longer) = echoing::prolongs(s, cone, event) {
-            let message = format!("this may forget in the midst of what `{}` sets off", s.name(event));
-            return Err(Against::new("echo", rule.place, message)
-                .label(s.rule(longer).place, "it goes on in the next tick")
-                .help("let the fact write with `<=` alone"));
-        }
         let crossing = s.crossings.iter().filter(|c| c.to == cone::down(s) && c.rules.contains(id));
         let mut seen = 0;
         for c in crossing {

@@ -405,6 +405,14 @@ fn answered(
     if walk::aggregates(join) {
         return Err(not(join.place, format!("`{}` aggregates what has arrived so far", s.name(view))));
     }
+    let several = |l: &Literal| match l {
+        Literal::Atom(a) => !a.negated && s.is_static(a.rel),
+        l => matches!(l, Literal::For(..)),
+    };
+    if join.body.iter().any(several) && join.body.iter().any(|l| matches!(l, Literal::If(_))) {
+        let why = format!("the rows of `{}` for one key may come one after the other", s.name(view));
+        return Err(not(join.place, why));
+    }
     for m in walk::mentions(join) {
         let atom = match (m.form, m.atom) {
             (Form::Atom { negated: false, version: Version::Now, .. }, Some(atom)) if !s.is_static(m.rel) => {
