@@ -105,7 +105,10 @@ pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
     Found {
         protocols: outcomes.len(),
         reports,
-        checked: outcomes.into_iter().filter_map(|o| o.protocol).collect(),
+        checked: (outcomes.into_iter())
+            .filter(|o| o.diagnostics.iter().all(|d| d.severity != Severity::Error))
+            .filter_map(|o| o.protocol)
+            .collect(),
     }
 }
 

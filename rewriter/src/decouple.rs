@@ -1,11 +1,11 @@
 //! What all decouplings do: cut, see what is owed, argue, and carry out.
 
-use crate::analysis::{Against, Cone, Side, Sides, fate, walk};
+use crate::analysis::{Against, Cone, Side, Sides, Way, fate, walk};
 use crate::cut::Cut;
 use crate::obligations::{self, Cutting, Ticks};
 use crate::split;
 use crate::verdict::{Assumption, Evidence, Item, Justification, Outcome, Rewritten};
-use anabranch_dsl::ir::{Protocol, RuleId};
+use anabranch_dsl::ir::{Hole, Pattern, Protocol, Rule, RuleId};
 use std::collections::BTreeSet;
 
 /// A way to split a role in two. A file under this module's siblings holds one, with its argument; [`crate::cuts::DECOUPLINGS`]
@@ -106,6 +106,7 @@ impl Decoupling {
         obligations::check(&cutting)?;
         if self.carries != Carries::Nothing {
             one_way(s)?;
+            carried(s)?;
         }
         let shown = (self.argue)(s, cone, cut)?;
         let (owed, mut assumptions) = obligations::answers(&cutting, self.name)?;
@@ -123,6 +124,41 @@ impl Decoupling {
         assumptions.extend(functions.into_iter().map(|function| Assumption::Pure { function }));
         Ok((established, assumptions))
     }
+}
+
+/// What crosses can be a message, and one that does what it stands for.
+fn carried(s: &Sides<'_>) -> Result<(), Against> {
+    for c in &s.crossings {
+        if s.relation(c.rel).ghost {
+            return Err(Against::new(
+                "heads",
+                c.place,
+                format!("`{}` is ghost state, which no message carries", s.name(c.rel)),
+            )
+            .here("read by the other half")
+            .help("move it together with the rules that read it"));
+        }
+        // Ids lie where the first column of their event does, and the message for an edge has fewer columns.
+        let projects = |m: &walk::Mention<'_>| {
+            m.rel == c.rel && m.atom.is_some_and(|a| !matches!(a.args.first(), Some(Pattern::Var(_))))
+        };
+        let draws = |rule: &&Rule| {
+            walk::exprs(rule).into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::Unique)
+                && walk::mentions(rule).iter().any(projects)
+        };
+        if matches!(&c.way, Way::Edge(wild) if wild.contains(&true))
+            && let Some(rule) = c.rules.iter().map(|id| s.rule(*id)).find(draws)
+        {
+            return Err(Against::new(
+                "draws",
+                rule.place,
+                "the ids that this draws would be routed by another value",
+            )
+            .label(c.place, "it crosses without the columns that are left out")
+            .help("let a variable stand in its first column"));
+        }
+    }
+    Ok(())
 }
 
 /// The half that derives what crosses reads nothing of the other.

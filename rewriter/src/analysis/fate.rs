@@ -2,7 +2,7 @@
 //!
 //! Parts may restart apart if nothing volatile is lost that the other half would still remember: no volatile table, no
 //! machine without durable state, no call, no rule that reads `start` or `gone`, and no `after` timer whose rows stay when they have fired (they fire once more after a restart of the whole). Otherwise
-//! they share fate, and so they do if a rule notes that a disk is lost. Facts that end in a durable table are logged until they are durable there. Where durable and
+//! they share fate, and so they do if a rule notes that a disk is lost, or if both go on for further ticks and the sender's are durable. Facts that end in a durable table are logged until they are durable there. Where durable and
 //! volatile tables mix, what is logged must not meet emptied tables.
 //!
 //! Not here: the exception for a part without tables whose feeder keeps each event until all of it is acknowledged.
@@ -91,6 +91,23 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     }
     for n in &out.logged {
         unmixed(s, &s.crossings[*n])?;
+    }
+    for (n, crossing) in s.crossings.iter().enumerate().filter(|_| !s.streamed) {
+        let Some((ahead, lasts)) = runs_ahead(s, crossing) else { continue };
+        let name = s.name(crossing.rel);
+        if out.logged.contains(&n) {
+            let message =
+                format!("after a crash, what takes `{name}` would go on to a tick that its sender never had");
+            return Err(Against::new("durable", s.rule(ahead).place, message)
+                .here("this happens in a later tick")
+                .label(s.rule(lasts).place, "and so does this, which the crash prevents")
+                .help("write what is durable in the first tick, or leave these rules together"));
+        }
+        if !std::mem::replace(&mut out.shared, true) {
+            out.because = format!(
+                "both halves go on after the tick in which `{name}` crosses, so the parts share fate"
+            );
+        }
     }
     Ok(out)
 }
@@ -246,6 +263,23 @@ fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<Rul
             return (relations, durable);
         }
     }
+}
+
+/// A rule that a fact sets off in a later tick, and one by which its sender writes something durable in a later tick. A crash between
+/// two ticks of the sender prevents only the second.
+fn runs_ahead(s: &Sides<'_>, crossing: &Crossing) -> Option<(RuleId, RuleId)> {
+    let later = |all: &[RuleId], first: Vec<RuleId>| {
+        let deferred = first.into_iter().filter_map(|id| match s.rule(id).head {
+            Head::Next { rel, .. } | Head::Delete { rel, forget: false, .. } => Some(rel),
+            _ => None,
+        });
+        walk::set_off(s.p, all, deferred.collect())
+    };
+    let [there, here] = [crossing.to, crossing.to.other()].map(|side| s.rules_on(side).collect::<Vec<_>>());
+    let taken = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
+    let ahead = later(&there, taken.into_iter().collect()).into_iter().next()?;
+    let lasts = |id: &RuleId| super::units::durable_head(s, *id).is_some();
+    Some((ahead, later(&here, here.clone()).into_iter().find(lasts)?))
 }
 
 /// A logged fact is not sent again once the tick that took it is durable: so what it leads to must be durable with that tick.

@@ -441,7 +441,12 @@ fn at(
     {
         text += &format!(", here `{key}`");
     }
+    let mistyped = |e: &Expr| {
+        let mut used = relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name));
+        used.any(|(c, term)| scope.closure.has_two_types(*term, &c.ty, e.var.is_some()))
+    };
     let at = match routing {
+        Routing::By(e) | Routing::To(e) if mistyped(e) => scope.closure.fresh("a value of two types"),
         Routing::By(e) => {
             let key = scope.closure.over(e, &named);
             scope.closure.route(key)
@@ -497,11 +502,11 @@ fn group(
         return Err(refuse(
             "group",
             scope.place,
-            "what is aggregated here lies in several partitions".into(),
+            "nothing shows that what is aggregated here lies in one partition".into(),
         )
-        .here("each would aggregate its own rows")
+        .here("each partition would aggregate its own rows")
         .note(meeting.place, meeting.text.clone())
-        .help("let the head carry the key, so that a group lies in one partition; for an answer over all keys, aggregate into an event that has the request"));
+        .help("let the head carry the key, so that a group lies in one partition; for an answer, aggregate into an event that has the request and the key, or, over all keys, the request alone"));
     }
     if let Some((id, _)) = scope.rule {
         grounds.rules.entry("group").or_default().insert(id);

@@ -5,7 +5,8 @@
 //! an opaque function, named by its text, of the variables in it.
 
 use super::{Closure, Mode, Read, Term};
-use anabranch_dsl::ir::{Expr, Hole, Pattern, Version};
+use anabranch_dsl::ir::{Expr, Hole, Pattern, Protocol, Tokens, Version};
+use anabranch_dsl::resolve::types::INTEGERS;
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
@@ -18,6 +19,36 @@ type Names = BTreeMap<String, Term>;
 /// Rust's spelling without spaces between tokens that need none: names nodes.
 fn text(tokens: &impl ToTokens) -> String {
     tokens.to_token_stream().to_string().replace(" :: ", "::")
+}
+
+/// A type without aliases and paths, and with one word for all addresses.
+fn plain_type(p: &Protocol, ty: TokenStream) -> String {
+    let mut words: Vec<String> = Vec::new();
+    for tree in ty {
+        match tree {
+            TokenTree::Punct(colon) if colon.as_char() == ':' => {
+                if colon.spacing() == proc_macro2::Spacing::Joint {
+                    words.pop_if(|word| word.ends_with(|c: char| c.is_alphanumeric() || c == '_'));
+                }
+            }
+            TokenTree::Ident(name) => words.push(match p.aliases.iter().find(|alias| name == alias.name) {
+                Some(alias) if !alias.ty.0.to_string().split(' ').any(|word| name == word) => {
+                    plain_type(p, alias.ty.0.clone())
+                }
+                _ if p.roles.iter().any(|role| name == role.name) => "address".into(),
+                _ => name.to_string(),
+            }),
+            TokenTree::Group(group) if group.delimiter() == proc_macro2::Delimiter::Bracket => {
+                words.push(format!("[{}]", plain_type(p, group.stream())));
+            }
+            TokenTree::Group(group) if group.delimiter() == proc_macro2::Delimiter::None => {
+                words.push(plain_type(p, group.stream()))
+            }
+            TokenTree::Group(group) => words.push(format!("({})", plain_type(p, group.stream()))),
+            other => words.push(other.to_string()),
+        }
+    }
+    words.concat()
 }
 
 fn is_sequence(ty: &str) -> bool {
@@ -85,7 +116,7 @@ impl Closure<'_> {
     }
 
     /// A value of which nothing is known.
-    pub(super) fn fresh(&mut self, what: &str) -> Term {
+    pub(crate) fn fresh(&mut self, what: &str) -> Term {
         self.fresh += 1;
         self.node(&format!("{what} #{}", self.fresh), &[])
     }
@@ -184,8 +215,21 @@ impl Closure<'_> {
     fn column_type(&self, term: Term) -> Option<String> {
         self.reads.iter().find_map(|read| {
             let at = read.columns.iter().position(|column| self.equal(*column, term))?;
-            Some(self.p.relation(read.rel).columns[at].ty.0.to_string())
+            Some(plain_type(self.p, self.p.relation(read.rel).columns[at].ty.0.clone()))
         })
+    }
+
+    /// Whether a value of a column is in a column of another type, too, as a literal may be. Calculating with it may then give another
+    /// result there. Integers that are only `hashed` have one hash, whatever their type.
+    pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
+        let own = plain_type(self.p, ty.0.clone());
+        let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
+        let columns =
+            self.reads.iter().flat_map(|read| read.columns.iter().zip(&self.p.relation(read.rel).columns));
+        let types = columns
+            .filter(|(other, _)| self.equal(**other, term))
+            .map(|(_, c)| plain_type(self.p, c.ty.0.clone()));
+        types.into_iter().any(|other| other != own && !(hashed && integers(&other)))
     }
 
     fn conjuncts(&mut self, e: &syn::Expr, names: &Names) {
@@ -200,7 +244,7 @@ impl Closure<'_> {
                     let (left, right) = (self.rust(&b.left, names), self.rust(&b.right, names));
                     // A `Vec` may equal an array or `Bytes`, and has another hash.
                     let types = [left, right].map(|side| self.column_type(side));
-                    if !matches!(&types, [Some(a), Some(b)] if a != b && (is_sequence(a) || is_sequence(b))) {
+                    if types[0] == types[1] || !types.iter().flatten().any(|ty| is_sequence(ty)) {
                         self.merge(left, right, &format!("`if {}`", text(b)));
                     }
                 }

@@ -473,7 +473,8 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn place(c: &Cutting<'_>) -> Result<(), Against> {
-    if c.runs.values().all(|run| run.node != Node::Partition) {
+    // A split says where each relation goes; a role without rules has no other sign of it.
+    if !c.taken.is_empty() && c.runs.values().all(|run| run.node != Node::Partition) {
         let mut later = c.rules().filter(|(.., run)| run.ticks != Ticks::Own);
         let read = later.find_map(|(_, d, _)| {
             walk::mentions(d.rule).into_iter().find(|m| c.p.relation(m.rel).replicated)

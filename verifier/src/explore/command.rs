@@ -172,6 +172,14 @@ impl Wanted {
         asked.extend(late.iter().map(|name| {
             format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
         }));
+        if system
+            .protocol
+            .relations
+            .iter()
+            .any(|r| r.call.is_some_and(|call| call == anabranch_dsl::ir::Call::Made))
+        {
+            asked += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
+        }
         let mut world = World::new(system, scope)?;
         let options = Options {
             keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),

@@ -209,14 +209,22 @@ impl fmt::Display for Report {
                 "in some runs a request is never answered, and what its client would ask next is not tried"
             )?;
         }
-        for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {
-            writeln!(f, "{}\n  after {} moves", found.message, found.moves.len())?;
-        }
         for name in &self.never_held {
             writeln!(
                 f,
                 "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers"
             )?;
+        }
+        if self.passed() && !self.is_empty() {
+            writeln!(f, "no violation found")?;
+        }
+        for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {
+            let verdict = if self.cut_short.iter().any(|short| std::ptr::eq(short, found)) {
+                ""
+            } else {
+                "VIOLATION: "
+            };
+            writeln!(f, "{verdict}{}\n  after {} moves", found.message, found.moves.len())?;
         }
         Ok(())
     }

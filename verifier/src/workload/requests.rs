@@ -201,6 +201,15 @@ impl Part {
         }
     }
 
+    /// Whether it is a tuple or a struct with an id in it.
+    fn has_ids(&self) -> bool {
+        match &self.schema {
+            Schema::Tuple(items) => items.contains(&Schema::Id),
+            Schema::Struct(_, fields) => fields.iter().any(|(_, field)| *field == Schema::Id),
+            _ => false,
+        }
+    }
+
     /// How well it fits an argument: nobody makes up an id; else by name, by a type that says what it is, by its shape
     /// alone, or not.
     fn fits(&self, name: &str, schema: &Schema) -> usize {
@@ -209,6 +218,7 @@ impl Part {
         }
         match self.schema {
             Schema::Id | Schema::Req => 4,
+            _ if self.has_ids() => 4,
             _ if self.name == name => 3,
             _ if self.asked => 0,
             Schema::Struct(..) => 2,
@@ -346,17 +356,22 @@ impl Requests {
             sources.iter().filter(|(_, sum, _)| any || *sum == most).map(|s| s.0).collect();
         let from = *dice.pick(&good);
         let parts = &self.all[from].parts;
-        let mut takes = Vec::new();
+        let mut takes: Vec<(usize, usize)> = Vec::new();
         for (arg, (name, schema)) in self.all[request].args.iter().enumerate() {
             let fits = || parts.iter().map(|p| p.fits(name, schema));
             let fit = fits().max().unwrap_or(0);
             // Mostly all that belongs together; now and then something else beside it, as a mistaken client has it.
             if dice.percent([0, if best > 1 { 80 } else { 40 }, 95, 95, 95][fit]) {
-                let same: Vec<usize> =
-                    fits().enumerate().filter(|(_, f)| *f == fit).map(|(i, _)| i).collect();
-                // What was answered says more than what was asked.
-                let given = same.iter().copied().find(|p| !parts[*p].asked);
-                takes.push((arg, given.unwrap_or(same[0])));
+                let same = fits().enumerate().filter(|(_, f)| *f == fit).map(|(i, _)| i);
+                // What was answered says more than what was asked. Several ids go each to its own argument.
+                let best = same.min_by_key(|i| {
+                    let part = &parts[*i];
+                    let other = part.name != *name;
+                    let elsewhere =
+                        other && self.all[request].args.iter().any(|(name, _)| *name == part.name);
+                    (elsewhere, part.asked, !part.has_ids(), other, takes.iter().any(|(_, taken)| taken == i))
+                });
+                takes.extend(best.map(|part| (arg, part)));
             }
         }
         let answered = takes.iter().any(|(_, part)| !parts[*part].asked);
@@ -392,6 +407,29 @@ mod tests {
         };
         let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
         assert_eq!(parents, [Value::Option(None), Value::Option(Some(Box::new(id)))].into());
+    }
+
+    #[test]
+    fn two_ids_of_an_answer_stay_together() {
+        let id = |serial| Value::Id(anabranch_core::id::Id { route: 0, node: 7, serial });
+        let named = |names: [&str; 2]| names.map(|name| (name.to_string(), Schema::Id)).to_vec();
+        let pair = |name: &str| vec![(name.to_string(), Schema::Tuple(vec![Schema::Id; 2]))];
+        let (two, one) = (vec![id(8), id(9)], vec![Value::tuple([id(8), id(9)])]);
+        for (given, wanted, values) in [
+            (named(["a", "b"]), named(["a", "b"]), &two),
+            (named(["a", "b"]), named(["x", "y"]), &two),
+            (pair("p"), pair("q"), &one),
+        ] {
+            let all = vec![Request::new("issue", vec![], given), Request::new("redeem", wanted, vec![])];
+            let requests = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[1])));
+            let together = |number: &u64| {
+                let mut ask = requests.one(1, &mut Dice::part(1, *number), 0);
+                let answers = [(vec![], values.clone())].into_iter();
+                ask.after.is_some_and(|after| after.fill(&requests.all, &mut ask.args, answers))
+                    && ask.args == *values
+            };
+            assert!((0..50).filter(together).count() > 25);
+        }
     }
 
     /// `ack` needs the token that `lease` gave, for the job of the same lease, in the queue that it was asked of.

@@ -303,8 +303,17 @@ impl System {
             .map(|m| (u32::from(m.tag), m.columns.into_iter().map(|(_, schema)| schema).collect()))
             .collect();
         let results: Results = Arc::new(move |(rel, column), call, way| {
-            let mut dice = Dice::part(crate::draw::hash(&[call], u64::from(way)), column as u64);
-            pool.draw(&shapes[&rel.0][column], &mut dice, way)
+            let mut dice = Dice::part(crate::draw::hash(&[call], 0), column as u64);
+            let mut draw = |way| pool.draw(&shapes[&rel.0][column], &mut dice, way);
+            // The second result is of the other sort, where a type has two.
+            let sort = |value: &Value| match value {
+                Value::Option(inner) => Value::Bool(inner.is_some()),
+                Value::Variant(index, ..) => Value::Int((*index).into()),
+                other => other.clone(),
+            };
+            let first = draw(0);
+            let other = (way > 0).then(|| (0..64).map(|_| draw(way)).find(|v| sort(v) != sort(&first)));
+            other.flatten().unwrap_or(first)
         });
         Ok(System {
             protocol,
