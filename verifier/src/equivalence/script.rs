@@ -164,6 +164,7 @@ impl Script {
                 *arg = constant;
             }
         }
+        requests.shorten(asked.request, &mut args);
         // What has the name and the shape of an earlier argument is mostly the same: requests about nothing in common say little.
         for (arg, column) in args.iter_mut().zip(&requests.all[asked.request].args) {
             match self.met.iter().rev().find(|(known, _)| known == column) {

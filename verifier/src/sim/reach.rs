@@ -89,7 +89,7 @@ impl Reach {
                 if !matches!(rule.head, anabranch_dsl::ir::Head::Nothing) {
                     let text = anabranch_dsl::print::rule_text(ir, rule);
                     out.push(format!(
-                        "no run that the interpreter followed (`--compare 1`: all) used the rule at {}: {text}",
+                        "perhaps the rule at {} (rules are watched in few runs; `--compare 1`: in all): {text}",
                         tester.place(i)
                     ));
                 }

@@ -24,6 +24,8 @@ pub struct Constants {
     pub variants: BTreeMap<String, BTreeMap<String, usize>>,
     /// Whether rules read the clock, and so may compare an argument with it.
     pub clock: bool,
+    /// Names of what bounds a range in a `for`. Such an argument says how many rows there will be.
+    pub lengths: BTreeSet<String>,
 }
 
 impl Constants {
@@ -35,6 +37,18 @@ impl Constants {
                 out.expr(expr);
             }
             out.patterns(&rule.body);
+            let ranges = rule.body.iter().filter_map(|literal| match literal {
+                Literal::For(_, e) if e.tokens.0.to_string().contains("..") => Some(&e.vars),
+                _ => None,
+            });
+            for name in ranges.flatten() {
+                out.lengths.insert(name.clone());
+                for (atom, _) in walk::atoms(&rule.body) {
+                    let columns = atom.args.iter().zip(&protocol.relation(atom.rel).columns);
+                    let bound = columns.filter(|(arg, _)| matches!(arg, Pattern::Var(v) if v.name == *name));
+                    out.lengths.extend(bound.map(|(_, column)| column.name.clone()));
+                }
+            }
         }
         for relation in &protocol.relations {
             match &relation.kind {

@@ -340,8 +340,21 @@ impl Requests {
 
     /// The request with a number, if it is known which.
     pub fn one(&self, request: usize, dice: &mut Dice, number: u32) -> Asked {
-        let args = self.all[request].args.iter().map(|(_, s)| self.pool.draw(s, dice, number)).collect();
+        let mut args: Vec<Value> =
+            self.all[request].args.iter().map(|(_, s)| self.pool.draw(s, dice, number)).collect();
+        self.shorten(request, &mut args);
         Asked { request, args, after: self.after(request, dice) }
+    }
+
+    /// Keeps ranges short: a limit such as `if seats <= 10_000` is a constant too, and no run would end with so many rows.
+    pub fn shorten(&self, request: usize, args: &mut [Value]) {
+        for (arg, (name, _)) in args.iter_mut().zip(&self.all[request].args) {
+            if let Value::Int(n @ 101..) = arg
+                && self.constants.lengths.contains(name)
+            {
+                *n = 1 + *n % 4;
+            }
+        }
     }
 
     fn after(&self, request: usize, dice: &mut Dice) -> Option<After> {
@@ -407,6 +420,19 @@ mod tests {
         };
         let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
         assert_eq!(parents, [Value::Option(None), Value::Option(Some(Box::new(id)))].into());
+    }
+
+    #[test]
+    fn a_limit_is_no_length_to_try() {
+        let text = "protocol p; role s; request open(show: u64, seats: u64) -> () at s; at s { table free(show: u64, seat: u64);
+            free(s, i) <= open(_, s, n), if n <= 10_000, for i in 0..n; reply open(r) <~ open(r, ..); }";
+        let program = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+        let constants = Constants::of(&program);
+        let requests =
+            Requests::new(Request::of_source(&program, &constants), &constants, Arc::new(Layout::of(&[1])));
+        let large =
+            |i: usize| (0..100).any(|n| requests.draw(&mut Dice::part(1, n), 0).args[i] > Value::Int(100));
+        assert!(large(0) && !large(1));
     }
 
     #[test]
