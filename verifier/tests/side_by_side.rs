@@ -287,7 +287,7 @@ fn microbenchmarks() {
 
 #[test]
 fn what_has_no_value() {
-    compare(arithmetic::calculations::protocol(), &[2], 60, 50, &[]);
+    compare(arithmetic::calculations::protocol(), &[2], 60, 50, &["gap"]);
 }
 
 /// A campaign says which rule it was.

@@ -173,9 +173,10 @@ fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             )
     };
     let found: Vec<&Atom> = atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| outside(a)).collect();
-    // One that is joined with itself is about those of one tick.
-    if let Some(first) = found.first()
-        && let Some(second) = found.iter().find(|a| a.rel != first.rel)
+    // A request that is joined with itself breaks a tie of one tick.
+    let ties = |a: &Atom| matches!(p.relation(a.rel).kind, RelationKind::Request(_));
+    if let [first, rest @ ..] = &found[..]
+        && let Some(second) = rest.iter().find(|a| a.rel != first.rel || !ties(a))
     {
         let (a, b) = (&p.relation(first.rel).name, &p.relation(second.rel).name);
         errors.push(

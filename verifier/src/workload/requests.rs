@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn a_limit_is_no_length_to_try() {
         let text = "protocol p; role s; request open(show: u64, seats: u64) -> () at s; at s { table free(show: u64, seat: u64);
-            free(s, i) <= open(_, s, n), if n <= 10_000, for i in 0..n; reply open(r) <~ open(r, ..); }";
+            free(k, i) <= open(_, k, n), if n <= 10_000, for i in 0..n; reply open(r) <~ open(r, ..); }";
         let program = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
         let constants = Constants::of(&program);
         let requests =
