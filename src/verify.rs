@@ -282,12 +282,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         ..Wanted::default()
     };
     // A search may have no end, and tells nothing before it.
-    let (searching, ended) = std::sync::mpsc::channel::<()>();
-    std::thread::spawn(move || {
-        if ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
-            eprintln!("still searching. {ENDLESS}");
-        }
-    });
+    let searching = after_a_while(format!("still searching. {ENDLESS}"));
     let told = wanted.explore(protocol).map_err(CommandError::usage)?;
     drop(searching);
     match args.json {
@@ -319,8 +314,10 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         together: args.together,
         asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
     };
+    let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
     let checked =
         check::of_compiled(base, protocol, &BTreeMap::new(), &wanted).map_err(CommandError::usage)?;
+    drop(comparing);
     match args.json {
         true => println!("{}", checked.json()),
         false => print!("{checked}"),
@@ -331,6 +328,17 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         Judgement::Vacuous => Exit::Vacuous,
         Judgement::Incomplete => Exit::Incomplete,
     })
+}
+
+/// Says something after ten seconds, unless the result is dropped before.
+fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
+    let (working, ended) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        if ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("{text}");
+        }
+    });
+    working
 }
 
 fn bar(args: &Verify) -> ProgressBar {

@@ -384,7 +384,7 @@ impl fmt::Display for Checked {
             Judgement::Vacuous if self.unused => {
                 writeln!(
                     f,
-                    "VACUOUS: no rule that the rewrite has made gave anything, so it was not compared"
+                    "VACUOUS: no rule that the rewrite has made or partitioned gave anything, so it was not compared"
                 )?;
             }
             Judgement::Vacuous => {
@@ -410,7 +410,8 @@ impl fmt::Display for Checked {
             }
         }
         if self.different.is_none() && !self.unanswered().is_empty() {
-            writeln!(f, "  never answered: {}", self.unanswered().join(", "))?;
+            let ended = if self.histories.1 == 0 { " in a run that came to its end" } else { "" };
+            writeln!(f, "  never answered{ended}: {}", self.unanswered().join(", "))?;
         }
         if !self.silent.is_empty() {
             writeln!(f, "  rules that never gave anything: {}", self.silent.len())?;
@@ -728,8 +729,16 @@ pub fn check(
     }
     checked.looked += long;
     let silent = silent(all.iter().filter_map(OnceCell::get).map(|two| &two.derived));
-    let mut made = (0..derived.rules.len()).filter(|rule| is_made(&base, &derived, *rule)).peekable();
-    checked.unused = made.peek().is_some() && made.all(|rule| silent.contains(&rule));
+    let mut made: Vec<usize> =
+        (0..derived.rules.len()).filter(|rule| is_made(&base, &derived, *rule)).collect();
+    if made.is_empty() {
+        // Partitioning makes no rule; it changes where those of its role run.
+        let divided = |role: &anabranch_dsl::ir::Role| {
+            role.partitioned && base.roles.iter().any(|r| r.name == role.name && !r.partitioned)
+        };
+        made.extend((0..derived.rules.len()).filter(|rule| divided(derived.role(derived.rules[*rule].role))));
+    }
+    checked.unused = !made.is_empty() && made.iter().all(|rule| silent.contains(rule));
     let does = |rule: &usize| derived.rules[*rule].head != Head::Nothing;
     checked.silent = silent.into_iter().filter(does).map(|rule| rule_text(&derived, rule)).collect();
     Ok(checked)

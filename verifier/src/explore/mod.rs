@@ -212,7 +212,7 @@ impl fmt::Display for Report {
         for name in &self.never_held {
             writeln!(
                 f,
-                "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers"
+                "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"
             )?;
         }
         if self.passed() && !self.is_empty() {

@@ -55,6 +55,8 @@ pub struct Witness {
     pub args: Vec<Value>,
     /// One row per positive atom.
     pub rows: Vec<Held>,
+    /// What the sums and counts of its conditions come to.
+    pub totals: Vec<Value>,
 }
 
 /// A `never` that held.
@@ -209,6 +211,10 @@ impl Properties {
             if !writers.is_empty() {
                 message += &format!(", by the rule at {}", writers.join(" or "));
             }
+        }
+        if !witness.totals.is_empty() {
+            let totals: Vec<String> = witness.totals.iter().map(|v| self.show(v)).collect();
+            message += &format!("\n  its sums and counts, from the left: {}", totals.join(", "));
         }
         Violation { property, name, witness, message }
     }

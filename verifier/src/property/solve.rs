@@ -18,6 +18,7 @@ pub struct Driver<'a> {
 struct Found<'p> {
     vars: Vec<(&'p str, Value)>,
     rows: Vec<Held>,
+    totals: Vec<Value>,
 }
 
 impl<'p> Found<'p> {
@@ -59,7 +60,7 @@ impl Properties {
         let found = solved?;
         let args = invariant.args.iter().map(|e| self.eval(e, states, &found)).collect();
         let binding = found.vars.iter().map(|(n, v)| (n.to_string(), v.clone())).collect();
-        Some(Witness { binding, args, rows: found.rows })
+        Some(Witness { binding, args, rows: found.rows, totals: found.totals })
     }
 
     /// Depth first through the literals from `next` on. Each solution is told, until one is enough; whether one was.
@@ -96,7 +97,16 @@ impl Properties {
                 })
             }
             Literal::NewJoin(..) => unreachable!("the checks keep `new` out of properties"),
-            Literal::If(e) => self.eval(e, states, &found) == Value::Bool(true) && go_on(found),
+            Literal::If(e) if self.eval(e, states, &found) != Value::Bool(true) => false,
+            Literal::If(e) => {
+                let mut more = found;
+                for hole in &e.holes {
+                    if let Hole::Aggregate(a) = hole {
+                        more.totals.push(self.aggregate(a, states, &more));
+                    }
+                }
+                go_on(more)
+            }
             Literal::Let(pattern, e) => {
                 let value = self.eval(e, states, &found);
                 let mut more = found;
@@ -125,7 +135,7 @@ impl Properties {
     fn aggregate(&self, a: &Aggregate, states: &[NodeState<'_>], found: &Found<'_>) -> Value {
         type Located = (Value, RelId, Row);
         let mut seen: BTreeSet<(Vec<Located>, Option<Value>)> = BTreeSet::new();
-        let start = Found { vars: found.vars.clone(), rows: Vec::new() };
+        let start = Found { vars: found.vars.clone(), ..Found::default() };
         self.search(&a.over, 0, None, states, start, &mut |found| {
             let value = a.args.first().map(|e| self.eval(e, states, &found));
             let rows = found.rows.into_iter().map(|held| (self.location(held.seat), held.rel, held.row));
@@ -148,13 +158,13 @@ impl Properties {
     /// Whether some row of some node matches a negated atom.
     fn any(&self, atom: &Atom, states: &[NodeState<'_>], found: &Found<'_>) -> bool {
         let instance = |row: &Row| {
-            let mut more = Found { vars: found.vars.clone(), rows: Vec::new() };
+            let mut more = Found { vars: found.vars.clone(), ..Found::default() };
             atom.args.iter().zip(row).all(|(p, v)| self.unify(p, v, &mut more))
         };
         self.instances(atom).iter().any(instance)
             || states.iter().any(|state| {
                 self.candidates(atom, state, found).any(|row| {
-                    let mut more = Found { vars: found.vars.clone(), rows: Vec::new() };
+                    let mut more = Found { vars: found.vars.clone(), ..Found::default() };
                     self.take(atom, state.seat, row, &mut more)
                 })
             })

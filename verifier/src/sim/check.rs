@@ -113,6 +113,8 @@ pub(super) struct Checks<'p> {
     answers: Vec<&'static str>,
     /// When nodes ended that were cut off: crashes that no plan has.
     pub cut_off_us: Vec<u64>,
+    /// When the last node came back that a fault had stopped. A crash that waits for a point lasts longer than was planned.
+    pub back_us: u64,
     patience_us: u64,
     /// Rows that properties were shown: what looking costs.
     pub looked: u64,
@@ -165,6 +167,7 @@ impl<'p> Checks<'p> {
             own,
             answers,
             cut_off_us: Vec::new(),
+            back_us: 0,
             patience_us,
             looked: 0,
             since_us: BTreeMap::new(),
@@ -302,7 +305,8 @@ impl<'p> Checks<'p> {
         if !self.answers.is_empty() {
             // Nothing was in the way for as long as a client waits at all.
             let late = calls.iter().find(|call| {
-                let waited = call.ended_us - call.invoked_us.max(plan.calm_us).min(call.ended_us);
+                let waited =
+                    call.ended_us - call.invoked_us.max(plan.calm_us).max(self.back_us).min(call.ended_us);
                 let hit = |at: &u64| (call.invoked_us..call.invoked_us + UNDER_WAY_US).contains(at);
                 let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
                 let owed = self.answers.contains(&self.shapes.request(call.tag).name);

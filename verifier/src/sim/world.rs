@@ -313,6 +313,9 @@ impl<'a> World<'a> {
             }
             Event::Restart { node } => {
                 self.down -= 1;
+                if !self.settled {
+                    self.checks.back_us = self.now_us;
+                }
                 self.start(node);
             }
             Event::Doom { node, life, power, down_us } => {
@@ -328,7 +331,8 @@ impl<'a> World<'a> {
                 self.calm = true;
                 // Whoever waits for a point that did not come is spared.
                 self.homes.iter_mut().for_each(|host| host.doomed = None);
-                self.tell_note("faults have stopped".into());
+                let but = if self.down > 0 { "; who is down will be back" } else { "" };
+                self.tell_note(format!("faults have stopped{but}"));
             }
         }
     }
