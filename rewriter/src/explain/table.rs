@@ -59,6 +59,11 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let line = format!("  {:role$}  {:can$}  {}", row[0], row[1], row[2]);
         let _ = writeln!(out, "{}", line.trim_end());
     }
+    let splits = |way: &Way| way.verdict.is_ok() && way.relieves() && !way.partitions();
+    let whole = |way: &Way| way.verdict.is_ok() && way.partitions();
+    if roles.iter().any(|role| role.ways.iter().any(splits) && !role.ways.iter().any(whole)) {
+        out += "\nAfter a split each half may have a key of its own, without any change: `rewrite --auto` tries that.\n";
+    }
     if !reasons.is_empty() {
         out += "\nIn the way, and what to change:\n";
     }

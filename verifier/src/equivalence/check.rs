@@ -422,6 +422,12 @@ impl fmt::Display for Checked {
                 writeln!(f, "    and {} more", self.silent.len() - 8)?;
             }
         }
+        if self.judgement() == Judgement::Matched && !self.unsent.is_empty() && !self.named {
+            writeln!(
+                f,
+                "  what never happened was not compared: name requests that reach it by `verify --against --ask`"
+            )?;
+        }
         if !self.symbols.is_empty() {
             writeln!(f, "  taken for any function of their arguments: {}", self.symbols.join(", "))?;
         }

@@ -209,7 +209,9 @@ impl fmt::Display for Report {
                 "in some runs a request is never answered, and what its client would ask next is not tried"
             )?;
         }
-        for name in &self.never_held {
+        for name in
+            self.never_held.iter().filter(|_| self.violations.is_empty() && self.not_reached.is_empty())
+        {
             writeln!(
                 f,
                 "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"

@@ -4,7 +4,7 @@
 //! the first counts.
 
 use super::check::Check;
-use super::faults::Tally;
+use super::faults::{Kind, Tally};
 use super::file::Counterexample;
 use super::plan::{Plan, Shape};
 use super::shrink::{Shrunk, shrink};
@@ -435,7 +435,12 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     }
     for kind in options.shape.faults.kinds() {
         if !report.faults.0.contains_key(&kind) {
-            report.vacuous.push(format!("no fault of kind `{kind}` ever happened"));
+            let why = if kind == Kind::Reorder {
+                ": few messages were sent; `--arg` and `--requests` may reach more"
+            } else {
+                ""
+            };
+            report.vacuous.push(format!("no fault of kind `{kind}` ever happened{why}"));
         }
     }
     for name in report.sometimes.difference(&report.held) {

@@ -349,14 +349,19 @@ impl<'p> Checks<'p> {
 
     /// Rows that a property reads, as they are in the end.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
-        let mut rows = Vec::new();
+        let (mut rows, mut all) = (Vec::new(), 0);
         for (number, seen) in self.seen.iter().enumerate() {
             let Some(seat) = layout.seat(NodeIndex(number as u32)) else { continue };
             for ((rel, _), seen) in self.reads[usize::from(seat.role)].iter().zip(seen) {
-                rows.extend(properties.some(property, *rel, seat, seen.iter()));
+                let some = properties.some(property, *rel, seat, seen.iter());
+                all += if some.is_empty() { 0 } else { seen.len() };
+                rows.extend(some);
             }
         }
         rows.truncate(5);
+        if all > rows.len() {
+            rows.push(format!("and {} more rows", all - rows.len()));
+        }
         if rows.is_empty() { String::new() } else { format!("; in the end there is {}", rows.join(", ")) }
     }
 }

@@ -3,7 +3,7 @@
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Constant, Literal, NestedPattern, Pattern, Protocol, RelationKind};
+use anabranch_dsl::ir::{Constant, Head, Literal, NestedPattern, Pattern, Protocol, RelationKind};
 use anabranch_dsl::syntax::cursor::is_member;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,9 @@ impl Constants {
     pub fn of(protocol: &Protocol) -> Constants {
         let mut out = Constants::default();
         for rule in &protocol.rules {
-            for expr in walk::exprs(rule) {
+            // No rule compares with the words of a refusal, and as a name they would read like an error.
+            let refuses = matches!(rule.head, Head::Refuse { .. });
+            for expr in if refuses { walk::body_exprs(&rule.body) } else { walk::exprs(rule) } {
                 out.expr(expr);
             }
             out.patterns(&rule.body);
