@@ -356,3 +356,124 @@ fn what_holds_in_time_counts_however_late_it_is_seen() {
         assert_eq!(tester.run(&tester.plan(&shape, &workload, seed)).violation, None, "seed {seed}");
     }
 }
+
+mod verdicts {
+    anabranch::protocol! {
+        protocol blink;
+        role s;
+        request put(k: u64) -> () at s;
+        at s {
+            var lit(yes: bool) = false;
+            timer flip every 50ms;
+            lit(!b) <+ flip(), lit(b);
+            reply put(req) <~ put(req, _);
+        }
+        eventually shines() within 5s <= lit(true) at _;
+    }
+    anabranch::protocol! {
+        protocol ttl;
+        role s;
+        request put(k: u64) -> () at s;
+        at s {
+            table item(k: u64 => until: u64);
+            timer sweep every 1s;
+            item(k, now_ms() + 300_000) <+ put(_, k);
+            item(k, _) <- sweep(), item(k, until), if until <= now_ms();
+            reply put(req) <~ put(req, _);
+        }
+        eventually always empty() within 10min <= s(_), !item(_, _) at _;
+    }
+    anabranch::protocol! {
+        protocol late;
+        role s;
+        request put(k: u64) -> () at s;
+        at s {
+            var started(yes: bool) = true;
+            table ready(yes: bool);
+            timer warm after 8s while started(_);
+            ready(true) <= warm();
+            reply put(req) <~ put(req, _);
+        }
+        eventually quick() within 100ms <= ready(_) at _;
+        eventually other() within 20s <= started(_) at _;
+    }
+    anabranch::protocol! {
+        protocol noleader;
+        role s;
+        request put(k: u64) -> () at s;
+        at s {
+            table leader(k: u64);
+            leader(k) <= put(_, k), if k != k;
+            reply put(req) <~ put(req, _);
+        }
+        never leaderless() <= s(_), !leader(_) at _;
+    }
+    anabranch::protocol! {
+        protocol flag;
+        role s;
+        request put(k: u64) -> () at s;
+        at s {
+            table seen(req: Req);
+            ghost var broken(yes: bool) = false;
+            seen(req) <= put(req, _);
+            broken(true) <+ put(req, _), old seen(req);
+            reply put(req) <~ put(req, _);
+        }
+        never repeated() <= broken(true) at _;
+    }
+    anabranch::protocol! {
+        protocol selforder;
+        role s;
+        request put(k: u64) -> () at s;
+        message first(req: Req) to s;
+        message second(req: Req) to s;
+        at s {
+            table got(req: Req);
+            ghost table early(req: Req);
+            event next(req: Req);
+            first(req) @ me <~ put(req, _);
+            next(req) <+ put(req, _);
+            second(req) @ me <~ next(req);
+            got(req) <= first(req);
+            early(req) <= second(req), !got(req);
+            reply put(req) <~ second(req);
+        }
+        never overtaken(r) <= early(r) at _;
+    }
+    anabranch::protocol! {
+        protocol poll;
+        role s;
+        param wait: Duration = 10s;
+        request poll(k: u64) -> () at s;
+        at s {
+            table open(req: Req);
+            timer over(req: Req) after wait * 2 while open(req);
+            open(req) <= poll(req, _);
+            reply poll(req) <~ over(req);
+            open(req) <- over(req);
+        }
+    }
+}
+
+/// What holds for one macro-step, after a long time, or as a flag that stays down; and an answer after a computed time.
+#[test]
+fn what_is_right_passes() {
+    use verdicts::{blink, flag, poll, ttl};
+    for protocol in [blink::protocol(), ttl::protocol(), flag::protocol(), poll::protocol()] {
+        passes(&run(protocol, &[1], 50, shape(Faults::all())));
+    }
+}
+
+/// What is late beside a more patient property, what holds from the start, and an order of messages to oneself.
+#[test]
+fn what_is_wrong_does_not() {
+    use verdicts::{late, noleader, selforder};
+    let wrong = [
+        (late::protocol(), "quick"),
+        (noleader::protocol(), "leaderless"),
+        (selforder::protocol(), "overtaken"),
+    ];
+    for (protocol, property) in wrong {
+        fails(&run(protocol, &[1], 50, shape(Faults::all())), property);
+    }
+}
