@@ -22,7 +22,12 @@ fn text(tokens: &impl ToTokens) -> String {
 }
 
 /// A type without aliases and paths, and with one word for all addresses.
-fn plain_type(p: &Protocol, ty: TokenStream) -> String {
+fn plain_type(p: &Protocol, ty: &Tokens) -> String {
+    expanded(p, ty.0.clone(), &[])
+}
+
+/// `within`: the aliases that are being expanded. One that names itself is left for rustc to refuse.
+fn expanded(p: &Protocol, ty: TokenStream, within: &[&str]) -> String {
     let mut words: Vec<String> = Vec::new();
     for tree in ty {
         match tree {
@@ -32,19 +37,19 @@ fn plain_type(p: &Protocol, ty: TokenStream) -> String {
                 }
             }
             TokenTree::Ident(name) => words.push(match p.aliases.iter().find(|alias| name == alias.name) {
-                Some(alias) if !alias.ty.0.to_string().split(' ').any(|word| name == word) => {
-                    plain_type(p, alias.ty.0.clone())
+                Some(alias) if !within.contains(&alias.name.as_str()) => {
+                    expanded(p, alias.ty.0.clone(), &[within, &[alias.name.as_str()]].concat())
                 }
                 _ if p.roles.iter().any(|role| name == role.name) => "address".into(),
                 _ => name.to_string(),
             }),
             TokenTree::Group(group) if group.delimiter() == proc_macro2::Delimiter::Bracket => {
-                words.push(format!("[{}]", plain_type(p, group.stream())));
+                words.push(format!("[{}]", expanded(p, group.stream(), within)));
             }
             TokenTree::Group(group) if group.delimiter() == proc_macro2::Delimiter::None => {
-                words.push(plain_type(p, group.stream()))
+                words.push(expanded(p, group.stream(), within))
             }
-            TokenTree::Group(group) => words.push(format!("({})", plain_type(p, group.stream()))),
+            TokenTree::Group(group) => words.push(format!("({})", expanded(p, group.stream(), within))),
             other => words.push(other.to_string()),
         }
     }
@@ -211,25 +216,19 @@ impl Closure<'_> {
         self.conjuncts(&parsed, &names);
     }
 
-    /// The type of a column that has this value.
-    fn column_type(&self, term: Term) -> Option<String> {
-        self.reads.iter().find_map(|read| {
-            let at = read.columns.iter().position(|column| self.equal(*column, term))?;
-            Some(plain_type(self.p, self.p.relation(read.rel).columns[at].ty.0.clone()))
-        })
+    /// The types of the columns that have this value.
+    fn column_types(&self, term: Term) -> impl Iterator<Item = String> {
+        let columns =
+            self.reads.iter().flat_map(|read| read.columns.iter().zip(&self.p.relation(read.rel).columns));
+        columns.filter(move |(other, _)| self.equal(**other, term)).map(|(_, c)| plain_type(self.p, &c.ty))
     }
 
     /// Whether a value of a column is in a column of another type, too, as a literal may be. Calculating with it may then give another
     /// result there. Integers that are only `hashed` have one hash, whatever their type.
     pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
-        let own = plain_type(self.p, ty.0.clone());
+        let own = plain_type(self.p, ty);
         let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
-        let columns =
-            self.reads.iter().flat_map(|read| read.columns.iter().zip(&self.p.relation(read.rel).columns));
-        let types = columns
-            .filter(|(other, _)| self.equal(**other, term))
-            .map(|(_, c)| plain_type(self.p, c.ty.0.clone()));
-        types.into_iter().any(|other| other != own && !(hashed && integers(&other)))
+        self.column_types(term).any(|other| other != own && !(hashed && integers(&other)))
     }
 
     fn conjuncts(&mut self, e: &syn::Expr, names: &Names) {
@@ -243,7 +242,7 @@ impl Closure<'_> {
                 syn::BinOp::Eq(_) => {
                     let (left, right) = (self.rust(&b.left, names), self.rust(&b.right, names));
                     // A `Vec` may equal an array or `Bytes`, and has another hash.
-                    let types = [left, right].map(|side| self.column_type(side));
+                    let types = [left, right].map(|side| self.column_types(side).next());
                     if types[0] == types[1] || !types.iter().flatten().any(|ty| is_sequence(ty)) {
                         self.merge(left, right, &format!("`if {}`", text(b)));
                     }

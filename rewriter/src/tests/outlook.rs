@@ -141,3 +141,12 @@ fn only_what_stands_against_the_key_is_named() {
     assert_eq!(lines(None), (Some("series".into()), vec![5]));
     assert_eq!(lines(Some("req")), (Some("req".into()), vec![4]));
 }
+
+#[test]
+fn aliases_that_name_each_other_have_an_end() {
+    let s = first(
+        "protocol p; role s; type A = B; type B = A; request put(k: A) -> () at s;
+        at s { table t(k: A); t(k) <= put(_, k); reply put(r) <~ put(r, k), t(k); }",
+    );
+    assert!(s.ways.iter().any(|way| way.verdict.is_ok()));
+}
