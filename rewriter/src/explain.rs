@@ -13,10 +13,10 @@ use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId, Rule};
+use anabranch_dsl::ir::{Head, Protocol, RelationKind, Role, RoleId, Rule};
 use anabranch_dsl::syntax::modules::LIBRARY;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A way to rewrite a role.
@@ -282,6 +282,20 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
     Names::of(p).declare(&format!("{role}_sequencer"))
 }
 
+/// The halves of a split that can be partitioned, with their finest keys.
+fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
+    let Rewrite::Split(_, cut) = &way.rewrite else { return None };
+    let mut steps = way.before.iter().chain([&way.rewrite]);
+    let after = steps.try_fold(p.clone(), |p, step| carry_out(&p, step).map(|done| done.protocol)).ok()?;
+    let halves =
+        after.roles.iter().zip(0..).filter(|(role, _)| role.name == cut.role || role.name == cut.part);
+    let key = |(role, id): (&Role, u32)| {
+        let found = cohash::find_keys(&after, RoleId(id)).into_iter().find(|key| key.verdict.is_ok())?;
+        Some((if role.name == cut.role { "the rest" } else { "that part" }.to_owned(), found.key))
+    };
+    Some(halves.filter_map(key).collect())
+}
+
 /// What can be done with a role, and what stands against the rest.
 #[derive(Debug)]
 pub struct Outlook {
@@ -295,6 +309,8 @@ pub struct Outlook {
     pub nearly: Option<String>,
     /// The key that these obstacles are about, unless they rule out all.
     pub tried: Option<String>,
+    /// If the role has no key: by title, the splits that relieve it most, and by which keys their halves can be partitioned.
+    pub then: BTreeMap<String, Vec<(String, String)>>,
     /// What stands against the others, each reason once: first what keeps the role from being partitioned at all, then what
     /// prevents most.
     pub obstacles: Vec<Obstacle>,
@@ -354,8 +370,10 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         ways.splice(..0, key_ways(p, role, vec![key.into()], verdict));
     }
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
-    let partitioned = p.role(role).partitioned;
+    let (partitioned, mut then) = (p.role(role).partitioned, BTreeMap::new());
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
+        let best = ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).take(table::SPLITS);
+        then.extend(best.filter_map(|way| Some((way.title.clone(), keys_after(p, way)?))));
         let near = cohash::near(p, role, key);
         (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
@@ -390,7 +408,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             ));
         }
     }
-    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, obstacles }
+    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, then, obstacles }
 }
 
 /// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so. One that keeps the `whole` role from

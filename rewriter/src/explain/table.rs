@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// How many splits of a role the table shows: those that relieve it most.
-const SPLITS: usize = 3;
+pub(super) const SPLITS: usize = 3;
 /// How many reasons are told of each role.
 const REASONS: usize = 3;
 /// How many splits a reason is said to prevent by name.
@@ -44,7 +44,12 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
             |way: &&&Way| !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine");
         let mut seen = BTreeSet::new();
         let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
-        splits.take(SPLITS).for_each(|way| row(what(way), gain(way)));
+        for way in splits.take(SPLITS) {
+            row(what(way), gain(way));
+            for (half, key) in role.then.get(&way.title).into_iter().flatten() {
+                row(format!("  then partition {half} by `{key}`"), String::new());
+            }
+        }
         if can.is_empty() && role.nearly.is_none() && role.ways.iter().any(|way| way.verdict.is_ok()) {
             row(
                 "splits that gain nothing".into(),
@@ -58,11 +63,6 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     for row in &rows {
         let line = format!("  {:role$}  {:can$}  {}", row[0], row[1], row[2]);
         let _ = writeln!(out, "{}", line.trim_end());
-    }
-    let splits = |way: &Way| way.verdict.is_ok() && way.relieves() && !way.partitions();
-    let whole = |way: &Way| way.verdict.is_ok() && way.partitions();
-    if roles.iter().any(|role| role.ways.iter().any(splits) && !role.ways.iter().any(whole)) {
-        out += "\nAfter a split each half may have a key of its own, without any change: `rewrite --auto` tries that.\n";
     }
     if !reasons.is_empty() {
         out += "\nIn the way, and what to change:\n";
