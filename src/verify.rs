@@ -73,6 +73,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         threads: args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
         // Also a short campaign has some runs of which is known what they used.
         compare: args.compare.min((args.seeds.unwrap_or(1000) / 3).max(1)),
+        watch: 50_000,
         least_faults: args.least_faults,
         least_answered: args.least_answered,
         shape: Shape {

@@ -158,6 +158,8 @@ pub struct Checked {
     pub panics: Vec<String>,
     /// A request that the base answers twice, and differently.
     pub contradicts: Option<String>,
+    /// The rules that answer it.
+    pub answering: Vec<String>,
     /// Moves that were made.
     pub looked: usize,
     /// What stops a node of the base in some run, if anything.
@@ -445,6 +447,7 @@ impl fmt::Display for Checked {
                 f,
                 "  the base may answer a `{request}` twice and differently (with `resend`: a repeat), and which answer comes first is taken on trust"
             )?;
+            self.answering.iter().try_for_each(|rule| writeln!(f, "    {rule}"))?;
         }
         Ok(())
     }
@@ -734,6 +737,11 @@ pub fn check(
         }
     }
     checked.looked += long;
+    let answers = |rule: &usize| {
+        let request = base.rules[*rule].head.relation().map(|rel| &base.relation(rel).name);
+        request.is_some() && request == checked.contradicts.as_ref()
+    };
+    checked.answering = (0..base.rules.len()).filter(answers).map(|rule| rule_text(&base, rule)).collect();
     let silent = silent(all.iter().filter_map(OnceCell::get).map(|two| &two.derived));
     let mut made: Vec<usize> =
         (0..derived.rules.len()).filter(|rule| is_made(&base, &derived, *rule)).collect();

@@ -8,7 +8,8 @@
 use super::Found;
 use super::search::Search;
 use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Hole, PropertyKind};
+use anabranch_dsl::ir::{Expr, Hole, Literal, PropertyKind, Protocol, RelId, RelationKind, Rule};
+use std::collections::BTreeSet;
 
 /// Complete histories, and `eventually` properties that fail.
 pub(super) fn conclude(search: &mut Search<'_>) {
@@ -47,8 +48,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        let rules = search.world.system.protocol.rules.iter();
-        if rules.flat_map(walk::exprs).flat_map(walk::holes).any(|hole| *hole == Hole::NowMs) {
+        if rests_on_clock(&search.world.system.protocol, &name) {
             let message = format!(
                 "INCOMPLETE: `{name}` has not come about in this run, in which `now_ms()` stands still"
             );
@@ -63,6 +63,35 @@ pub(super) fn conclude(search: &mut Search<'_>) {
             search.report.not_reached.push(Found { name, message, moves });
         }
     }
+}
+
+/// Whether a rule that reads the clock has a part in what a property reads, on whatever node.
+fn rests_on_clock(p: &Protocol, property: &str) -> bool {
+    let bodies = p.invariants.iter().filter(|i| i.name == property).map(|i| &i.body);
+    let (mut left, mut seen) = (Vec::new(), BTreeSet::new());
+    let read = |body: &[Literal], exprs: Vec<&Expr>, left: &mut Vec<RelId>| {
+        left.extend(walk::atoms(body).iter().map(|(atom, _)| atom.rel));
+        left.extend(exprs.iter().flat_map(|e| walk::lookups(e)).map(|(rel, ..)| rel));
+        exprs.into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::NowMs)
+    };
+    let mut clock = bodies.fold(false, |clock, body| clock | read(body, walk::body_exprs(body), &mut left));
+    while let Some(rel) = left.pop() {
+        if !seen.insert(rel) {
+            continue;
+        }
+        let relation = p.relation(rel);
+        // What calls and machines give follows from other relations of their role.
+        let opaque = relation.call.is_some() || p.machines.iter().any(|m| Some(m.role) == relation.role);
+        let gives =
+            |rule: &&Rule| rule.head.relation() == Some(rel) || opaque && Some(rule.role) == relation.role;
+        for rule in p.rules.iter().filter(gives) {
+            clock |= read(&rule.body, walk::exprs(rule), &mut left);
+        }
+        if let RelationKind::Timer(timer) = &relation.kind {
+            clock |= read(&timer.rows, walk::body_exprs(&timer.rows), &mut left);
+        }
+    }
+    clock
 }
 
 /// The strongly connected sets without a way out.

@@ -29,6 +29,8 @@ pub struct Options {
     pub threads: usize,
     /// Every so many runs one is compared with the interpreter, tick by tick; 0: none.
     pub compare: u64,
+    /// While some rule has given nothing in those runs, others are compared, too, for at most so many ticks.
+    pub watch: u64,
     /// At most so many events to make a counterexample small; 0: it stays as it is.
     pub shrink: u64,
     /// What runs are like.
@@ -46,6 +48,7 @@ impl Default for Options {
             first: 0,
             threads: 1,
             compare: 50,
+            watch: 0,
             shrink: SHRINK,
             shape: Shape::default(),
             least_faults: 0,
@@ -360,8 +363,18 @@ pub fn campaign(
             report.merge(other.join().expect("what nodes do is caught, and the rest does not panic"));
         }
     });
-    report.elapsed = started.elapsed();
     let found = found.into_inner().expect("as before");
+    let mut left = if found.is_none() && options.compare > 1 { options.watch } else { 0 };
+    for number in (0..options.seeds).filter(|number| options.compare > 1 && number % options.compare > 0) {
+        if left == 0 || report.reach.silent(&tester).next().is_none() {
+            break;
+        }
+        let outcome = tester.run_compared(&tester.plan(&options.shape, workload, options.first + number));
+        left = left.saturating_sub(outcome.compared.max(1));
+        report.reach.fired.extend(outcome.reach.fired);
+        report.reach.watched += 1;
+    }
+    report.elapsed = started.elapsed();
     report.failure = found.map(|(seed, plan, outcome)| {
         let violation = outcome.violation.clone().expect("it was kept because of it");
         let mut failure = Failure { seed, plan, violation, events: outcome.events, shrunk: None };

@@ -47,6 +47,11 @@ pub struct Call {
     pub end: End,
 }
 
+/// Far from the incarnations of nodes; small enough to be read.
+pub(super) fn session(client: u32) -> u64 {
+    0xc0 + u64::from(client)
+}
+
 pub(super) struct Client {
     pub session: u64,
     pub core: Core<Sock>,
@@ -65,8 +70,7 @@ impl Client {
         let mut dice = Dice::part(plan.seed, 4 << 32 | u64::from(number));
         let first =
             plan.layout.roles.iter().map(|r| dice.below(r.instances.max(1) as usize) as u32).collect();
-        // Far from the incarnations of nodes; small enough to be read.
-        let session = 0xc0 + u64::from(number);
+        let session = session(number);
         let frame_bytes = Limits::default().frame_bytes;
         let mut core =
             Core::new(protocol, plan.layout.clone(), names, 0, frame_bytes, session, Duration::ZERO);

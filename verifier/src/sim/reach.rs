@@ -3,7 +3,7 @@
 use super::client::{Call, End};
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{PropertyKind, RuleId};
+use anabranch_dsl::ir::{Head, PropertyKind, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -17,6 +17,8 @@ pub struct Reach {
     requests: BTreeMap<u16, [u64; 2]>,
     /// Rules that gave something, in runs that the interpreter followed.
     pub(super) fired: BTreeSet<RuleId>,
+    /// How many runs these were.
+    pub(super) watched: u64,
 }
 
 impl Reach {
@@ -49,6 +51,15 @@ impl Reach {
             (ended[0], ended[1]) = (ended[0] + ok, ended[1] + not);
         }
         self.fired.extend(&other.fired);
+        self.watched += other.watched;
+    }
+
+    /// Rules that gave nothing in the runs that the interpreter followed.
+    pub(super) fn silent<'a>(&'a self, tester: &'a Tester) -> impl Iterator<Item = (usize, &'a Rule)> {
+        let silent = |(i, rule): &(usize, &Rule)| {
+            self.watched > 0 && rule.head != Head::Nothing && !self.fired.contains(&RuleId(*i as u32))
+        };
+        tester.ir().rules.iter().enumerate().filter(silent)
     }
 
     /// `never` properties that were not put to the test, as no row ever was of which they speak; and those that speak of some
@@ -81,19 +92,10 @@ impl Reach {
             }
         }
         self.ways(tester, &mut out);
-        if !self.fired.is_empty() {
-            let ir = tester.ir();
-            for (i, rule) in
-                ir.rules.iter().enumerate().filter(|(i, _)| !self.fired.contains(&RuleId(*i as u32)))
-            {
-                if !matches!(rule.head, anabranch_dsl::ir::Head::Nothing) {
-                    let text = anabranch_dsl::print::rule_text(ir, rule);
-                    out.push(format!(
-                        "perhaps the rule at {} (rules are watched in few runs; `--compare 1`: in all): {text}",
-                        tester.place(i)
-                    ));
-                }
-            }
+        for (i, rule) in self.silent(tester) {
+            let text = anabranch_dsl::print::rule_text(tester.ir(), rule);
+            let (place, runs) = (tester.place(i), self.watched);
+            out.push(format!("the rule at {place}, in the {runs} runs in which rules were watched: {text}"));
         }
         out
     }

@@ -4,7 +4,7 @@
 //! travel in frames; here each has a number of its own, found again by its bytes (of two equal ones the earlier).
 
 use super::Violation;
-use super::client::{Call, End};
+use super::client::{Call, End, session};
 use super::host::answer;
 use super::plan::Plan;
 use super::shapes::{Shapes, single};
@@ -386,7 +386,7 @@ impl World<'_> {
                     }
                     teller.calls.insert((client, number, from, true), message);
                     let name = ["reply", "refusal", "redirect"][usize::from(kind.min(2))];
-                    teller.send(message, from, to, Fact::new(name, [format!("r{client}.{number}")]));
+                    teller.send(message, from, to, Fact::new(name, [req(client, number)]));
                 }
             }
         }
@@ -466,7 +466,7 @@ impl World<'_> {
         }
         let message = teller.number();
         teller.calls.insert((client, number, node, false), message);
-        let fact = Fact::new(shapes.request(tag).name, [format!("r{client}.{number}")]);
+        let fact = Fact::new(shapes.request(tag).name, [req(client, number)]);
         teller.send(message, from, node, fact);
     }
 
@@ -478,7 +478,7 @@ impl World<'_> {
         let ask = self.clients[client].calls[call as usize - 1].clone();
         let Some((teller, shapes)) = self.teller() else { return };
         let info = shapes.request(ask.tag);
-        let mut texts = vec![format!("r{client}.{number}")];
+        let mut texts = vec![req(client as u32, number)];
         texts.extend(shapes.texts(&info.args, &shapes.args(ask.tag, &ask.args)));
         teller.nodes[node as usize].inputs.push(Fact::new(info.name, texts));
         if let Some(message) = teller.calls.remove(&(client as u32, number, node, false)) {
@@ -562,6 +562,11 @@ impl World<'_> {
             facts: Vec::new(),
         });
     }
+}
+
+/// A request as rows show it.
+fn req(client: u32, number: u64) -> String {
+    format!("{:?}", Req { session: session(client), number })
 }
 
 /// An operation's number in the run.

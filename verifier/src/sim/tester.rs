@@ -272,7 +272,7 @@ impl Tester {
         world.outcome.reach.called(&calls);
         world.outcome.calls = calls;
         if let Some(shadow) = &mut world.shadow {
-            world.outcome.compared = shadow.ticks;
+            (world.outcome.compared, world.outcome.reach.watched) = (shadow.ticks, 1);
             world.outcome.reach.fired = std::mem::take(&mut shadow.fired);
             self.fired.borrow_mut().extend(&world.outcome.reach.fired);
         }

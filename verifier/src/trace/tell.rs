@@ -28,6 +28,7 @@ impl Trace {
             detail,
             width,
             sent: BTreeMap::new(),
+            askers: BTreeMap::new(),
             cuts: BTreeMap::new(),
             out: String::new(),
         };
@@ -64,6 +65,8 @@ struct Teller<'a> {
     width: usize,
     /// Messages by number: from whom, what.
     sent: BTreeMap<u64, (Peer, Peer, &'a Fact)>,
+    /// By operation, its client.
+    askers: BTreeMap<u64, usize>,
     cuts: BTreeMap<u64, String>,
     out: String,
 }
@@ -103,16 +106,17 @@ impl<'a> Teller<'a> {
         let node = |n: &usize| Some(Peer::Node(*n));
         match what {
             What::Invoke { client, op, request, .. } => {
-                self.line(time_us, Some(Peer::Client(*client)), &format!("asks {request}, operation {op}"));
+                self.askers.insert(*op, *client);
+                self.line(time_us, Some(Peer::Client(*client)), &format!("asks {request}"));
             }
-            What::Return { client, op, answer } => {
+            What::Return { client, answer, .. } => {
                 let how = match answer {
                     Answer::Ok { text, .. } if text.is_empty() => "is told that it is done".into(),
                     Answer::Ok { text, .. } => format!("is told {text}"),
                     Answer::Fail { error } => format!("is told that it failed: {error}"),
                     Answer::Unknown { error } => format!("gives up, outcome unknown: {error}"),
                 };
-                self.line(time_us, Some(Peer::Client(*client)), &format!("{how}, operation {op}"));
+                self.line(time_us, Some(Peer::Client(*client)), &how);
             }
             What::Send { .. } => return self.sends(at),
             What::Deliver { message } => {
@@ -252,13 +256,11 @@ impl<'a> Teller<'a> {
             let sends: Vec<String> = tick.sends.iter().map(|m| format!("[{m}]")).collect();
             self.under("sends", &sends.join(" "));
         }
-        self.list(
-            "says",
-            tick.replies.iter().map(|r| match r.op {
-                Some(op) => format!("{} to operation {op}", r.text),
-                None => r.text.clone(),
-            }),
-        );
+        let says = tick.replies.iter().map(|r| match r.op.and_then(|op| self.askers.get(&op)) {
+            Some(client) => format!("{} to {}", r.text, self.trace.name(Peer::Client(*client))),
+            None => r.text.clone(),
+        });
+        self.list("says", says.collect::<Vec<_>>());
     }
 }
 

@@ -33,9 +33,10 @@ impl Constants {
     pub fn of(protocol: &Protocol) -> Constants {
         let mut out = Constants::default();
         for rule in &protocol.rules {
-            // No rule compares with the words of a refusal, and as a name they would read like an error.
-            let refuses = matches!(rule.head, Head::Refuse { .. });
-            for expr in if refuses { walk::body_exprs(&rule.body) } else { walk::exprs(rule) } {
+            // No rule compares with the words of a refusal or an alarm, and as a name they would read like an error.
+            let head = rule.head.relation().map(|rel| protocol.relation(rel).name.as_str());
+            let tells = matches!(rule.head, Head::Refuse { .. }) || matches!(head, Some("alarm" | "warning"));
+            for expr in if tells { walk::body_exprs(&rule.body) } else { walk::exprs(rule) } {
                 out.expr(expr);
             }
             out.patterns(&rule.body);
@@ -122,6 +123,10 @@ impl Constants {
         let is = |i: usize, c: char| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == c);
         for (i, token) in all.iter().enumerate() {
             match token {
+                // No rule compares with the template of a `format!`.
+                TokenTree::Group(group) if i > 1 && is(i - 1, '!') && all[i - 2].to_string() == "format" => {
+                    self.tokens(group.stream().into_iter().skip(1).collect());
+                }
                 TokenTree::Group(group) => self.tokens(group.stream()),
                 // The `0` of `pair.0` is no number.
                 TokenTree::Literal(_) if is_member(&all, i) => {}

@@ -15,7 +15,7 @@ fn a_small_run_is_told() {
     let told = runs::small().tell(Detail::Changes);
     let expected = r##"two_pc
 seed 1
-     0.500 ms  client.0       asks commit("pay 1"), operation 1
+     0.500 ms  client.0       asks commit("pay 1")
      0.500 ms  client.0       sends commit(req 0.1, "pay 1") to coordinator.0 [1]
      2.074 ms  coordinator.0  takes [1] commit(req 0.1, "pay 1") from client.0
      2.074 ms  coordinator.0  tick 0
@@ -23,7 +23,7 @@ seed 1
                               new   begin(#0.8f3a88d21111, req 0.1)   two_pc.rs:31: begin(unique(), req, payload) <= commit(req, payload)
                                     active(#0.8f3a88d21111, req 0.1)  two_pc.rs:33: active(txn, req) <=
                               sends [2]
-                              says  nothing yet to operation 1
+                              says  nothing yet to client.0
      2.074 ms  coordinator.0  sends prepare(coordinator.0, #0.8f3a88d21111, "pay 1") to participant.0 [2]"##;
     assert_eq!(until(&told, "takes [2]"), expected);
 }
