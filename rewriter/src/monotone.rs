@@ -309,6 +309,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
                 m.atom.filter(|_| !s.relation(m.rel).is_event() && !crosses_as_event(s, id, &m))
             {
                 growing.atom(rule, atom, &rule.body)?;
+                growing.edge(id, &rule.body)?;
             }
             event = Some(m);
         } else {

@@ -236,8 +236,10 @@ fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> R
     let types = &anabranch_dsl::resolve::typed::typed(p).rules[id.index()];
     let guessed =
         |name: &String| is_column(name) && types.get(name).is_some_and(|told| told.known == Known::Guessed);
+    let rule = &p.rules[id.index()];
     let used = |e: &Expr| Some((walk::expr_vars(e).into_iter().find(guessed)?, e.place));
-    match walk::exprs(&p.rules[id.index()]).into_iter().find_map(used) {
+    let unused = || types.keys().find(|name| guessed(name)).map(|name| (name.clone(), rule.place));
+    match walk::exprs(rule).into_iter().find_map(used).or_else(unused) {
         None => Ok(()),
         Some((name, place)) => {
             Err(Against::new("types", place, format!("the type of `{name}` does not follow from this rule"))

@@ -8,11 +8,11 @@
 //! Not here: the exception for a part without tables whose feeder keeps each event until all of it is acknowledged.
 
 use super::against::Against;
-use super::sides::{Crossing, Sides, Way};
+use super::sides::{Crossing, Side, Sides, Way};
 use super::walk;
 use anabranch_dsl::ir::{
-    Atom, Call, Column, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
-    Schedule, Timer, Version,
+    Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule,
+    RuleId, Schedule, Timer, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,14 +93,14 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
         unmixed(s, &s.crossings[*n])?;
     }
     for (n, crossing) in s.crossings.iter().enumerate().filter(|_| !s.streamed) {
-        let Some((ahead, lasts)) = runs_ahead(s, crossing) else { continue };
+        let Some((ahead, lasts)) = runs_ahead(s, crossing, &out.logged) else { continue };
         let name = s.name(crossing.rel);
         if out.logged.contains(&n) {
             let message =
                 format!("after a crash, what takes `{name}` would go on to a tick that its sender never had");
             return Err(Against::new("durable", s.rule(ahead).place, message)
                 .here("this happens in a later tick")
-                .label(s.rule(lasts).place, "and so does this, which the crash prevents")
+                .label(lasts, "and so does this, which the crash prevents")
                 .help("write what is durable in the first tick, or leave these rules together"));
         }
         if !std::mem::replace(&mut out.shared, true) {
@@ -240,11 +240,15 @@ fn durability(s: &Sides<'_>, rel: RelId) -> Durability {
 
 /// What the facts of a crossing come to on the other side: relations, and rules with a durable head.
 fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
-    let mut relations = BTreeSet::from([crossing.rel]);
+    reached_from(s, crossing.to, crossing.rel)
+}
+
+fn reached_from(s: &Sides<'_>, there: Side, from: RelId) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
+    let mut relations = BTreeSet::from([from]);
     let mut durable = BTreeSet::new();
     loop {
         let before = relations.len();
-        for id in s.rules_on(crossing.to) {
+        for id in s.rules_on(there) {
             let rule = s.rule(id);
             if !s.reads(id).iter().any(|m| relations.contains(&m.rel)) {
                 continue;
@@ -254,7 +258,7 @@ fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<Rul
             }
             relations.extend(walk::changes(s.p, rule));
         }
-        for (rel, _) in s.relations.iter().filter(|(_, side)| **side == crossing.to) {
+        for (rel, _) in s.relations.iter().filter(|(_, side)| **side == there) {
             if s.timer_reads(*rel).iter().any(|m| relations.contains(&m.rel)) {
                 relations.insert(*rel);
             }
@@ -265,21 +269,30 @@ fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<Rul
     }
 }
 
-/// A rule that a fact sets off in a later tick, and one by which its sender writes something durable in a later tick. A crash between
-/// two ticks of the sender prevents only the second.
-fn runs_ahead(s: &Sides<'_>, crossing: &Crossing) -> Option<(RuleId, RuleId)> {
-    let later = |all: &[RuleId], first: Vec<RuleId>| {
-        let deferred = first.into_iter().filter_map(|id| match s.rule(id).head {
+/// A rule that a fact sets off in a later tick, and a place where its sender makes something last in a later tick: by a durable head, or
+/// by a crossing that is `logged`. A crash between two ticks of the sender prevents only the second.
+fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> Option<(RuleId, Place)> {
+    let deferred = |rules: &mut dyn Iterator<Item = &RuleId>| -> BTreeSet<RelId> {
+        let written = rules.filter_map(|id| match s.rule(*id).head {
             Head::Next { rel, .. } | Head::Delete { rel, forget: false, .. } => Some(rel),
             _ => None,
         });
-        walk::set_off(s.p, all, deferred.collect())
+        written.collect()
     };
     let [there, here] = [crossing.to, crossing.to.other()].map(|side| s.rules_on(side).collect::<Vec<_>>());
     let taken = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
-    let ahead = later(&there, taken.into_iter().collect()).into_iter().next()?;
-    let lasts = |id: &RuleId| super::units::durable_head(s, *id).is_some();
-    Some((ahead, later(&here, here.clone()).into_iter().find(lasts)?))
+    let ahead = walk::set_off(s.p, &there, deferred(&mut taken.iter())).into_iter().next()?;
+    let mut changed = deferred(&mut here.iter());
+    let later = walk::set_off(s.p, &here, changed.clone());
+    changed.extend(later.iter().flat_map(|id| walk::changes(s.p, s.rule(*id))));
+    let writes = later.iter().find(|id| super::units::durable_head(s, **id).is_some());
+    let is_late = |other: &&Crossing| {
+        let mut joined =
+            other.rules.iter().flat_map(|id| s.reads(*id)).filter(|_| matches!(other.way, Way::Join(_)));
+        other.to == crossing.to && (changed.contains(&other.rel) || joined.any(|m| changed.contains(&m.rel)))
+    };
+    let sends = logged.iter().map(|n| &s.crossings[*n]).find(is_late);
+    Some((ahead, writes.map(|id| s.rule(*id).place).or(sends.map(|other| other.place))?))
 }
 
 /// A logged fact is not sent again once the tick that took it is durable: so what it leads to must be durable with that tick.
@@ -319,7 +332,16 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             }
     };
     let name = s.name(crossing.rel);
-    for id in &durable {
+    // What leads to a durable head counts like its rule.
+    let leads = |id: &RuleId| {
+        let changed = walk::changes(s.p, s.rule(*id))
+            .into_iter()
+            .filter(|rel| s.relation(*rel).kind != RelationKind::View);
+        s.reads(*id).iter().any(|m| relations.contains(&m.rel))
+            && (durable.contains(id)
+                || changed.into_iter().any(|rel| !reached_from(s, crossing.to, rel).1.is_empty()))
+    };
+    for id in &s.rules_on(crossing.to).filter(leads).collect::<Vec<_>>() {
         if let Some(m) = s.reads(*id).into_iter().find(|m| lost(m.rel) && m.rel != crossing.rel) {
             return Err(Against::new(
                 "durable",
@@ -327,7 +349,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
                 format!("`{name}` is sent again after a crash, and `{}` is then empty", s.name(m.rel)),
             )
             .here("lost in a crash")
-            .label(s.rule(*id).place, "this rule writes a durable table")
+            .label(s.rule(*id).place, "this rule leads to a durable table")
             .help(format!("make `{}` durable", s.name(m.rel))));
         }
     }

@@ -3,15 +3,15 @@
 use super::uses::{Scope, Uses};
 use crate::analysis::Against;
 use crate::dependencies::Dependencies;
-use crate::keys::{Closure, Mode, Read, Term};
+use crate::keys::{Closure, Mode, Read, Term, aggregates_of};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input, plain, routable};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::check::walk::{is_fresh, vars};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{
-    Call, Expr, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId,
-    Version,
+    AggregateFn, Call, Expr, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing,
+    Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +70,23 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     let run = Run { node: Node::Partition, ticks: Ticks::Own };
     let cutting = Cutting::running(uses.p, uses.role, |_| run);
     whole(uses)?;
+    // What all partitions do together needs the steps that `partial` makes.
+    for scope in &uses.scopes {
+        let sent = scope
+            .rule
+            .and_then(|(_, rule)| rule.head.relation())
+            .filter(|rel| uses.p.relation(*rel).delivery.sealed);
+        let edges =
+            scope.closure.reads.iter().filter(|read| read.version == Version::New).map(|read| read.rel);
+        if let Some(rel) =
+            edges.chain(sent).find(|rel| sent == Some(*rel) || uses.p.relation(*rel).replicated)
+        {
+            let message = format!("`{}` is shared among partitions already", uses.p.relation(rel).name);
+            return Err(refuse("divided", scope.place, message).help(
+                "write the role without `replicated` and `sealed`, and partition it with a sequencer",
+            ));
+        }
+    }
     obligations::check(&cutting).map_err(|why: Against| why.refuse(super::NAME))?;
     Ok(cutting)
 }
@@ -109,6 +126,14 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     let mut grounds = Grounds { everywhere: uses.everywhere(), ..Grounds::default() };
     for i in 0..uses.scopes.len() {
         scope(uses, i, routings, &mut grounds)?;
+    }
+    for i in 0..uses.guards.len() {
+        let reads: Vec<Read> = uses.meeting(&uses.guards[i]).into_iter().cloned().collect();
+        agree(uses.p, &mut uses.guards[i], &reads, routings, &mut Grounds::default()).map_err(|mut refusal| {
+            let help = "this is evaluated, and may panic, before the rule compares the keys: write that comparison first";
+            refusal.diagnostic.help = Some(help.into());
+            refusal
+        })?;
     }
     Ok(grounds)
 }
@@ -372,6 +397,30 @@ fn scope(
     let needs: BTreeSet<RelId> = uses.needs.keys().copied().collect();
     let placed = uses.placed(&uses.scopes[i], &grounds.everywhere);
     let scope = &mut uses.scopes[i];
+    let meeting = agree(p, scope, &reads, routings, grounds)?;
+    group(scope, &meeting, grounds)?;
+    let aggregates = scope.rule.iter().flat_map(|(_, rule)| aggregates_of(&rule.head));
+    let mut numbers = aggregates.filter(|a| matches!(a.function, AggregateFn::Index | AggregateFn::IndexBy));
+    if let Some(numbers) = numbers.next().filter(|_| !placed) {
+        return Err(refuse("same", numbers.place, "this would number rows of other partitions, too".into())
+            .here("it rests on what is absent, and a row of one partition is absent in all others")
+            .help("let the rule read a row with the key"));
+    }
+    // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
+    let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
+    // What holds in too many partitions deletes in too many, unless that is by its own key.
+    let deletes = scope.deletes() && !reads.is_empty();
+    head(p, scope, &needs, meeting, placed || derived || deletes, routings, grounds)
+}
+
+/// Item 1: where these readings meet.
+fn agree(
+    p: &Protocol,
+    scope: &mut Scope<'_>,
+    reads: &[Read],
+    routings: &Routings,
+    grounds: &mut Grounds,
+) -> Result<Option<Meeting>, Box<Refusal>> {
     let id = scope.rule.map(|(id, _)| id);
     let mut meeting: Option<Meeting> = None;
     // The event that drives comes first: reports then say what does not meet *it*.
@@ -409,12 +458,7 @@ fn scope(
             grounds.rules.entry("agree").or_default().insert(id);
         }
     }
-    group(scope, &meeting, grounds)?;
-    // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
-    let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
-    // What holds in too many partitions deletes in too many, unless that is by its own key.
-    let deletes = scope.deletes() && !reads.is_empty();
-    head(p, scope, &needs, meeting, placed || derived || deletes, routings, grounds)
+    Ok(meeting)
 }
 
 /// The term of a relation's routing over given columns.

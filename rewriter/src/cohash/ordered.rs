@@ -191,10 +191,30 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
 fn agrees(p: &Protocol, rule: &Rule, routing: Option<&Routing>) -> bool {
     let (Some(routing), true) = (routing, p.role(rule.role).partitioned) else { return false };
     let Some(mut all) = keeps_apart(p, rule.role, Routings::written(p, rule.role)) else { return false };
+    if Deeds::of(p).iter().any(|deeds| deeds.rule.role == rule.role && ties_keys(p, deeds, &all)) {
+        return false;
+    }
     if let Some(rel) = rule.head.relation() {
         all.0.insert(rel, routing.clone());
     }
     alike(p, rule.role, rule, &all)
+}
+
+/// Whether a rule may show that two keys were in one tick: it numbers them, or does once for both what it would do for each.
+fn ties_keys(p: &Protocol, deeds: &Deeds<'_>, routings: &Routings) -> bool {
+    let Some(rel) = deeds.rule.head.relation().filter(|_| deeds.is_of_tick(p)) else { return false };
+    let relation = p.relation(rel);
+    let carries = |i: usize| {
+        let mut all = routings.clone();
+        all.0.extend(over_columns(relation, &relation.columns[i].name).map(|by| (rel, Routing::By(by))));
+        alike(p, deeds.rule.role, deeds.rule, &all)
+    };
+    let keyed = || {
+        deeds.answers.is_some()
+            || routings.0.contains_key(&rel)
+            || routable(relation).into_iter().any(carries)
+    };
+    deeds.numbers.is_some() || !keyed()
 }
 
 /// Whether what a rule derives or sends is routed like what the rule reads.

@@ -1,9 +1,13 @@
 //! What a role's relations are used for: which are the same in every partition, and which must know their place.
 
+use crate::analysis::walk::{Form, Mention, body_mentions};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
 use crate::routing::is_input;
-use anabranch_dsl::ir::{Call, Head, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version};
+use anabranch_dsl::ir::{
+    Call, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
+};
+use anabranch_dsl::resolve::vars::calculates;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
@@ -46,6 +50,8 @@ pub struct Uses<'p> {
     pub role: RoleId,
     /// Rules and timers of the role.
     pub scopes: Vec<Scope<'p>>,
+    /// Beginnings of rules in which all must meet by itself, since a call at their end may panic.
+    pub guards: Vec<Scope<'p>>,
     /// Relations that are the same in every partition: instances, replicated tables, what is derived from such
     /// alone, and tables that nothing writes.
     pub same: BTreeSet<RelId>,
@@ -56,7 +62,12 @@ pub struct Uses<'p> {
 impl<'p> Uses<'p> {
     /// Looks at a role.
     pub fn of(p: &'p Protocol, role: RoleId) -> Uses<'p> {
-        let known = Dependencies::of(p);
+        Uses::of_part(p, role, p)
+    }
+
+    /// The same in a protocol that lacks some rules of the `whole` one. What holds of all rows depends on those, too.
+    pub fn of_part(p: &'p Protocol, role: RoleId, whole: &Protocol) -> Uses<'p> {
+        let known = Dependencies::of(whole);
         let mut scopes: Vec<Scope<'p>> = p
             .rules_of(role)
             .map(|(id, rule)| Scope {
@@ -73,7 +84,13 @@ impl<'p> Uses<'p> {
                 scopes.push(Scope { closure, rule: None, writes: Some(rel), place: relation.place });
             }
         }
-        let mut uses = Uses { p, role, scopes, same: BTreeSet::new(), needs: BTreeMap::new() };
+        let guards = p.rules_of(role).flat_map(|(id, rule)| {
+            let scope =
+                move |closure| Scope { closure, rule: Some((id, rule)), writes: None, place: rule.place };
+            guards(p, rule, &known).into_iter().map(scope)
+        });
+        let guards = guards.collect();
+        let mut uses = Uses { p, role, scopes, guards, same: BTreeSet::new(), needs: BTreeMap::new() };
         uses.find_same();
         uses.find_needs();
         uses
@@ -194,6 +211,15 @@ impl<'p> Uses<'p> {
                 need(rel, "is keyed", relation.place);
             }
         }
+        // Nothing else may ask where the rows of a table lie, if it is read for an alarm or a property alone.
+        for scope in self.scopes.iter().filter(|s| s.deletes() && !s.forgets()) {
+            let read = |rel: &RelId| {
+                self.scopes.iter().any(|s| !s.deletes() && s.closure.reads.iter().any(|r| r.rel == *rel))
+            };
+            if let Some(rel) = scope.writes.filter(|rel| read(rel) && !self.same.contains(rel)) {
+                need(rel, "is deleted from here", scope.place);
+            }
+        }
         // Invariants read the union of the partitions: what is taken away must be taken away where it lies.
         for invariant in &self.p.invariants {
             for (atom, _) in anabranch_dsl::check::walk::atoms(&invariant.body) {
@@ -207,6 +233,24 @@ impl<'p> Uses<'p> {
         }
         self.needs = needs;
     }
+}
+
+/// The beginnings of a body that end with a call, which may panic. It is evaluated for all that matches up to there, so what it
+/// looks up, and the absences that guard it, must be right without the equalities that follow.
+fn guards<'p>(p: &'p Protocol, rule: &Rule, known: &Dependencies) -> Vec<Closure<'p>> {
+    let beginning = |(i, literal): (usize, &Literal)| {
+        let (Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)) = literal else { return None };
+        if calculates(&e.tokens.0) {
+            return None;
+        }
+        let body = [&rule.body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat();
+        let asks = |m: &Mention<'_>| !matches!(m.form, Form::Atom { negated: false, .. });
+        body_mentions(&body).iter().any(asks).then(|| {
+            let rule = Rule { head: Head::Nothing, body: body.clone(), on: None, docs: Vec::new(), ..*rule };
+            Closure::of_rule(p, &rule, known)
+        })
+    };
+    rule.body.iter().enumerate().filter_map(beginning).collect()
 }
 
 /// The relation of the node itself that a rule writes.

@@ -26,7 +26,7 @@ fn plain_type(p: &Protocol, ty: &Tokens) -> String {
     expanded(p, ty.0.clone(), &[])
 }
 
-/// `within`: the aliases that are being expanded. One that names itself is left for rustc to refuse.
+/// `within`: the aliases that are being expanded. One may have the name of what it stands for: `type A = crate::A`.
 fn expanded(p: &Protocol, ty: TokenStream, within: &[&str]) -> String {
     let mut words: Vec<String> = Vec::new();
     for tree in ty {

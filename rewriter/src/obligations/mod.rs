@@ -43,6 +43,7 @@ pub(crate) use answers::commute;
 pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
+use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_dsl::ir::{
     Call, GroupId, Head, Pattern, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
@@ -576,10 +577,17 @@ pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
 
 fn pure(c: &Cutting<'_>) -> Result<(), Against> {
     for (id, deeds, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
+        // Groups of one tick choose alike. Inputs and timers may come apart in the original, too.
+        let derived = |m: &walk::Mention<'_>| {
+            let relation = c.p.relation(m.rel);
+            m.drives(c.p) && !is_input(relation) && !matches!(relation.kind, RelationKind::Timer(_))
+        };
+        let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
         let what = [
             ("draws a value", deeds.draws),
             ("reads the clock", deeds.clock),
             ("numbers the facts of one tick", deeds.numbers),
+            ("chooses by the seed of its tick", chooses),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
             return Err(Against::new(

@@ -254,12 +254,20 @@ impl<'d> Builder<'d> {
             .insert(0, format!("steps({sequencer}, {role}, {relations}, ({n}), ({i}), {counts}) as {steps}"));
     }
 
+    /// A relation with the columns that rules name: without the durations of a timer.
+    fn as_read(&self, rel: RelId) -> Relation {
+        let mut relation = self.p.relation(rel).clone();
+        relation.columns.truncate(relation.named());
+        relation
+    }
+
     /// What partitions see of the sequencer.
     fn copies(&mut self) {
         for rel in &self.d.copied {
             let original = self.p.relation(*rel).clone();
             let mut copy = original.clone();
             copy.durable = false;
+            copy.columns.iter_mut().for_each(|column| column.first = None);
             copy.declared_by = None;
             self.out.relations.push(copy);
             let copy = RelId(self.out.relations.len() as u32 - 1);
@@ -267,7 +275,7 @@ impl<'d> Builder<'d> {
             self.bring("copied", *rel, copy);
         }
         for rel in &self.d.seen {
-            let original = self.p.relation(*rel).clone();
+            let original = self.as_read(*rel);
             let name = self.free.declare(&format!("{}_seen", original.name));
             let event = self.relation(&original, name, self.role, RelationKind::Event);
             self.copy.insert(*rel, event);
@@ -304,7 +312,7 @@ impl<'d> Builder<'d> {
     /// Inputs that wait: those of the sequencer for a step, those of the partitions while they are frozen.
     fn inputs(&mut self) {
         for rel in self.d.stepped.clone() {
-            let original = self.p.relation(rel).clone();
+            let original = self.as_read(rel);
             let name = &original.name;
             let now = self.free.stem(&format!("{name}_now"));
             let event = self.relation(&original, now.clone(), self.new, RelationKind::Event);
@@ -315,7 +323,7 @@ impl<'d> Builder<'d> {
         }
         let own: Vec<RelId> = (0..self.p.relations.len() as u32).map(RelId).collect();
         for rel in own {
-            let original = self.p.relation(rel).clone();
+            let original = self.as_read(rel);
             let read =
                 self.p.rules.iter().any(|r| crate::analysis::walk::mentions(r).iter().any(|m| m.rel == rel));
             let timer = matches!(original.kind, RelationKind::Timer(_));
@@ -361,6 +369,11 @@ impl<'d> Builder<'d> {
                     *rel = *to;
                 }
             });
+            for literal in &mut rule.body {
+                if let Literal::Atom(atom) = literal {
+                    atom.args.truncate(self.out.relations[atom.rel.index()].columns.len());
+                }
+            }
             // An edge of a copy counts only if a step brought it.
             if let (Some(at), Kind::Applied | Kind::Part) = (edge, kind) {
                 match &mut rule.on {

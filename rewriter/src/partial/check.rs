@@ -49,7 +49,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;
     let masked = d.partitions(p, role);
-    let mut partitions = Uses::of(&masked, role);
+    let mut partitions = Uses::of_part(&masked, role, p);
     applied(p, &uses, d, &partitions.everywhere())?;
     durable(p, &led)?;
     sealed(p, role, &uses, d)?;
@@ -597,6 +597,20 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
         };
         let message = "this cannot be kept until the parts are together";
         return Err(refuse("sealing", "lookup", place, message, here, &[], help));
+    }
+    let head = anabranch_dsl::strata::head_exprs(&rule.head);
+    if let Some(e) = head.into_iter().find(|e| walk::holes(e).contains(&&Hole::Unique)) {
+        let (message, here) =
+            ("this cannot be kept until the parts are together", "the id would be routed by another value");
+        return Err(refuse(
+            "sealing",
+            "lookup",
+            e.place,
+            message,
+            here,
+            &[],
+            "draw it in an event, and read that here",
+        ));
     }
     if let Head::Send { rel, .. } = &rule.head
         && p.relation(*rel).delivery.logged

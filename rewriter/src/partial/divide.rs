@@ -59,7 +59,7 @@ impl Division {
         parts.retain(|r| !routings.0.contains_key(r));
         let routings = loop {
             let masked = mask(p, role, &shared, &parts, &BTreeMap::new());
-            let mut uses = Uses::of(&masked, role);
+            let mut uses = Uses::of_part(&masked, role, p);
             let Some(start) = Start::of(&masked, &uses, key) else { break Routings::default() };
             let (routings, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
             let before = shared.len();

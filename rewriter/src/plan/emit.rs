@@ -2,6 +2,7 @@
 //!
 //! Both depend on the base protocol and the plan alone, so that what is checked in can be compared with what comes out.
 
+use super::auto::PARTITIONS;
 use super::{Derivation, Plan};
 use crate::Assumption;
 use anabranch_dsl::print::print_macro;
@@ -80,7 +81,8 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         "# Written by `anabranch rewrite` from the plan of `{}`.\nprotocol = \"{0}\"\n",
         protocol.name
     );
-    let durable = protocol.relations.iter().any(|r| r.durable) || protocol.machines.iter().any(|m| m.durable);
+    let durable = protocol.relations.iter().any(|r| r.durable || r.delivery.logged)
+        || protocol.machines.iter().any(|m| m.durable);
     out.push_str(&match durable {
         // Nodes refuse the folders of the base.
         true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
@@ -97,7 +99,7 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
             Some(_) => continue,
         };
         if role.partitioned {
-            let _ = writeln!(out, "partitions = {}", size.partitions.unwrap_or(1));
+            let _ = writeln!(out, "partitions = {}", size.partitions.unwrap_or(PARTITIONS));
         }
     }
     let open: Vec<_> = protocol.params.iter().filter(|param| param.default.is_none()).collect();

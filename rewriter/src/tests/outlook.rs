@@ -143,9 +143,9 @@ fn only_what_stands_against_the_key_is_named() {
 }
 
 #[test]
-fn aliases_that_name_each_other_have_an_end() {
+fn an_alias_may_have_the_name_of_its_type() {
     let s = first(
-        "protocol p; role s; type A = B; type B = A; request put(k: A) -> () at s;
+        "protocol p; role s; type A = crate::A; request put(k: A) -> () at s;
         at s { table t(k: A); t(k) <= put(_, k); reply put(r) <~ put(r, k), t(k); }",
     );
     assert!(s.ways.iter().any(|way| way.verdict.is_ok()));
