@@ -12,6 +12,8 @@ use crate::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, MachineId, Pattern, Place, Protocol, RelId,
     RelationKind, RoleId, Rule, RuleId, Version,
 };
+use crate::resolve::vars::{calculates, may_fail};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Why a read needs the final contents of a relation.
@@ -111,7 +113,7 @@ pub struct Strata {
 pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
     let aggregated = head_exprs(&rule.head).iter().any(|e| has_aggregate(e));
     let mut out = Vec::new();
-    body_reads(p, &rule.body, &rule.head, &rule.body, &mut out);
+    body_reads(p, &rule.body, &rule.head, &with_block(p, rule), &mut out);
     for expr in head_exprs(&rule.head) {
         lookups(expr, &mut out);
     }
@@ -121,6 +123,20 @@ pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
         }
     }
     out
+}
+
+/// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
+fn with_block<'r>(p: &Protocol, rule: &'r Rule) -> Cow<'r, [Literal]> {
+    let mut body = Cow::Borrowed(&rule.body[..]);
+    let Some((block, n)) = rule.on else { return body };
+    for other in p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block) && !std::ptr::eq(*r, rule)) {
+        for e in crate::check::walk::body_exprs(&other.body[n..]).into_iter().chain(head_exprs(&other.head)) {
+            if e.holes.is_empty() && may_fail(&e.tokens.0) && calculates(&e.tokens.0) {
+                body.to_mut().push(Literal::If(e.clone()));
+            }
+        }
+    }
+    body
 }
 
 /// All expressions of a head.

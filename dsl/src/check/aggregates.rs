@@ -1,8 +1,8 @@
 //! Aggregates and look-ups: where they stand and what they may read.
 
-use super::walk::{aggregates, exprs, lookups, other_exprs};
+use super::walk::{aggregates, body_exprs, exprs, lookups};
 use crate::diag::Diagnostic;
-use crate::ir::{Expr, Head, Hole, Protocol, RelId, RelationKind, Rule};
+use crate::ir::{Expr, Head, Hole, Protocol, RelId, RelationKind, RoleId, Rule};
 use crate::resolve::describe;
 use crate::strata::has_aggregate;
 
@@ -44,12 +44,20 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             ));
         }
         for expr in exprs(rule) {
-            check_lookups(p, expr, errors);
+            check_lookups(p, expr, Some(rule.role), errors);
         }
     }
-    for expr in other_exprs(p) {
-        check_lookups(p, expr, errors);
+    for relation in &p.relations {
+        match &relation.kind {
+            RelationKind::Timer(timer) => {
+                body_exprs(&timer.rows).into_iter().for_each(|e| check_lookups(p, e, relation.role, errors));
+            }
+            RelationKind::Var(Some(first)) => check_lookups(p, first, None, errors),
+            _ => {}
+        }
     }
+    let properties = p.invariants.iter().flat_map(|i| body_exprs(&i.body).into_iter().chain(&i.args));
+    properties.chain(&p.requires).for_each(|e| check_lookups(p, e, None, errors));
     one_rule(p, errors);
 }
 
@@ -93,10 +101,20 @@ fn one_rule(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-fn check_lookups(p: &Protocol, expr: &Expr, errors: &mut Vec<Diagnostic>) {
+/// `role`: whose relations can be read there, if anybody's.
+fn check_lookups(p: &Protocol, expr: &Expr, role: Option<RoleId>, errors: &mut Vec<Diagnostic>) {
     for (rel, args, place) in lookups(expr) {
         let relation = p.relation(rel);
         let name = &relation.name;
+        if role.is_none() || relation.role.is_some_and(|owner| Some(owner) != role && !relation.replicated) {
+            let says = format!(
+                "`{name}` cannot be looked up here: only rules and timers of its own role read it so"
+            );
+            errors.push(
+                Diagnostic::error("spans-roles", place.0, says).label(relation.place.0, "declared here"),
+            );
+            continue;
+        }
         match relation.key {
             None => errors.push(
                 Diagnostic::error(

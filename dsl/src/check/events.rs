@@ -12,6 +12,7 @@ use crate::resolve::describe;
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for rule in &p.rules {
         versions(p, &rule.body, errors);
+        joins(p, &rule.body, errors);
         if !has_event(p, &rule.body) {
             few_lookups(exprs(rule), rule.place, errors);
         }
@@ -32,6 +33,11 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for relation in &p.relations {
         if let RelationKind::Timer(timer) = &relation.kind {
             versions(p, &timer.rows, errors);
+            if relation.key.is_some() {
+                let says = format!("timer `{}` cannot have a key", relation.name);
+                errors
+                    .push(Diagnostic::error("misplaced", relation.place.0, says).help("write `,` for `=>`"));
+            }
             if !timer.parts().0.is_empty() && atoms(&timer.rows).is_empty() {
                 errors.push(
                     Diagnostic::error(
@@ -92,6 +98,26 @@ fn few_lookups(exprs: Vec<&Expr>, place: Place, errors: &mut Vec<Diagnostic>) {
                 .label(place.0, "in this rule")
                 .help("make a view of some of them, `view part(key => value) <= ..`, and read that"),
         );
+    }
+}
+
+/// What stands in `new (..)` is kept up to date as a view is.
+fn joins(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
+    for literal in body {
+        let Literal::NewJoin(inner, place) = literal else { continue };
+        few_lookups(body_exprs(inner), *place, errors);
+        for expr in body_exprs(inner) {
+            let events = lookups(expr).into_iter().filter(|(rel, ..)| p.relation(*rel).is_event());
+            let events = events.map(|(rel, _, place)| (p.relation(rel).name.as_str(), place.0));
+            for (word, place) in
+                holes(expr).into_iter().filter_map(|hole| tick_bound(hole, expr)).chain(events)
+            {
+                let says = format!("`{word}` depends on the tick, and `new (..)` joins state");
+                errors.push(
+                    Diagnostic::error("misplaced", place, says).help("write it behind the parenthesis"),
+                );
+            }
+        }
     }
 }
 

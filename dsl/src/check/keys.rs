@@ -18,7 +18,8 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             if other != rel || other_op != op || !same_body(a, b) {
                 continue;
             }
-            let same_key = left.iter().zip(right).take(key).all(|(x, y)| text(x) == text(y));
+            let same_key =
+                left.iter().zip(right).take(key).all(|(x, y)| text(x) == text(y) && x.holes.is_empty());
             let conflict = left
                 .iter()
                 .zip(right)

@@ -17,6 +17,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reports answers to the wrong request.
 pub fn wrong(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     p.rules.iter().for_each(|rule| wrong_request(p, rule, errors));
+    let connects =
+        p.relations.iter().filter(|r| r.name == "connect" && matches!(r.kind, RelationKind::Request(_)));
+    let types =
+        p.roles.iter().map(|r| (&r.name, r.place)).chain(p.aliases.iter().map(|a| (&a.name, a.place)));
+    for (name, place) in
+        connects.map(|r| (&r.name, r.place)).chain(types.filter(|(name, _)| *name == "Client"))
+    {
+        errors.push(Diagnostic::error(
+            "reserved",
+            place.0,
+            format!("`{name}` is a name of the protocol's typed client"),
+        ));
+    }
 }
 
 /// Warns of requests that may get lost.

@@ -63,6 +63,7 @@ fn is_place(expr: &Expr) -> bool {
         Expr::Path(_) => true,
         Expr::Field(e) => is_place(&e.base),
         Expr::Paren(e) => is_place(&e.expr),
+        Expr::Unary(e) => matches!(e.op, syn::UnOp::Deref(_)) && is_place(&e.expr),
         Expr::Index(e) => is_place(&e.expr) && calculates(&e.index.to_token_stream()),
         _ => false,
     }
@@ -103,11 +104,12 @@ impl Guards<'_> {
         let (left, op, right) = (&e.left, &e.op, &e.right);
         let (l, r) = (local("__l", left), local("__r", right));
         if assigns {
-            return Some(quote!({
-                let mut #r = #right;
-                __core::arith::Two(&mut #left, &mut #r).#look
-                #left #op #r;
-            }));
+            return Some(quote!((match (#right, &mut #left) {
+                (mut #r, #l) => {
+                    __core::arith::Two(&mut *#l, &mut #r).#look
+                    *#l #op #r;
+                }
+            })));
         }
         Some(quote!((match (#left, #right) {
             (mut #l, mut #r) => {
@@ -158,19 +160,49 @@ impl Guards<'_> {
     }
 }
 
+/// The place that an expression may write.
+fn writes(expr: &mut Expr) -> Option<&mut Expr> {
+    match expr {
+        Expr::Assign(e) => Some(&mut e.left),
+        Expr::Binary(e) => {
+            let op = e.op.to_token_stream().to_string();
+            let assigns = op.ends_with('=') && !matches!(op.as_str(), "==" | "!=" | "<=" | ">=");
+            assigns.then_some(&mut e.left)
+        }
+        Expr::Reference(e) if e.mutability.is_some() => Some(&mut e.expr),
+        Expr::MethodCall(e) => Some(&mut e.receiver),
+        _ => None,
+    }
+}
+
 impl VisitMut for Guards<'_> {
     fn visit_expr_mut(&mut self, expr: &mut Expr) {
         if constant(expr) {
             return;
         }
         let named = matches!(expr, Expr::Index(e) if is_place(&e.expr));
+        // The indexes of a place are looked at before it is borrowed to be written.
+        let place =
+            writes(expr).filter(|place| self.keeps && is_place(place) && may_fail(&place.to_token_stream()));
+        let before = place.filter(|_| self.closures == 0).map(|place| {
+            let mut read = std::mem::replace(place, Expr::Verbatim(place.to_token_stream()));
+            self.visit_expr_mut(&mut read);
+            read
+        });
         visit_mut::visit_expr_mut(self, expr);
         // Nothing leaves a closure, and with the operand that stands in for a missing value a loop might never end.
-        if let Expr::While(e) = expr {
-            let leave = syn::parse2(quote!(if __fault.is_noted() {
-                break;
-            }));
-            e.body.stmts.insert(0, leave.expect("a statement"));
+        let head = match expr {
+            Expr::While(e) => Some((
+                &mut e.body,
+                quote!(if __fault.is_noted() {
+                    break;
+                }),
+            )),
+            Expr::Loop(e) => Some((&mut e.body, quote!(__fault.go_on();))),
+            _ => None,
+        };
+        if let Some((body, first)) = head {
+            body.stmts.insert(0, syn::parse2(first).expect("a statement"));
         }
         let guarded = match expr {
             Expr::Binary(e) => self.binary(e),
@@ -188,10 +220,19 @@ impl VisitMut for Guards<'_> {
         if let Some(tokens) = guarded {
             *expr = Expr::Verbatim(tokens);
         }
+        if let Some(read) = before {
+            *expr = Expr::Verbatim(quote!((match { let _ = &#read; } { () => #expr })));
+        }
     }
     fn visit_expr_closure_mut(&mut self, closure: &mut syn::ExprClosure) {
         self.closures += 1;
+        let found = std::mem::take(&mut self.found);
         self.visit_expr_mut(&mut closure.body);
+        if self.found {
+            let body = &closure.body;
+            *closure.body = Expr::Verbatim(quote!({ __fault.go_on(); #body }));
+        }
+        self.found |= found;
         self.closures -= 1;
     }
     fn visit_expr_async_mut(&mut self, _: &mut syn::ExprAsync) {}
@@ -210,7 +251,7 @@ impl VisitMut for Guards<'_> {
     fn visit_item_mut(&mut self, _: &mut syn::Item) {}
     /// Macros whose arguments are expressions, or begin with one.
     fn visit_macro_mut(&mut self, m: &mut syn::Macro) {
-        let Some(name) = m.path.get_ident() else { return };
+        let Some(name) = m.path.segments.last().map(|last| last.ident.clone()) else { return };
         if name == "matches" {
             let first = |input: ParseStream<'_>| -> syn::Result<(Expr, TokenStream)> {
                 Ok((input.parse()?, input.parse()?))
@@ -231,6 +272,25 @@ impl VisitMut for Guards<'_> {
             m.tokens = list.unwrap_or_else(|| m.tokens.clone());
         }
     }
+}
+
+/// Whether an expression may be an iterator that borrows, or that calculates as it goes.
+pub fn is_lazy(tokens: &TokenStream) -> bool {
+    fn lazy(expr: &Expr) -> bool {
+        match expr {
+            Expr::Paren(e) => lazy(&e.expr),
+            Expr::Group(e) => lazy(&e.expr),
+            Expr::Call(e) => e.args.iter().any(|arg| lazy(arg) || matches!(arg, Expr::Closure(_))),
+            Expr::MethodCall(_) | Expr::Block(_) | Expr::If(_) | Expr::Match(_) => true,
+            _ => false,
+        }
+    }
+    syn::parse2(tokens.clone()).is_ok_and(|expr| lazy(&expr))
+}
+
+/// The items of such an expression.
+pub fn collected(tokens: TokenStream) -> TokenStream {
+    quote_spanned!(begin(&tokens)=> <::std::vec::Vec<_> as ::core::iter::FromIterator<_>>::from_iter(#tokens))
 }
 
 /// A block in which an expression may note a fault: `value` is there if there was none, otherwise `lost` leaves it.
@@ -266,6 +326,8 @@ mod tests {
         assert_eq!(count("matches!(x + 1, 3 | 4) && vec![a / b, c].len() as u64 > 1 << n"), (3, 0));
         assert_eq!(count("xs[i + 1]"), (1, 1));
         assert_eq!(count("s.as_bytes()[i]"), (0, 1));
+        assert_eq!(count("{ let mut ys = xs; ys[0][i] += 7; ys }"), (1, 2));
+        assert_eq!(count("std::vec![m - 1]"), (1, 0));
         assert_eq!(count("vec![a - 1; 2]"), (1, 0));
         assert_eq!(count("match z { v if 9 / v > 1 => matches!(v, w if w - 1 > 0), _ => false }"), (2, 0));
         // Nothing leaves a closure.

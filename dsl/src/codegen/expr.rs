@@ -19,7 +19,7 @@ impl Cx<'_> {
                 let (name, span) = (slot(*s), slot_span(vars, *s));
                 quote_spanned!(span=> ::core::clone::Clone::clone(#name))
             }
-            PExpr::Rust(rust) => self.rust(vars, rust),
+            PExpr::Rust(rust) => self.rust(vars, rust, false),
             PExpr::Found(_, slots) => {
                 let value = self.found(slots);
                 quote!(::core::option::Option::Some(#value))
@@ -76,7 +76,15 @@ impl Cx<'_> {
         }
     }
 
-    fn rust(&self, vars: &[Variable], rust: &RustExpr) -> TokenStream {
+    /// What a `for` goes through. An iterator may borrow what ends with its expression, so it is gone through there.
+    pub fn items(&self, vars: &[Variable], expr: &PExpr) -> TokenStream {
+        match expr {
+            PExpr::Rust(rust) => self.rust(vars, rust, arith::is_lazy(&rust.expr.tokens.0)),
+            _ => self.value(vars, expr),
+        }
+    }
+
+    fn rust(&self, vars: &[Variable], rust: &RustExpr, collect: bool) -> TokenStream {
         let RustExpr { expr, vars: slots, holes, early } = rust;
         let mut tokens = expr.tokens.0.clone();
         if slots.is_empty() && holes.is_empty() && !may_fail(&tokens) {
@@ -104,7 +112,10 @@ impl Cx<'_> {
         let lost = if may_fail(&tokens) { self.give_up(!early) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
         // The holes first: their own look-ups may use names which the tokens shadow.
-        let value = |tokens: TokenStream| block(quote!(#(#holes)* #(#binds)* #tokens), place);
+        let value = |tokens: TokenStream| {
+            let tokens = if collect { arith::collected(tokens) } else { tokens };
+            block(quote!(#(#holes)* #(#binds)* #tokens), place)
+        };
         match guarded {
             None => value(tokens),
             Some(tokens) => arith::watched(value(tokens), place, &lost),

@@ -7,11 +7,12 @@ use super::arith;
 use super::context::{begin, blamed, block, ident, name_of};
 use crate::check::walk::idents;
 use crate::ir::{
-    AggregateFn as F, Atom, Expr, Head, Hole, Literal, NestedPattern, Pattern, Protocol, RelId, RelationKind,
-    RoleId, Routing,
+    AggregateFn as F, Atom, Expr, Head, Hole, LeafId, Literal, NestedPattern, Pattern, Protocol, RelId,
+    RelationKind, RoleId, Routing, Tokens,
 };
 use crate::plan::lower::translate::owned_text;
-use crate::resolve::typed::{Known, Vars, typed};
+use crate::resolve::typed::{Known, Vars, arguments, typed};
+use crate::resolve::types::INTEGERS;
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,8 @@ struct Walk<'a> {
     scope: BTreeMap<String, TokenStream>,
     /// Types of its variables.
     types: Vars,
+    /// Types of the arguments of aggregates, as the plan has them.
+    args: BTreeMap<LeafId, Tokens>,
     evals: Vec<TokenStream>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
@@ -30,16 +33,17 @@ struct Walk<'a> {
 
 /// The module `__leaves`.
 pub fn leaves(protocol: &Protocol) -> TokenStream {
+    let typed = typed(protocol);
     let mut walk = Walk {
         protocol,
         role: None,
         scope: BTreeMap::new(),
         types: Vars::new(),
+        args: typed.args,
         evals: Vec::new(),
         matches: Vec::new(),
         done: BTreeSet::new(),
     };
-    let typed = typed(protocol);
     for (relation, types) in protocol.relations.iter().zip(typed.relations) {
         (walk.role, walk.types) = (relation.role, types);
         walk.scope.clear();
@@ -64,6 +68,14 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
     }
     for (rule, types) in protocol.rules.iter().zip(typed.rules) {
         (walk.role, walk.types) = (Some(rule.role), types);
+        // The plan writes down the type of what it aggregates.
+        for name in arguments(&rule.head).into_iter().filter_map(|arg| arg.var.as_ref()) {
+            walk.types
+                .get_mut(name)
+                .into_iter()
+                .filter(|t| t.known == Known::Guessed)
+                .for_each(|t| t.known = Known::Sure);
+        }
         walk.scope.clear();
         walk.body(&rule.body);
         walk.head(&rule.head);
@@ -160,6 +172,16 @@ impl Walk<'_> {
         });
         quote!({ #environment #(#holes)* #(#vars)* Some({ #tokens }) })
     }
+    /// The type of an aggregate's argument, if it is an integer: by itself, rustc might make an `i32` of it.
+    fn integer(&self, arg: &Expr) -> Option<TokenStream> {
+        self.args
+            .get(&arg.leaf)
+            .map(|ty| ty.0.clone())
+            .filter(|ty| INTEGERS.contains(&ty.to_string().as_str()))
+    }
+    fn argument(&self, arg: &Expr) -> TokenStream {
+        self.integer(arg).map_or_else(|| self.witness(arg), |ty| quote!(None::<#ty>))
+    }
     fn hole(&self, hole: &Hole) -> TokenStream {
         match hole {
             Hole::Lookup { rel, .. } => {
@@ -171,10 +193,10 @@ impl Walk<'_> {
             }
             Hole::Aggregate(a) => match a.function {
                 F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(None::<u64>),
-                F::Sum | F::Min | F::Max | F::Choose | F::FirstGap => self.witness(&a.args[0]),
-                F::MinBy | F::MaxBy => self.witness(&a.args[1]),
+                F::Sum | F::Min | F::Max | F::Choose | F::FirstGap => self.argument(&a.args[0]),
+                F::MinBy | F::MaxBy => self.argument(&a.args[1]),
                 F::Collect => {
-                    let item = self.witness(&a.args[0]);
+                    let item = self.argument(&a.args[0]);
                     quote!(Some(::std::vec![(|| #item)()?]))
                 }
             },
@@ -205,7 +227,8 @@ impl Walk<'_> {
                     let picks = matches!(a.function, F::Min | F::Max | F::Choose | F::MinBy | F::MaxBy);
                     witnessed = given.filter(|_| picks);
                     for (i, arg) in a.args.iter().enumerate() {
-                        self.expr(arg, witnessed.filter(|_| i + 1 == a.args.len()).cloned());
+                        let given = witnessed.filter(|_| i + 1 == a.args.len()).cloned();
+                        self.expr(arg, given.or_else(|| self.integer(arg)));
                     }
                 }
                 _ => {}
@@ -218,8 +241,10 @@ impl Walk<'_> {
         let owned = wanted.and_then(|ty| owned_text(self.protocol, e, &ty));
         let (leaf, tokens) = (e.leaf.0, &owned.as_ref().unwrap_or(e).tokens.0);
         let lost = quote!(return ::core::option::Option::None;);
+        let lazy = items && arith::is_lazy(tokens);
         let guarded = arith::guarded(tokens, &lost).map(|tokens| {
             let place = begin(&tokens);
+            let tokens = if lazy { arith::collected(tokens) } else { tokens };
             arith::watched(block(tokens, place), place, &lost)
         });
         let environment = self.environment(tokens);
@@ -291,7 +316,14 @@ impl Walk<'_> {
         match p {
             Pattern::Wild(_) => {}
             Pattern::Var(v) => self.name(&v.name, witness),
-            Pattern::Value(e) => self.expr(e, ty),
+            Pattern::Value(e) if ty.is_some() => self.expr(e, ty),
+            Pattern::Value(e) if syn::parse2::<syn::LitStr>(e.tokens.0.clone()).is_ok() => {
+                self.expr(e, Some(quote!(String)))
+            }
+            Pattern::Value(e) => {
+                let fits = quote!(let _ = || [(|| #witness)(), Some(::core::clone::Clone::clone(&__value))];);
+                self.expr_with(e, None, false, Some(fits));
+            }
             Pattern::Nested(nested) => {
                 let vars: BTreeSet<&str> = nested.vars.iter().map(|v| &*v.name).collect();
                 vars.iter().for_each(|v| self.bind(nested, &witness, v));
@@ -338,7 +370,11 @@ impl Walk<'_> {
                 }
                 Literal::For(p, e) => {
                     self.expr_with(e, None, true, self.fits(p));
-                    let items = self.witness(e);
+                    let mut collected = e.clone();
+                    if arith::is_lazy(&e.tokens.0) {
+                        collected.tokens.0 = arith::collected(collected.tokens.0);
+                    }
+                    let items = self.witness(&collected);
                     let item = quote_spanned!(begin(&e.tokens.0)=> __core::code::item((|| #items)()?));
                     self.pattern(p, item, None);
                 }

@@ -706,14 +706,7 @@ impl Cx<'_> {
                 } else {
                     quote!(self.#gone.push(#values);)
                 };
-                let again = if scheduled {
-                    quote! {
-                        let __again: __core::store::Table<#row_ty> =
-                            __core::code::table(self.#next.iter().map(|__x| ::core::clone::Clone::clone(&__x.0)));
-                    }
-                } else {
-                    quote!()
-                };
+                let again = if scheduled { self.scheduled_rows(rel) } else { quote!() };
                 let looped = rows.open(rows.filtered(&known, keep));
                 // Each row of a group may have asked for the group's deletion: it is gone through once.
                 let one_row = relation.key.is_some_and(|n| (0..n).all(|c| columns.contains(&c)));

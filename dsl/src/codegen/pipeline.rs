@@ -330,7 +330,7 @@ impl Cx<'_> {
                 quote!({ let #name #ty = #value; #bound })
             }
             Op::For(col, e) => {
-                let (mut name, value) = (self.fresh("x"), self.value(vars, e));
+                let (mut name, value) = (self.fresh("x"), self.items(vars, e));
                 // What cannot be iterated over is the user's.
                 let place = match e {
                     PExpr::Rust(e) => begin(&e.expr.tokens.0),
@@ -390,7 +390,7 @@ impl Cx<'_> {
 }
 
 /// Notes that a rule gives something, for traces: a store without a question costs next to nothing.
-fn fired(tail: &Tail) -> Option<TokenStream> {
+pub(super) fn fired(tail: &Tail) -> Option<TokenStream> {
     let rule = tail.rule?.index();
     Some(quote!(self.__fired[#rule] = true;))
 }

@@ -3,7 +3,8 @@
 
 use super::context::Cx;
 use super::heads::given;
-use super::storage::{Accumulator, Kind, Shape, event_field};
+use super::storage::{Accumulator, Kind, Shape, event_field, field};
+use crate::ir::Lattice;
 use crate::plan::{Class, Col, Emit, InputKind, Op, PExpr, Pipeline, RelIx, Source, Start, Step, Version};
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -61,6 +62,27 @@ impl Cx<'_> {
     pub fn whole_rows(&self, table: RelIx, columns: &[usize]) -> bool {
         let relation = self.rel(table);
         columns.len() == relation.columns.len() && relation.key.is_none()
+    }
+    /// `__again`: the rows that a table will have by `<+`, which a deletion therefore leaves where they are.
+    pub fn scheduled_rows(&self, table: RelIx) -> TokenStream {
+        let (relation, next, row_ty) = (self.rel(table), field("x", table), self.row_ty(table));
+        let mut rows = quote!(self.#next.iter().map(|__x| ::core::clone::Clone::clone(&__x.0)));
+        let columns = relation.columns.iter().enumerate().map(|(i, c)| (syn::Index::from(i), c.lattice));
+        let (merged, key): (Vec<_>, Vec<_>) = columns.partition(|(_, lattice)| lattice.is_some());
+        if !merged.is_empty() {
+            let key = key.iter().map(|(i, _)| i);
+            let merges = merged.iter().map(|(i, lattice)| {
+                let beats = if *lattice == Some(Lattice::Max) { quote!(>) } else { quote!(<) };
+                quote!(if __b.#i #beats __a.#i { ::core::mem::swap(&mut __a.#i, &mut __b.#i); })
+            });
+            rows = quote!({
+                let mut __all: ::std::vec::Vec<#row_ty> = #rows.collect();
+                __all.sort_unstable();
+                __all.dedup_by(|__b, __a| true #(&& __a.#key == __b.#key)* && { #(#merges)* true });
+                __all.into_iter()
+            });
+        }
+        quote!(let __again: __core::store::Table<#row_ty> = __core::code::table(#rows);)
     }
     /// All such pipelines.
     pub fn late_deletions(&self) -> Vec<Late> {

@@ -23,9 +23,15 @@ impl Cx<'_> {
         let body = match step {
             Step::Run(pipelines) => {
                 self.buffered.borrow_mut().clear();
-                // Deletions that wait in their events need no step.
-                let now = pipelines.iter().filter(|p| self.deletes_late(p).is_none());
-                let bodies: Vec<_> = now.map(|p| self.pipeline(p, Mode::Step)).collect();
+                let body = |p: &Pipeline| match self.deletes_late(p) {
+                    None => self.pipeline(p, Mode::Step),
+                    // Deletions that wait in their events need no step.
+                    Some(late) => {
+                        let (events, fired) = (event_field(late.event), super::pipeline::fired(&p.tails[0]));
+                        quote!(if !self.#events.is_empty() { #fired })
+                    }
+                };
+                let bodies: Vec<_> = pipelines.iter().map(body).collect();
                 let buffered = std::mem::take(&mut *self.buffered.borrow_mut());
                 let flush = self.flush(pipelines.iter(), |rel| buffered.contains(&rel));
                 let checks = self.keyed_events(pipelines.iter());
@@ -36,7 +42,7 @@ impl Cx<'_> {
                 let (spec, key) = (self.aggregate(*rel), self.rel(*rel).key.unwrap_or(0));
                 let shown =
                     |i: usize| spec.head[..key].iter().any(|e| matches!(e, PExpr::Var(s) if s.index() == i));
-                let holds = !spec.enumerates && (0..spec.group.len()).all(shown);
+                let holds = !spec.enumerates && !self.scheduled(*rel) && (0..spec.group.len()).all(shown);
                 let (finish, check) = (self.finish(*rel), (!holds).then(|| self.keyed_event(*rel)));
                 quote!(#finish #check)
             }

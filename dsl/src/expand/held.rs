@@ -5,13 +5,14 @@
 //! one is open; at once if none is. The receivers' answers close units ([`super::ordered`]).
 //!
 //! Equal facts of ticks that wait for the same unit leave as one, which a receiver may see without this too: they may
-//! arrive together. Messages to the node itself wait as well, though none would have to.
+//! arrive together. Messages to the node itself wait as well, though none would have to. Of two answers to a request the first counts, and
+//! what leaves together has no order: so while one waits, later ones are dropped.
 
-use super::{address, event};
+use super::{address, event, passes_on};
+use crate::check::walk::atoms;
 use crate::fresh::Names;
-use crate::ir::{
-    Atom, Expr, Head, Literal, Pattern, Protocol, RelationKind, RoleId, Rule, Tokens, Var, Version,
-};
+use crate::ir::{Expr, Head, Protocol, RelId, RelationKind, RoleId, Rule, Tokens};
+use std::collections::BTreeMap;
 
 /// The relations by which the streams of a part say what it waits for.
 pub(super) struct Held {
@@ -29,6 +30,10 @@ impl Held {
         let all = all.map(|name| names.fresh(&format!("{called}_{name}")));
         uses.push(format!("ticks({source}, {}) as {called}", all.join(", ")));
         let [streams, now, last, open, least, waits, free] = all;
+        let racing: BTreeMap<RelId, String> = racing(out, role)
+            .map(|rel| (rel, names.fresh(&format!("{}_told", out.relation(rel).name))))
+            .collect();
+        uses.extend(racing.values().map(|told| format!("answered({source}, {told}) as {told}")));
         for i in 0..out.rules.len() {
             let (mut head, place) = (out.rules[i].head.clone(), out.rules[i].place);
             let Some(rel) = head.relation().filter(|_| out.rules[i].role == role) else { continue };
@@ -44,26 +49,33 @@ impl Held {
                 |(value, var): (&mut Expr, &String)| std::mem::replace(value, Expr::variable(var, place));
             out.rules[i].head =
                 Head::Now { rel: before, args: values.into_iter().zip(&vars).map(swap).collect() };
-            let args = vars.iter().map(|name| Pattern::Var(Var { name: name.clone(), place })).collect();
-            let atom = Atom { rel: after, version: Version::Now, negated: false, args, at: None, place };
-            out.rules.push(Rule {
-                role,
-                head,
-                body: vec![Literal::Atom(atom)],
-                on: None,
-                docs: Vec::new(),
-                place,
-            });
+            out.rules.push(passes_on(role, head, after, &vars, place));
 
             let row: Vec<String> =
                 vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {}", ty.0)).collect();
             let row = row.join(", ");
-            uses.push(format!(
-                "hold({source}, {made}, ({row}), {leaves}, {now}, {last}, {least}, {waits}, {free}) as {made}"
-            ));
+            let ticks = format!("{leaves}, {now}, {last}, {least}, {waits}, {free}");
+            uses.push(match racing.get(&rel) {
+                None => format!("hold({source}, {made}, ({row}), {ticks}) as {made}"),
+                Some(told) => {
+                    format!("hold_first({source}, {made}, ({row}), {}, {told}, {ticks}) as {made}", vars[0])
+                }
+            });
         }
         Held { streams, now, open }
     }
+}
+
+/// The requests that two rules may answer in two ticks.
+fn racing(p: &Protocol, role: RoleId) -> impl Iterator<Item = RelId> {
+    (0..p.relations.len() as u32).map(RelId).filter(move |rel| {
+        let RelationKind::Request(request) = &p.relation(*rel).kind else { return false };
+        let rules: Vec<&Rule> =
+            p.rules_of(role).map(|(_, r)| r).filter(|r| r.head.relation() == Some(*rel)).collect();
+        let at_once =
+            |rule: &&Rule| atoms(&rule.body).iter().any(|(atom, _)| atom.rel == *rel && !atom.negated);
+        rules.len() > 1 && (request.resend || !rules.iter().all(at_once))
+    })
 }
 
 /// The types and values in a head that makes something leave.

@@ -20,10 +20,11 @@
 // A diagnostic is large and made once per mistake.
 #![allow(clippy::result_large_err)]
 
-use super::{Carried, divert};
+use super::{Carried, ROUTED, divert};
 use crate::diag::Diagnostic;
-use crate::fresh::Names;
+use crate::fresh::{Names, numbered};
 use crate::ir::Protocol;
+use std::collections::BTreeSet;
 
 /// Puts all logged messages into plain rules.
 ///
@@ -43,23 +44,25 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     }
     let mut out = p.clone();
     let mut names = Names::of(p);
-    let mut uses = Vec::new();
+    let (mut uses, mut taken) = (Vec::new(), BTreeSet::new());
     for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
         let m = p.relation(message);
         let receiver = m.role.expect("a message is sent to a role");
         let [source, target, from, to] =
             [sender, receiver, p.family(sender), p.family(receiver)].map(|role| &p.role(role).name);
-        let (sent, arrived, carried) =
-            (&out.relation(sent).name, &m.name, Carried::of(p, m, &names).arguments);
+        let (sent, arrived) = (&out.relation(sent).name, &m.name);
+        let carried = Carried::of(p, m, [source, sent], &mut names, &mut uses).arguments;
         let lane = names.clone().variable("p");
         let lane =
             if p.role(receiver).partitioned { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
-        let called = names.stem(&format!("{arrived}_log"));
+        // Folders know the tables by this name, so nothing else in the program has a part in it.
+        let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
+        taken.insert(called.clone());
         uses.push(format!(
             "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
         ));
     }
-    crate::with_modules(&out, include_str!("logged.anabranch"), &uses)
+    crate::with_modules(&out, &[include_str!("logged.anabranch"), ROUTED].concat(), &uses)
 }
 
 #[cfg(test)]
@@ -91,6 +94,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn durable_names_do_not_depend_on_others() {
+        let p = plain(
+            "protocol p; role a; role b; param unit: u64; message go(x: u64) to a; message tell(x: u64) to b logged; \
+             at a { tell(count(x)) @ o <~ go(x), b(o); tell(max(x)) @ o <~ go(x), b(o), if x < unit; } \
+             at b { durable table tell_logins(x: u64); tell_logins(x) <= tell(x); }",
+        );
+        let kept = "durable table tell_log_kept(to: b, era: u64, unit: u64 => facts: Vec<u64>);";
+        assert!(crate::print::print(&p).contains(kept), "{}", crate::print::print(&p));
+    }
+
     /// Routed by an expression, to a number and to all; without columns; names that variables might have had.
     #[test]
     fn partitions_on_both_sides() {
@@ -103,7 +117,7 @@ mod tests {
         );
         let text = crate::print::print(&p);
         for part in [
-            "for p in [unit.partition_of(c1 + 1)]",
+            "for p in [one_out_there[c0, c1].unwrap_or(unit.partition_of(0u64))]",
             "for p in [(c0) % unit.partitions()]",
             "for p in 0..unit.partitions()",
             "collect(true)",

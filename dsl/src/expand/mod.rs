@@ -14,10 +14,10 @@ pub mod ordered;
 use crate::diag::Diagnostic;
 use crate::fresh::Names;
 use crate::ir::{
-    Column, Delivery, Expr, Head, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Tokens,
+    Atom, Column, Delivery, Expr, Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind,
+    RoleId, Routing, Rule, Tokens, Var, Version,
 };
-use crate::syntax::cursor::is_member;
-use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
+use crate::resolve::vars::may_fail;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The same protocol in plain rules. Places are those of the generated text.
@@ -35,6 +35,15 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     if streams { ordered::expand(p) } else { Ok(p.clone()) }
 }
 
+/// What both kinds of messages need beside their own modules.
+const ROUTED: &str = "
+    module routed(source: role, sent: relation, row: columns, there: value, known: relation) {
+        at source {
+            event known(row => to: u64);
+            known(row, there) <= sent(_, row);
+        }
+    }";
+
 /// A message as arguments of the modules that carry it.
 struct Carried {
     /// `row`, `fact`, `Facts` and `partitions`.
@@ -44,16 +53,33 @@ struct Carried {
 }
 
 impl Carried {
-    fn of(p: &Protocol, m: &Relation, names: &Names) -> Carried {
-        let mut names = names.clone();
-        let vars: Vec<String> = (0..m.columns.len()).map(|i| names.fresh(&format!("c{i}"))).collect();
+    /// `sent` is the event of `source` that stands for it.
+    fn of(
+        p: &Protocol,
+        m: &Relation,
+        [source, sent]: [&str; 2],
+        names: &mut Names,
+        uses: &mut Vec<String>,
+    ) -> Carried {
+        let mut local = names.clone();
+        let vars: Vec<String> = (0..m.columns.len()).map(|i| local.fresh(&format!("c{i}"))).collect();
         let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
         let role = m.role.map_or("", |r| &p.role(r).name);
-        let over = |e: &Expr| columns_in(e, &m.columns, &vars);
+        let mut one = |e: &Expr, partition: &dyn Fn(&str) -> String| {
+            let there = partition(&columns_in(e, &m.columns, &vars));
+            if !may_fail(&e.tokens.0) {
+                return format!("[{there}]");
+            }
+            // What has no value counts as 0, and would derive nothing.
+            let known = names.declare(&format!("{sent}_there"));
+            let row: Vec<String> = vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {ty}")).collect();
+            uses.push(format!("routed({source}, {sent}, ({}), {there}, {known}) as {known}", row.join(", ")));
+            format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
+        };
         let partitions = match &m.routing {
             None => "[0u64]".to_owned(),
-            Some(Routing::By(e)) => format!("[{role}.partition_of({})]", over(e)),
-            Some(Routing::To(e)) => format!("[({}) % {role}.partitions()]", over(e)),
+            Some(Routing::By(e)) => one(e, &|key| format!("{role}.partition_of({key})")),
+            Some(Routing::To(e)) => one(e, &|number| format!("({number}) % {role}.partitions()")),
             Some(Routing::All) => format!("0..{role}.partitions()"),
         };
         let ty = format!("Vec<{}>", nested(&types, "bool"));
@@ -77,11 +103,21 @@ fn divert(
         if !which(message.delivery) {
             continue;
         }
-        let sent = *diverted.entry((rel, sender)).or_insert_with(|| {
-            let types =
-                [address(out, &message)].into_iter().chain(message.columns.iter().map(|c| c.ty.clone()));
-            event(out, names.declare(&format!("{}_out", message.name)), sender, types, message.place)
-        });
+        let columns = message.columns.iter().map(|c| c.ty.clone());
+        let (types, place) =
+            (Vec::from_iter([address(out, &message)].into_iter().chain(columns)), message.place);
+        let declare = |out: &mut Protocol, names: &mut Names| {
+            event(out, names.declare(&format!("{}_out", message.name)), sender, types.clone(), place)
+        };
+        let mut sent = *diverted.entry((rel, sender)).or_insert_with(|| declare(out, names));
+        // An event with an aggregate has one rule.
+        if args.iter().any(crate::strata::has_aggregate) {
+            let own = declare(out, names);
+            let vars = names.columns(&out.relation(own).columns);
+            let head = Head::Now { rel: sent, args: vars.iter().map(|v| Expr::variable(v, place)).collect() };
+            out.rules.push(passes_on(sender, head, own, &vars, place));
+            sent = own;
+        }
         out.rules[i].head = Head::Now { rel: sent, args: [to].into_iter().chain(args).collect() };
     }
     for relation in out.relations.iter_mut().filter(|r| which(r.delivery)) {
@@ -92,6 +128,13 @@ fn divert(
         relation.key = None;
     }
     diverted
+}
+
+/// A rule that says `head` for each row of an event.
+fn passes_on(role: RoleId, head: Head, rel: RelId, vars: &[String], place: Place) -> Rule {
+    let args = vars.iter().map(|name| Pattern::Var(Var { name: name.clone(), place })).collect();
+    let atom = Atom { rel, version: Version::Now, negated: false, args, at: None, place };
+    Rule { role, head, body: vec![Literal::Atom(atom)], on: None, docs: Vec::new(), place }
 }
 
 /// A tuple of any length; of none, something else.
@@ -137,31 +180,15 @@ fn event(
     RelId(out.relations.len() as u32 - 1)
 }
 
-/// An expression over the columns of a message, with variables in place of the columns.
+/// An expression over the columns of a message, whose values are in these variables.
 fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
-    fn go(tokens: TokenStream, seen: &dyn Fn(&Ident) -> Option<Ident>) -> TokenStream {
-        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-        let renamed = tokens.iter().cloned().enumerate().map(|(at, token)| match token {
-            TokenTree::Ident(i) if !is_member(&tokens, at) => TokenTree::Ident(seen(&i).unwrap_or(i)),
-            TokenTree::Group(g) => TokenTree::Group(Group::new(g.delimiter(), go(g.stream(), seen))),
-            other => other,
-        });
-        renamed.collect()
+    let mut used = columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
+    if let Some((_, variable)) = e.var.as_ref().and_then(|_| used.next()) {
+        return variable.clone();
     }
-    let seen = |i: &Ident| {
-        let at = columns.iter().position(|c| *i == c.name)?;
-        Some(Ident::new(&variables[at], Span::call_site()))
-    };
-    let text = go(e.tokens.0.clone(), &seen).to_string();
-    // What a format string names keeps its name.
-    let parsed = syn::parse2::<syn::Expr>(e.tokens.0.clone());
-    let free = parsed.iter().flat_map(crate::resolve::vars::free).filter(|f| f.captured);
-    let kept: BTreeSet<usize> = free.filter_map(|f| columns.iter().position(|c| f.ident == c.name)).collect();
-    if kept.is_empty() {
-        return text;
-    }
-    let lets = kept.iter().map(|i| format!("let {} = {}.clone();", columns[*i].name, variables[*i]));
-    format!("{{ {} {text} }}", lets.collect::<Vec<_>>().join(" "))
+    let lets: String =
+        used.map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name)).collect();
+    if lets.is_empty() { e.tokens.0.to_string() } else { format!("{{ {lets}{} }}", e.tokens.0) }
 }
 
 /// Words that can be written, and that nothing carries out yet.
@@ -187,6 +214,24 @@ fn unknown(p: &Protocol) -> Vec<Diagnostic> {
         {
             let help = "after a crash it would leave without what it was held for: let the part send it";
             refuse("logged, and sent by a role that is held", rule.place, &p.relation(*rel).name, help);
+        }
+    }
+    for rule in &p.rules {
+        let Head::Send { rel, to, .. } = &rule.head else { continue };
+        let (delivery, mut words) = (p.relation(*rel).delivery, BTreeSet::new());
+        crate::check::walk::idents(&to.tokens.0, &mut words);
+        // The receiver gets into a head, where that name means the aggregate.
+        let imported = p.uses.iter().flat_map(|import| crate::resolve::imported(&import.0));
+        let mut both = imported
+            .filter(|name| words.contains(name) && crate::resolve::AGGREGATES.contains(&name.as_str()));
+        if let Some(name) = both.next().filter(|_| delivery.logged || p.role(rule.role).held) {
+            let help = "bind the receiver in the body: `let to = ..`";
+            refuse(
+                "named like an aggregate, in the receiver of a message that is logged or held",
+                to.place,
+                &name,
+                help,
+            );
         }
     }
     for relation in &p.relations {

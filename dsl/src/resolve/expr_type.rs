@@ -186,13 +186,23 @@ impl Env<'_> {
                         None => self.types.fresh(),
                     };
                 }
-                self.block(&i.then_branch, holes, local)
+                let then = self.block(&i.then_branch, holes, local);
+                if let Some((_, other)) = &i.else_branch {
+                    let other = self.expr(other, holes, local);
+                    self.types.unify(&then, &other);
+                }
+                then
             }
             E::Block(b) => self.block(&b.block, holes, local),
             E::Call(c) => self.call(c, holes, local),
             E::MethodCall(m) => self.method(m, holes, local),
             E::Struct(s) => {
                 let path = &s.path;
+                // `Command::Put { .. }` is no type.
+                let owner = path.segments.iter().rev().nth(1);
+                if owner.is_some_and(|segment| super::vars::is_constant(&segment.ident)) {
+                    return self.types.fresh();
+                }
                 self.types.parse(&syn::parse_quote!(#path))
             }
             _ => self.types.fresh(),
@@ -213,7 +223,7 @@ impl Env<'_> {
         match names[..] {
             ["Some"] if call.args.len() == 1 => Ty::option(self.expr(&call.args[0], holes, local)),
             // `T::default()`, `T::from(..)`, `T::new(..)` and the like usually make a T, but only the first surely.
-            [ty, "default"] if call.args.is_empty() => {
+            [ty, "default"] if call.args.is_empty() && ty != "Default" => {
                 let ident = quote::format_ident!("{ty}");
                 self.types.parse(&syn::parse_quote!(#ident))
             }

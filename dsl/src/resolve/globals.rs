@@ -74,6 +74,25 @@ impl Resolver {
             .items
             .iter()
             .filter_map(|i| if let Item::Alias(name, raw) = i { Some((name, raw)) } else { None });
+        for (name, raw) in aliases.clone() {
+            let (mut left, mut seen) = (bare_names(raw.stream()), BTreeSet::new());
+            while let Some(next) = left.pop() {
+                let named = aliases.clone().find(|(other, _)| **other == next);
+                left.extend(
+                    named
+                        .filter(|_| seen.insert(next))
+                        .into_iter()
+                        .flat_map(|(_, raw)| bare_names(raw.stream())),
+                );
+            }
+            if seen.contains(&name.to_string()) {
+                let error =
+                    Diagnostic::error("type", name.span(), format!("`type {name}` is made of itself"));
+                errors.push(
+                    error.help("declare a recursive type in Rust, as an `enum` or a `struct`, and `use` it"),
+                );
+            }
+        }
         for _ in aliases.clone() {
             for (name, raw) in aliases.clone() {
                 if let Ok(ty) = syn::parse2::<syn::Type>(raw.stream())
@@ -274,6 +293,18 @@ impl Resolver {
 pub(super) fn is_duration(ty: &Tokens) -> bool {
     let text = ty.0.to_string();
     text == "Duration" || text.ends_with(":: Duration")
+}
+
+/// The names in a type that are no part of a path.
+fn bare_names(ty: proc_macro2::TokenStream) -> Vec<String> {
+    let all: Vec<TokenTree> = ty.into_iter().collect();
+    let colon = |i: usize| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == ':');
+    let names = all.iter().enumerate().flat_map(|(i, token)| match token {
+        TokenTree::Ident(name) if !colon(i + 1) && !colon(i.wrapping_sub(1)) => vec![name.to_string()],
+        TokenTree::Group(group) => bare_names(group.stream()),
+        _ => Vec::new(),
+    });
+    names.collect()
 }
 
 /// Whether a type mentions a name.

@@ -100,7 +100,14 @@ pub fn typed(protocol: &Protocol) -> Typed {
     let keys: Vec<Option<usize>> = protocol.relations.iter().map(|r| r.key).collect();
     for (rule, vars) in protocol.rules.iter().zip(rules) {
         let me = Some(Ty::known(&protocol.role(protocol.family(rule.role)).name));
-        let Inference { types, columns, params, .. } = &mut work;
+        let Inference { types, columns, params, answers, .. } = &mut work;
+        let places: Vec<(&Expr, Ty)> = match &rule.head {
+            Head::Now { rel, args } | Head::Next { rel, args } | Head::Send { rel, args, .. } => {
+                args.iter().zip(columns[rel.index()].clone()).collect()
+            }
+            Head::Reply { rel, args, .. } => args.iter().zip(answers[rel].0.clone()).collect(),
+            _ => Vec::new(),
+        };
         let mut env = Env {
             types,
             columns,
@@ -114,12 +121,26 @@ pub fn typed(protocol: &Protocol) -> Typed {
         };
         for arg in arguments(&rule.head) {
             let ty = env.leaf(arg);
+            // What an aggregate gives as it is has the type of its place.
+            if let Some((_, place)) =
+                places.iter().find(|(e, _)| given(e).is_some_and(|e| e.leaf == arg.leaf))
+            {
+                env.types.unify(&ty, place);
+            }
             if env.types.is_complete(&ty) || env.types.is_integer(&ty) {
                 out.args.insert(arg.leaf, Tokens(env.types.tokens(&ty)));
             }
         }
     }
     out
+}
+
+/// The argument whose type an aggregate has, if that is all of an expression.
+fn given(e: &Expr) -> Option<&Expr> {
+    use AggregateFn::*;
+    let [Hole::Aggregate(a)] = &e.holes[..] else { return None };
+    let same = matches!(a.function, Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap);
+    a.args.last().filter(|_| same && e.tokens.0.to_string() == "__hole0")
 }
 
 fn parse(types: &Types, tokens: &Tokens) -> Ty {

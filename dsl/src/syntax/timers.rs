@@ -105,7 +105,9 @@ pub fn millis(literal: &Literal) -> Result<Option<u64>, Diagnostic> {
         }
         _ => return Ok(None),
     };
-    let value = number.parse::<f64>().ok().map(|n| n * scale).filter(|n| n.fract() == 0.0 && *n < 1e15);
+    // 4.02 has no exact form in binary.
+    let whole = |n: f64| ((n - n.round()).abs() < 1e-6 && n < 1e15).then(|| n.round());
+    let value = number.parse::<f64>().ok().and_then(|n| whole(n * scale));
     match value {
         Some(value) => Ok(Some(value as u64)),
         None => Err(Diagnostic::error("syntax", literal.span(), "durations are whole milliseconds")),

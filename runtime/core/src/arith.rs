@@ -21,18 +21,32 @@ use std::time::Duration;
 
 /// Whether some operation of an expression had no value.
 #[derive(Debug, Default)]
-pub struct Fault(Cell<bool>);
+pub struct Fault(Cell<u32>);
 
 impl Fault {
     /// Notes that one had none.
     #[cold]
     pub fn note(&self) {
-        self.0.set(true);
+        self.0.set(self.0.get().max(1));
     }
     /// Whether one had none.
     #[inline(always)]
     pub fn is_noted(&self) -> bool {
-        self.0.get()
+        self.0.get() > 0
+    }
+    /// A closure or a `loop` begins again. Nothing leaves these, and with what stands in for a missing value they may never end.
+    ///
+    /// # Panics
+    /// If that has gone on for very long: a node that ends is started again, and one that hangs is not.
+    #[inline(always)]
+    pub fn go_on(&self) {
+        if self.is_noted() {
+            self.0.set(self.0.get() + 1);
+            assert!(
+                self.0.get() < 1 << 28,
+                "an iterator or loop does not end, since its arithmetic has no value"
+            );
+        }
     }
 }
 
@@ -109,7 +123,7 @@ pub trait Operand {
     type Int: Int;
     /// Its value.
     fn int(&self) -> Self::Int;
-    /// Puts another one in its place.
+    /// Puts 0 or 1 in its place.
     fn put(&mut self, value: &'static Self::Int);
 }
 
@@ -177,6 +191,28 @@ macro_rules! ints {
             #[inline(always)]
             fn put(&mut self, value: &'static $t) {
                 *self = value;
+            }
+        }
+        impl Operand for &&$t {
+            type Int = $t;
+            #[inline(always)]
+            fn int(&self) -> $t {
+                ***self
+            }
+            #[inline(always)]
+            fn put(&mut self, value: &'static $t) {
+                *self = if *value == 0 { &&0 } else { &&1 };
+            }
+        }
+        impl Operand for &mut $t {
+            type Int = $t;
+            #[inline(always)]
+            fn int(&self) -> $t {
+                **self
+            }
+            #[inline(always)]
+            fn put(&mut self, value: &'static $t) {
+                **self = *value;
             }
         }
     )*};
@@ -315,19 +351,19 @@ pub trait Reaches: Sized {
     fn reaches(self) -> bool;
 }
 macro_rules! reaches {
-    ($([$($generic:tt)*] $collection:ty => $slice:ty;)*) => {$(
+    (@ [$($generic:tt)*] $collection:ty => $slice:ty) => {
         impl<I: SliceIndex<$slice> + Clone, $($generic)*> Reaches for At<'_, $collection, I> {
             #[inline(always)]
             fn reaches(self) -> bool {
                 self.0.get(self.1.clone()).is_some()
             }
         }
-        impl<I: SliceIndex<$slice> + Clone, $($generic)*> Reaches for At<'_, &$collection, I> {
-            #[inline(always)]
-            fn reaches(self) -> bool {
-                self.0.get(self.1.clone()).is_some()
-            }
-        }
+    };
+    ($($generic:tt $collection:ty => $slice:ty;)*) => {$(
+        reaches!(@ $generic $collection => $slice);
+        reaches!(@ $generic &$collection => $slice);
+        reaches!(@ $generic &&$collection => $slice);
+        reaches!(@ $generic &mut $collection => $slice);
     )*};
 }
 reaches! {
@@ -380,6 +416,7 @@ mod tests {
         assert_eq!(checked!(may_add, u64::MAX, 1, |l, r| l + r), None);
         assert_eq!(checked!(may_add, &u8::MAX, &1u8, |l, r| l + r), None);
         assert_eq!(checked!(may_add, 4u8, &1u8, |l, r| l + r), Some(5));
+        assert_eq!(checked!(may_pow, &&(1u64 << 32), 2, |l, r| l.pow(r)), None);
         assert_eq!(checked!(may_sub, 0u64, 1, |l, r| l - r), None);
         assert_eq!(checked!(may_mul, i64::MIN, -1, |l, r| l * r), None);
         assert_eq!(checked!(may_div, 7u32, 0, |l, r| l / r), None);

@@ -245,7 +245,15 @@ impl Exec {
                 out.extend(hit.map(|other| (*rel, other.clone())));
             }
         }
-        out.retain(|(rel, row)| !wishes.next.get(rel).is_some_and(|rows| rows.contains(row)));
+        let comes_again = |rel: RelIx, row: &Row| {
+            let (relation, mut rows) = (self.plan.relation(rel), wishes.next.get(&rel).into_iter().flatten());
+            let Some(k) = relation.columns.iter().position(|c| c.lattice.is_some()) else {
+                return rows.any(|other| other == row);
+            };
+            let of_key = rows.filter(|other| other[..k] == row[..k]).cloned();
+            of_key.reduce(|a, b| merge(relation, &a, &b)).as_ref() == Some(row)
+        };
+        out.retain(|(rel, row)| !comes_again(*rel, row));
         out
     }
 

@@ -11,6 +11,7 @@ use crate::draw::{self, Minter};
 use crate::engine::{Facts, Row};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
+use anabranch_dsl::check::walk;
 use anabranch_dsl::ir::*;
 use anabranch_dsl::resolve::vars;
 use anabranch_dsl::strata::head_exprs;
@@ -93,6 +94,18 @@ impl<'p> Binding<'p> {
     }
 }
 
+/// Whether a binding has all variables of an atom.
+fn is_bound(atom: &Atom, binding: &Binding<'_>) -> bool {
+    atom.args.iter().all(|pattern| {
+        let mut names = walk::vars(pattern);
+        if let Pattern::Value(e) = pattern {
+            let keys = walk::lookups(e).into_iter().flat_map(|(_, args, _)| args);
+            names.extend(keys.chain([e]).flat_map(|e| e.vars.clone()));
+        }
+        names.iter().all(|name| binding.get(name).is_some())
+    })
+}
+
 const NO_ROWS: &BTreeSet<Row> = &BTreeSet::new();
 
 pub fn rows_of(facts: &Facts, rel: RelId) -> &BTreeSet<Row> {
@@ -165,9 +178,21 @@ impl Program {
         world: &World<'_>,
         moment: Moment,
     ) -> Vec<Binding<'p>> {
+        let absent = |atom: &'p Atom, found: &mut Vec<Binding<'p>>| {
+            let rows = self.version_rows(atom, world);
+            found.retain(|b| !rows.iter().any(|row| self.match_atom(atom, row, b).is_some()));
+        };
+        // A negated atom guards what follows it, once its variables are bound.
+        let mut waiting: Vec<&'p Atom> = Vec::new();
         for literal in body {
-            if found.is_empty() {
-                return found;
+            let Some(some) = found.first() else { return found };
+            let ready: Vec<&Atom> = waiting.extract_if(.., |atom| is_bound(atom, some)).collect();
+            ready.into_iter().for_each(|atom| absent(atom, &mut found));
+            if let Literal::Atom(atom) = literal
+                && atom.negated
+            {
+                waiting.push(atom);
+                continue;
             }
             let rows = self.choices(literal, world, moment);
             let mut next = Vec::new();
@@ -176,14 +201,7 @@ impl Program {
             }
             found = next;
         }
-        let negated = |l: &'p Literal| match l {
-            Literal::Atom(atom) if atom.negated => Some(atom),
-            _ => None,
-        };
-        for atom in body.iter().filter_map(negated) {
-            let rows = self.version_rows(atom, world);
-            found.retain(|b| !rows.iter().any(|row| self.match_atom(atom, row, b).is_some()));
-        }
+        waiting.into_iter().for_each(|atom| absent(atom, &mut found));
         found
     }
 
@@ -224,7 +242,6 @@ impl Program {
         out: &mut Vec<Binding<'p>>,
     ) {
         match literal {
-            Literal::Atom(atom) if atom.negated => out.push(binding.clone()),
             Literal::Atom(atom) => {
                 for row in rows {
                     if let Some(mut found) = self.match_atom(atom, row, binding) {

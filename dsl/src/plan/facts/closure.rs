@@ -32,10 +32,12 @@ impl<'r> Body<'r> {
                 }
                 // A key that is only checked may have two rows while changes go through.
                 Lit::Lookup { rel, key, values, result } if relations[rel.index()].checked_key.is_some() => {
-                    let cells = body.all(key).into_iter().chain(body.all(values)).map(Cell::Is).collect();
-                    body.steps.read(*rel, cells, false);
-                    let (values, result) = (body.all(values), body.slot(*result));
-                    body.steps.fixes(values, vec![result]);
+                    // There may be no row, so what holds of the view's rows says nothing of the key.
+                    let (key, values, result) = (body.all(key), body.all(values), body.slot(*result));
+                    let cells =
+                        key.iter().map(|k| Cell::Of(vec![*k])).chain(values.iter().copied().map(Cell::Is));
+                    body.steps.read(*rel, cells.collect(), false);
+                    body.steps.fixes([key, values].concat(), vec![result]);
                 }
                 Lit::Lookup { key, result, .. } => {
                     let (key, result) = (body.all(key), body.slot(*result));

@@ -57,6 +57,8 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
 
     let mut writers: BTreeMap<Target, Vec<Writer>> = BTreeMap::new();
     let mut recursive: BTreeSet<RelIx> = BTreeSet::new();
+    // A group is one way to give a fact, however many of its numbers come to that fact.
+    let mut numbered: BTreeSet<Target> = BTreeSet::new();
     for step in &plan.steps {
         let pipelines: Vec<&Pipeline> = match step {
             Step::Run(all) => all.iter().collect(),
@@ -71,6 +73,9 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
                 if let Some(target) = target(plan, &tail.emit) {
                     let writer = Writer { distinct: tail.distinct, reads: events(plan, p, tail) };
                     writers.entry(target).or_default().push(writer);
+                    let numbers = matches!(&p.start, Start::Rows { rel, .. }
+                        if aggregate(&plan.relation(*rel).class).is_some_and(|s| s.enumerates && Some(s.rule) == tail.rule));
+                    numbered.extend((numbers && !tail.distinct).then_some(target));
                 }
                 if tail_exprs(p, tail).into_iter().any(draws) {
                     let writer = Writer { distinct: true, reads: events(plan, p, tail) };
@@ -88,7 +93,9 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         relation.durable && matches!(relation.class, Class::Event { .. })
     };
     let ends = writers.keys().filter(|t| !matches!(t, Target::Event(rel) if !told(rel))).copied();
-    let (plain, strict): (Vec<Target>, Vec<Target>) = ends.partition(by_ways);
+    let (plain, mut strict): (Vec<Target>, Vec<Target>) =
+        ends.filter(|t| !numbered.contains(t)).partition(by_ways);
+    strict.extend(&numbered);
     let mut dedup: BTreeMap<Target, Dedup> = BTreeMap::new();
     let mut needed: BTreeSet<Target> = BTreeSet::new();
     for (mut open, sets) in [(strict, true), (plain, false)] {

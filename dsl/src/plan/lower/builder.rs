@@ -67,7 +67,12 @@ impl<'a> Builder<'a> {
             K::Request(r) => Class::Input(InputKind::Request { resend: r.resend }),
             K::Event => Class::Event { aggregate: None },
             K::Table => Class::Table,
-            K::Var(first) => Class::Var(first.as_ref().map(constant)),
+            K::Var(first) => {
+                let owned = |e: &ir::Expr| {
+                    super::translate::owned_text(self.protocol, e, &relation.columns.first()?.ty)
+                };
+                Class::Var(first.as_ref().map(|e| constant(owned(e).as_ref().unwrap_or(e))))
+            }
             K::View => Class::View { kind: ViewKind::Counted, storage: ViewStorage::Counts },
             // The view of its rows is made later.
             K::Timer(_) => Class::Input(InputKind::Timer { rows: RelIx(u32::MAX) }),

@@ -110,9 +110,17 @@ impl Planner<'_, '_> {
             let is_atom = |i: usize| matches!(body[i], Lit::Atom(_));
             // Filters and bindings, in order.
             let next = left.iter().copied().find(|i| !is_atom(*i)).filter(|i| ready(self, *i) && !last(*i));
+            let vars = |j: usize| match &body[j] {
+                Lit::Atom(atom) => [atom.cols.iter().flat_map(Pat::vars).collect(), body[j].needs()].concat(),
+                _ => Vec::new(),
+            };
+            // A scan may bind what another guard needs.
+            let leads = |j: usize, i: usize| {
+                left.iter().any(|k| *k < i && *k != j && vars(*k).iter().any(|s| vars(j).contains(s)))
+            };
             let guards = |j: &usize| {
-                next.is_some_and(|i| *j < i && !harmless(&body[i]))
-                    && matches!(&body[*j], Lit::Atom(atom) if ready(self, *j) && self.may_guard(atom))
+                let Some(i) = next.filter(|i| j < i && !harmless(&body[*i])) else { return false };
+                matches!(&body[*j], Lit::Atom(atom) if ready(self, *j) && (self.may_guard(atom) || leads(*j, i)))
             };
             let guards: Vec<usize> = left.iter().copied().filter(guards).collect();
             if let Some(i) = next.filter(|_| guards.is_empty()) {

@@ -114,20 +114,22 @@ pub(super) struct Module {
 }
 
 /// What a parameter stands for in one use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Bound {
     Tokens(Vec<TokenTree>),
     Columns(Vec<Column>),
 }
 
 /// A column that was given.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Column {
     pub name: Ident,
     /// Its type, if that was given too.
     pub ty: Vec<TokenTree>,
     /// What it is called in this use of the module.
     pub variable: String,
+    /// What it is called in durable tables, whatever else the protocol says.
+    pub stored: String,
 }
 
 impl Module {
@@ -227,7 +229,9 @@ impl Module {
     pub fn arguments(&self, used: &Ident, group: &Group, errors: &mut Vec<Diagnostic>) -> Vec<Option<Raw>> {
         let inside = flatten(group.stream());
         let mut given: Vec<Option<Raw>> = self.params.iter().map(|_| None).collect();
-        for (i, part) in split_commas(&inside, true).into_iter().enumerate() {
+        let mut rest = &inside[..];
+        for i in 0.. {
+            let Some(part) = split_commas(rest, false).first().copied() else { break };
             let named = match (part.first(), find_assign(part)) {
                 (Some(TokenTree::Ident(name)), Some(1)) => Some(name),
                 _ => None,
@@ -237,6 +241,10 @@ impl Module {
                 Some(name) => self.params.iter().position(|p| p.name == *name),
                 None => Some(i).filter(|i| *i < self.params.len()),
             };
+            // In a value `<` compares.
+            let is_value = at.is_some_and(|at| self.params[at].kind == Kind::Value);
+            let part = if is_value { part } else { split_commas(rest, true)[0] };
+            rest = rest.get(part.len() + 1..).unwrap_or_default();
             let value = Raw::new(&part[if named.is_some() { 2 } else { 0 }..], span);
             let problem = match at {
                 _ if value.is_empty() => "nothing is given here".to_owned(),
@@ -343,7 +351,7 @@ fn columns(group: &Group) -> Result<Vec<Column>, Diagnostic> {
             c.finish("`:` or `,`")?;
             Vec::new()
         };
-        Ok(Column { variable: name.to_string(), name, ty })
+        Ok(Column { variable: name.to_string(), stored: name.to_string(), name, ty })
     };
     split_commas(&flatten(group.stream()), true).into_iter().map(column).collect()
 }

@@ -72,10 +72,17 @@ impl Filling {
                 );
             }
         }
+        let mut defaults = Vec::new();
         for (param, given) in module.params.iter().zip(given) {
             let given = match (given, &param.default) {
                 (Some(given), _) => given,
                 (None, Some(default)) if is_word(default.first(), "_") => continue,
+                // The user has not written it, so it does not speak of his columns by their names.
+                (None, Some(default)) if param.kind == Kind::Value => {
+                    filling.params.insert(param.name.to_string(), Bound::Tokens(Vec::new()));
+                    defaults.push((param, default));
+                    continue;
+                }
                 (None, Some(default)) => {
                     Raw::new(&filling.tokens(default, Part::Rule, false, errors), param.name.span())
                 }
@@ -107,7 +114,16 @@ impl Filling {
             variables(&statement, part(&statement), &mut here);
         }
         here.retain(|name| !filling.params.contains_key(name) && !filling.own.contains_key(name));
-        filling.distinct(module, globals, here.clone());
+        let columns = filling.name_columns(module, globals, &here, errors);
+        for (param, default) in defaults {
+            match param
+                .bind(&Raw::new(&filling.tokens(default, Part::Rule, false, errors), param.name.span()))
+            {
+                Ok(bound) => _ = filling.params.insert(param.name.to_string(), bound),
+                Err(error) => errors.push(error),
+            }
+        }
+        filling.name_variables(module, globals, &here, &columns);
         for (param, bound) in &filling.params {
             let Bound::Tokens(tokens) = bound else { continue };
             let mut shared = BTreeSet::new();
@@ -125,11 +141,30 @@ impl Filling {
         (errors.len() == before).then_some(filling)
     }
 
-    /// Gives columns and variables names that differ. `here` are the module's variables.
-    fn distinct(&mut self, module: &Module, globals: &BTreeSet<String>, mut here: BTreeSet<String>) {
-        let is_name =
-            |name: &str| syn::parse_str::<Ident>(name).is_ok() && name != "me" && name != "partition";
-        let mut renamed = BTreeMap::new();
+    /// The relations that are given, and that the module looks up: a variable of such a name would be indexed instead.
+    fn looked_up(&self, module: &Module) -> BTreeSet<String> {
+        let mut read = Vec::new();
+        relations_in(&module.body, false, &BTreeSet::new(), &mut read);
+        let given = read.iter().filter_map(|name| match self.params.get(&name.to_string())? {
+            Bound::Tokens(tokens) => Some(tokens.first()?.to_string()),
+            Bound::Columns(_) => None,
+        });
+        given.collect()
+    }
+
+    /// Gives the columns names that differ from `here`, the module's variables, and from each other; returns them.
+    fn name_columns(
+        &mut self,
+        module: &Module,
+        globals: &BTreeSet<String>,
+        here: &BTreeSet<String>,
+        errors: &mut Vec<Diagnostic>,
+    ) -> BTreeSet<String> {
+        let is_free = |n: &str| {
+            syn::parse_str::<Ident>(n).is_ok() && n != "me" && n != "partition" && !here.contains(n)
+        };
+        let looked_up = self.looked_up(module);
+        let (mut variables, mut stored, mut renamed) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         for param in &module.params {
             let Some(Bound::Columns(columns)) = self.params.get_mut(&param.name.to_string()) else {
                 continue;
@@ -137,19 +172,37 @@ impl Filling {
             for column in columns {
                 let name = column.name.to_string();
                 let wanted = if is_constant(&column.name) { name.to_lowercase() } else { name.clone() };
-                let free = |n: &str| is_name(n) && !here.contains(n) && !globals.contains(n);
-                column.variable = numbered(&wanted, free);
-                here.insert(column.variable.clone());
+                let others = [&variables, globals, &looked_up];
+                column.variable =
+                    numbered(&wanted, |n| is_free(n) && others.iter().all(|all| !all.contains(n)));
+                column.stored = numbered(&wanted, |n| is_free(n) && !stored.contains(n));
+                variables.insert(column.variable.clone());
+                stored.insert(column.stored.clone());
                 renamed.entry(name).or_insert_with(|| column.variable.clone());
             }
         }
         // A value may speak of the columns that are given beside it.
-        let columns: BTreeSet<String> = renamed.values().cloned().collect();
+        renamed.retain(|name, variable| name != variable);
         let names = Filling { variables: renamed, ..Filling::default() };
-        let mut brought = BTreeSet::new();
         for param in module.params.iter().filter(|p| p.kind == Kind::Value) {
             if let Some(Bound::Tokens(tokens)) = self.params.get_mut(&param.name.to_string()) {
-                *tokens = names.tokens(tokens, Part::Rule, false, &mut Vec::new());
+                *tokens = names.tokens(tokens, Part::Rule, false, errors);
+            }
+        }
+        variables
+    }
+
+    /// Gives other names to those of the module's variables that arguments bring along.
+    fn name_variables(
+        &mut self,
+        module: &Module,
+        globals: &BTreeSet<String>,
+        here: &BTreeSet<String>,
+        columns: &BTreeSet<String>,
+    ) {
+        let mut brought = self.looked_up(module);
+        for param in module.params.iter().filter(|p| p.kind == Kind::Value) {
+            if let Some(Bound::Tokens(tokens)) = self.params.get(&param.name.to_string()) {
                 variables(tokens, Part::Rule, &mut brought);
                 let mut looked_up = Vec::new();
                 relations_in(tokens, false, &BTreeSet::new(), &mut looked_up);
@@ -162,10 +215,21 @@ impl Filling {
         } else {
             brought.extend(globals.iter().cloned());
         }
-        for name in here.iter().filter(|name| brought.contains(*name) && !columns.contains(*name)) {
-            let free = |n: &str| !here.contains(n) && !brought.contains(n) && !globals.contains(n);
+        for name in here.intersection(&brought) {
+            let free = |n: &str| [here, columns, &brought, globals].iter().all(|all| !all.contains(n));
             self.variables.insert(name.clone(), numbered(name, free));
         }
+    }
+
+    /// The same for the declaration of a durable table. Folders know its columns by name, and there these meet no variable.
+    fn for_storage(&self) -> Filling {
+        let mut params = self.params.clone();
+        for bound in params.values_mut() {
+            if let Bound::Columns(columns) = bound {
+                columns.iter_mut().for_each(|column| column.variable.clone_from(&column.stored));
+            }
+        }
+        Filling { params, own: self.own.clone(), variables: BTreeMap::new() }
     }
 
     /// What the names that the module declares, and nobody else sees, are called.
@@ -191,6 +255,9 @@ impl Filling {
                     out.push(plain[0].clone());
                     out.extend(self.tokens(&[role.clone().into()], Part::Rule, false, errors));
                     out.push(group(block, self.fill(&flatten(block.stream()), errors)));
+                }
+                None if is_word(plain.first(), "durable") && !is_word(plain.get(1), "event") => {
+                    out.extend(self.for_storage().tokens(plain, part(plain), false, errors));
                 }
                 None => out.extend(self.tokens(plain, part(plain), false, errors)),
             }

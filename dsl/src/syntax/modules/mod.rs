@@ -72,8 +72,18 @@ pub(super) fn expand(
     expander.globals(&rest);
     expander.declared = said(&rest).iter().filter_map(|s| declared(s)).map(ToString::to_string).collect();
     mentioned(&rest, &mut expander.mentioned);
-    let mut out = expander.uses(&rest, &Scope::default());
-    out.append(&mut expander.top);
+    let before = expander.errors.len();
+    let out = loop {
+        let mut out = expander.uses(&rest, &Scope::default());
+        out.append(&mut expander.top);
+        // A module may declare a role or parameter, of which all uses have to know.
+        let known = expander.globals.len();
+        expander.globals(&out);
+        if expander.globals.len() == known || expander.errors.len() > before {
+            break out;
+        }
+        (expander.names, expander.used) = (BTreeMap::new(), Vec::new());
+    };
     expander.unused();
     (out, expander.used)
 }

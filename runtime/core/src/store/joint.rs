@@ -31,7 +31,7 @@ impl<V: Clone> Part for Option<V> {
 impl<S: Hash + Eq + Clone> Part for Group<S> {
     #[inline(always)]
     fn is_nothing(&self) -> bool {
-        matches!(self, Group::Empty)
+        self.is_empty()
     }
 }
 impl<T: Integer> Part for RangeSet<T> {
