@@ -395,7 +395,8 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
         }
     }
     for (nodes, text) in said {
-        out += &format!("{nodes}: {text}\n");
+        let each = if nodes.contains(',') && text.starts_with("it") { "each of " } else { "" };
+        out += &format!("{each}{nodes}: {text}\n");
     }
     out
 }

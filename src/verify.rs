@@ -23,8 +23,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Runs the command.
@@ -93,14 +93,17 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             options.shape.faults
         );
     }
-    let bar = bar(args);
+    let (bar, first_saved) = (bar(args), OnceLock::new());
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
     let tell_now = |progress: &Progress<'_>| {
         if let Progress::Found(failure) = progress
             && !args.json
         {
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
-            let path = saved.map(|path| format!("saved as {}; ", path.display())).unwrap_or_default();
+            let path = saved
+                .map(|path| first_saved.get_or_init(|| path))
+                .map(|path| format!("saved as {}; ", path.display()))
+                .unwrap_or_default();
             bar.suspend(|| eprintln!("violated: {failure}\n{path}now the run is made smaller"));
         }
         show(&bar, progress);
@@ -124,6 +127,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         }
     }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
+    if let Some(first) = first_saved.get().filter(|first| Some(*first) != saved.as_ref()) {
+        eprintln!("looked at after every step, the run violates another property before that one");
+        let _ = std::fs::remove_file(first);
+    }
     match args.json {
         false => tell(&report, saved.as_deref()),
         true => println!("{}", to_json(protocol, &report, saved.as_deref())),
@@ -388,6 +395,9 @@ fn tell(report: &Report, saved: Option<&Path>) {
     }
     if report.untried.len() > SHOWN {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
+    }
+    if !report.untried.is_empty() {
+        println!("  help: fewer values make requests meet more often: `--arg NAME=VALUE`, once for each");
     }
     for reason in &report.vacuous {
         println!("vacuous: {reason}");

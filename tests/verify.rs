@@ -241,7 +241,7 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
     let dir = folder("found");
     let out = dir.to_str().unwrap();
     let said = check(&["verify", "leaky", "--seeds", "50", "--faults", FAULTS, "--out", out], 1);
-    assert!(said.contains("`again(1)` holds") && said.contains("1 requests, 1 faults, 1 nodes"), "{said}");
+    assert!(said.contains("`again(1)` holds") && said.contains("requests: 1, faults: 1, nodes: 1"), "{said}");
     let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
     let file = file.to_str().unwrap();
     assert!(said.contains(&format!("anabranch replay {file}")), "{said}");

@@ -13,7 +13,7 @@ use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, Role, RoleId, Rule};
+use anabranch_dsl::ir::{Head, Protocol, Relation, RelationKind, Role, RoleId, Rule};
 use anabranch_dsl::syntax::modules::LIBRARY;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -383,6 +383,25 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
         );
     }
+    let plainly = |way: &Way| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
+    if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
+        // A small change may do without the sequencer.
+        let near = cohash::near(p, role, key);
+        let requested = |key: &String| {
+            let by = |r: &Relation| matches!(&r.kind, RelationKind::Request(q) if q.by.is_some_and(|by| r.columns[by].name == *key));
+            p.relations.iter().any(|r| r.role == Some(role) && by(r))
+        };
+        let offered = |key: &String| {
+            ways.iter().any(|way| {
+                way.verdict.is_ok()
+                    && matches!(&way.rewrite, Rewrite::Partial { key: other, .. } if other == key)
+            })
+        };
+        if near.key.is_some() || near.tried.as_ref().is_some_and(|key| requested(key) && !offered(key)) {
+            (nearly, tried) = (near.key, near.tried);
+            near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
+        }
+    }
     let splits = |way: &Way, cut: &Cut| {
         way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))
     };
@@ -397,7 +416,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             _ => obstacle.keys.push(way.title.clone()),
         }
     }
-    obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty());
+    obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty() && key.is_none());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
     for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
         // All rules of a module from the library have the place of its name, and nobody can change them.

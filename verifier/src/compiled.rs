@@ -2,6 +2,7 @@
 //! outbox. So codec, routing, log records and recovery are compared along the way.
 
 use crate::engine::{Answer, Answered, Engine, Facts, Input, Outcome, Row, Sent, Waiting, tidy};
+use crate::exec::Fired;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Broken, Node, NodeIndex, Outbox, Setup};
 use anabranch_core::value::Value;
@@ -9,6 +10,7 @@ use anabranch_core::wire::{Reader, put_varint};
 use anabranch_dsl::ir::{Protocol, RelId, RelationKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A node of a compiled protocol.
 pub struct Compiled {
@@ -19,6 +21,7 @@ pub struct Compiled {
     /// Log records of this and earlier incarnations.
     log: Vec<Vec<u8>>,
     shapes: RoleShapes,
+    fired: Option<Fired>,
 }
 
 /// How the relations of a role look: for telling what a compiled node did in the interpreter's terms.
@@ -144,7 +147,12 @@ impl Compiled {
         let shapes = RoleShapes::new(&protocol, descriptor, setup.seat.role);
         let setup = setup.clone();
         let node = fresh(descriptor, &setup);
-        Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes }
+        Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes, fired: None }
+    }
+
+    /// The same, which notes the rules that give something.
+    pub fn note(self, fired: Fired) -> Compiled {
+        Compiled { fired: Some(fired), ..self }
     }
 
     fn hand(&mut self, input: &Input) {
@@ -197,6 +205,9 @@ impl Engine for Compiled {
         self.hand(input);
         let mut out = Outbox::default();
         self.node.tick(&input.args, &mut out)?;
+        if let Some(fired) = &self.fired {
+            self.node.fired().into_iter().for_each(|rule| fired[rule as usize].store(true, Relaxed));
+        }
         if !out.log.is_empty() {
             self.log.push(std::mem::take(&mut out.log));
         }
@@ -215,6 +226,7 @@ impl Engine for Compiled {
             node: self.node.fork(),
             log: self.log.clone(),
             shapes: self.shapes.clone(),
+            fired: self.fired.clone(),
         })
     }
 

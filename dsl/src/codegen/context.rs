@@ -154,7 +154,10 @@ impl<'a> Cx<'a> {
     }
     /// A column's type.
     pub fn ty(&self, column: &Column) -> TokenStream {
-        self.known(column.ty.as_ref(), &format!("`{}`", column.name))
+        // The user has not named an aggregate's result.
+        let what =
+            if column.name.starts_with("__result") { ARGUMENT.into() } else { format!("`{}`", column.name) };
+        self.known(column.ty.as_ref(), &what)
     }
     /// A type that lowering could tell, or a report that it could not.
     pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {

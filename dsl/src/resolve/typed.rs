@@ -122,10 +122,9 @@ pub fn typed(protocol: &Protocol) -> Typed {
         for arg in arguments(&rule.head) {
             let ty = env.leaf(arg);
             // What an aggregate gives as it is has the type of its place.
-            if let Some((_, place)) =
-                places.iter().find(|(e, _)| given(e).is_some_and(|e| e.leaf == arg.leaf))
-            {
-                env.types.unify(&ty, place);
+            for (e, place) in &places {
+                let given = given(e, arg, &ty);
+                given.iter().for_each(|given| _ = env.types.unify(given, place));
             }
             if env.types.is_complete(&ty) || env.types.is_integer(&ty) {
                 out.args.insert(arg.leaf, Tokens(env.types.tokens(&ty)));
@@ -135,12 +134,18 @@ pub fn typed(protocol: &Protocol) -> Typed {
     out
 }
 
-/// The argument whose type an aggregate has, if that is all of an expression.
-fn given(e: &Expr) -> Option<&Expr> {
+/// The type of an expression that is just an aggregate of `arg`, as far as it follows from that one's.
+fn given(e: &Expr, arg: &Expr, ty: &Ty) -> Option<Ty> {
     use AggregateFn::*;
     let [Hole::Aggregate(a)] = &e.holes[..] else { return None };
-    let same = matches!(a.function, Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap);
-    a.args.last().filter(|_| same && e.tokens.0.to_string() == "__hole0")
+    if a.args.last()?.leaf != arg.leaf || e.tokens.0.to_string() != "__hole0" {
+        return None;
+    }
+    match a.function {
+        Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap => Some(ty.clone()),
+        Collect => Some(Ty::Known("Vec".into(), vec![ty.clone()])),
+        Count | CountDistinct | Index | IndexBy => None,
+    }
 }
 
 fn parse(types: &Types, tokens: &Tokens) -> Ty {

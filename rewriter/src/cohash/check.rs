@@ -347,7 +347,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     if matches!(relation.kind, RelationKind::Timer(_)) {
         return Err(refuse("timer", relation.place, format!("the timer `{name}` lacks the key"))
             .here("it would fire in every partition")
-            .help("give the timer the key as a column, bound in its `while`"));
+            .help("give the timer the key as a column, bound by a `while`; if it concerns all keys, split the role so that it stays in a part of its own"));
     }
     let routable = routable(relation);
     let message = match routable.is_empty() {

@@ -31,7 +31,12 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let can: Vec<&Way> = role.ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).collect();
         let key = can.iter().find(|way| way.partitions());
         match (key, &role.nearly) {
-            (Some(way), _) => row(what(way), gain(way)),
+            (Some(way), nearly) => {
+                row(what(way), gain(way));
+                if let Some(key) = nearly.as_ref().or(role.tried.as_ref()).filter(|_| !why.is_empty()) {
+                    row(format!("after a change: by `{key}`, without a sequencer"), why);
+                }
+            }
             (None, Some(key)) => row(format!("almost: partition by `{key}`"), why),
             (None, None) if role.partitioned => row("is partitioned".into(), String::new()),
             (None, None) if role.obstacles.is_empty() => {

@@ -401,7 +401,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         };
         let lasting = c.p.rules[id.index()].head.relation().filter(|rel| lasts(*rel)).map(|rel| {
             let name = &c.p.relation(rel).name;
-            format!("what a start derives may change `{name}` at once, which lasts, and one node may crash before it has done its share")
+            format!("`start` leads to a change of `{name}`, which survives crashes: a crash could keep that change on one node and lose it on another")
         });
         let (message, there) = if let Some(lasting) = &lasting {
             (lasting.as_str(), "this lasts")

@@ -30,7 +30,7 @@ use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, long, som
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
-use crate::explore::command::dealt;
+use crate::explore::command::{dealt, outlast_clients};
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
 use crate::world::flow::draws_apart;
@@ -573,6 +573,7 @@ pub fn check(
         },
         ..Scope::default()
     };
+    let forgets: Vec<String> = outlast_clients(&read(0).base, &Scope::default());
     // `same` is the size and the reading of the pair.
     let compare = |pair: &mut Worlds, same, scope: &Scope, budget: Budget, last: bool, seed: u64| {
         pair.again(scope)?;
@@ -590,6 +591,15 @@ pub fn check(
                 compared = Compared { looked: compared.looked, ..again };
             }
         }
+        // Rules that have forgotten a request answer it anew, which no client lives to see.
+        let may_fire =
+            |timer: &String| scope.limits.get(timer) != Some(&0) || scope.anew.get(timer) > Some(&0);
+        let repeated = |name: &str| {
+            base.relations
+                .iter()
+                .any(|r| r.name == name && matches!(&r.kind, RelationKind::Request(q) if q.resend))
+        };
+        compared.contradicts.take_if(|request| repeated(request) && forgets.iter().any(may_fire));
         Ok::<Compared, String>(compared)
     };
     // Requests that were chosen are compared in the first weather: with the timers that it takes to answer.

@@ -7,8 +7,9 @@
 use super::long;
 use super::script::Script;
 use crate::random::Dice;
-use crate::workload::Requests;
+use crate::workload::{Request, Requests};
 use crate::world::{Call, World};
+use anabranch_core::data::Schema;
 use anabranch_core::value::Value;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -39,11 +40,21 @@ pub(super) fn lists(
 ) -> Result<Lists, String> {
     let (requests, layout) = (requests.some(dice), base.system.layout.clone());
     let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
+    // Each variant of an argument is like a request of its own.
+    let variants = |request: &Request| {
+        let counts = request.args.iter().map(|(_, schema)| match schema {
+            Schema::Enum(_, variants) => variants.len().min(6),
+            _ => 1,
+        });
+        counts.fold(1, usize::max)
+    };
+    let kinds = requests.all.iter().enumerate().flat_map(|(kind, request)| vec![kind; variants(request)]);
+    let kinds: Vec<usize> = kinds.collect();
     let mut found = Lists::default();
     let (mut writes, mut written) = (BTreeSet::new(), Vec::new());
     let mut open = VecDeque::from([(Script::new(1, if pairs { 65 } else { 90 }), None)]);
     'grow: while let Some((before, rows)) = open.pop_front() {
-        for kind in (0..requests.all.len()).cycle().take(TRIES * requests.all.len()) {
+        for kind in kinds.iter().copied().cycle().take(TRIES * kinds.len()) {
             if *looked >= until {
                 break 'grow;
             }

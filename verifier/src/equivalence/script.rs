@@ -167,8 +167,10 @@ impl Script {
         requests.shorten(asked.request, &mut args);
         // What has the name and the shape of an earlier argument is mostly the same: requests about nothing in common say little.
         for (arg, column) in args.iter_mut().zip(&requests.all[asked.request].args) {
+            // A variant says what to do, and the same again says least.
+            let same = if matches!(column.1, Schema::Enum(..)) { 25 } else { self.same };
             match self.met.iter().rev().find(|(known, _)| known == column) {
-                Some((_, value)) if dice.percent(self.same) => *arg = value.clone(),
+                Some((_, value)) if dice.percent(same) => *arg = value.clone(),
                 _ => self.met.push((column.clone(), arg.clone())),
             }
         }

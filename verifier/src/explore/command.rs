@@ -213,7 +213,7 @@ impl Wanted {
 
 /// Timers that take longer than a client repeats a request. A world without time would fire them before a repeat, and a record of requests
 /// would be found forgotten too soon.
-fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
+pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     let p = &system.protocol;
     let repeats =
         p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend));

@@ -144,7 +144,7 @@ impl fmt::Display for Failure {
         let (plan, violation) = self.smallest();
         write!(
             f,
-            "seed {}: {violation}\n{} requests, {} faults, {} nodes",
+            "seed {}: {violation}\nrequests: {}, faults: {}, nodes: {}",
             self.seed,
             plan.requests(),
             plan.faults.len(),
@@ -153,7 +153,7 @@ impl fmt::Display for Failure {
         if let Some(shrunk) = &self.shrunk {
             let Shrunk { messages, runs, work, .. } = shrunk;
             let seconds = shrunk.took.as_secs_f64();
-            write!(f, ", {messages} messages (shrunk in {runs} runs, {work} events, {seconds:.1} s)")?;
+            write!(f, ", messages: {messages} (shrunk in {runs} runs, {work} events, {seconds:.1} s)")?;
         }
         if !plan.faults.is_empty() {
             write!(f, "\nfaults (nodes count from 0, role by role; clients follow them):")?;

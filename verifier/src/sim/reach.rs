@@ -3,7 +3,7 @@
 use super::client::{Call, End};
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{Head, PropertyKind, Rule, RuleId};
+use anabranch_dsl::ir::{Head, PropertyKind, RelationKind, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -111,11 +111,19 @@ impl Reach {
         let place =
             |node: u32| -> Place { layout.seat(NodeIndex(node)).map(|seat| (seat.role, seat.instance)) };
         let whole = |(role, instance): (u16, u32)| (infos[usize::from(role)].whole.unwrap_or(role), instance);
+        let takes = |node: u32| {
+            let mut own = tester
+                .ir()
+                .relations
+                .iter()
+                .filter(|r| r.role.map(|role| role.0 as u16) == place(node).map(|p| p.0));
+            own.any(|r| matches!(r.kind, RelationKind::Message | RelationKind::Request(_)))
+        };
         type Kind = (Option<u16>, Option<u16>, bool);
         type Ways = BTreeMap<(Place, Place), bool>;
         let mut kinds: BTreeMap<Kind, Ways> = BTreeMap::new();
         for to in 0..nodes {
-            if !(0..=nodes).any(|from| met(from, to)) {
+            if takes(to) && !(0..=nodes).any(|from| met(from, to)) {
                 let name = tester.shapes.place(layout, to);
                 out.push(format!("{name} never took part: no message or request reached it"));
             }

@@ -183,11 +183,7 @@ impl Teller {
 
 /// A value as text, with the names of roles.
 fn show(schema: Option<&Schema>, value: &Value, roles: &[&str]) -> String {
-    match (schema, value) {
-        (_, Value::Id(_) | Value::Req(_)) => format!("{value:?}"),
-        (Some(schema), _) => schema.print(value, roles),
-        (None, other) => other.named(roles),
-    }
+    schema.map_or_else(|| value.named(roles), |schema| schema.print(value, roles))
 }
 
 fn fact(name: &str, columns: Option<&Vec<Schema>>, row: &[Value], roles: &[&str]) -> Fact {

@@ -291,8 +291,12 @@ impl System {
         let defaults = descriptor.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
         all.extend(params);
-        let rules = protocol.clone();
-        let maker: Maker = Arc::new(move |s| Box::new(Compiled::new(rules.clone(), descriptor, s)));
+        // A rule with `<=` may be part of those that read it, and then nothing is known of it.
+        let unknown = |rule: &Rule| AtomicBool::new(matches!(rule.head, Head::Now { .. }));
+        let fired: Fired = protocol.rules.iter().map(unknown).collect();
+        let (rules, noted) = (protocol.clone(), fired.clone());
+        let maker: Maker =
+            Arc::new(move |s| Box::new(Compiled::new(rules.clone(), descriptor, s).note(noted.clone())));
         let leaves = Arc::new(Thunks(descriptor));
         let (layout, repeated) = (Arc::new(layout), Arc::default());
         // The same for each protocol that makes the same calls.
@@ -323,7 +327,7 @@ impl System {
             maker,
             results,
             places: Vec::new(),
-            fired: None,
+            fired: Some(fired),
             repeated,
             parting: 0,
         })

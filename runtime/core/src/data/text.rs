@@ -104,7 +104,7 @@ impl Schema {
                 let _ = write!(out, "{id:?}");
             }
             (_, Value::Req(req)) => {
-                let _ = write!(out, "{:x}.{}", req.session, req.number);
+                let _ = write!(out, "{req:?}");
             }
             (Schema::Int { .. }, Value::Bytes(bytes)) if bytes.len() == 16 => {
                 let _ = write!(out, "{}", u128::from_be_bytes(bytes[..].try_into().expect("16 bytes")));

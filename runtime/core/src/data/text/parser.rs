@@ -94,6 +94,7 @@ impl<'a> Parser<'a> {
                 Ok(Value::Id(Id { route, node, serial: self.number(16, what)? }))
             }
             Schema::Req => {
+                self.eat("req");
                 let session = self.number(16, "a request: `session.number`")?;
                 self.expect(".")?;
                 Ok(Value::Req(Req { session, number: self.number(10, "a number")? }))
