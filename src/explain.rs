@@ -77,12 +77,25 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
     }
 }
 
-/// Every way that holds, with its argument and its steps of a plan; then every reason against others, once.
+/// What prevents partitioning; every way that holds, with its argument and its steps of a plan; then every other reason, once.
 fn details(file: &Path, text: &str, role: &Outlook) {
     println!("\n== {}", role.role);
+    let tell = |obstacle: &Obstacle| {
+        println!("\nno   {}", obstacle.refusal.item);
+        let report = render_diagnostic(file, text, &obstacle.refusal.diagnostic, false);
+        report.lines().for_each(|line| println!("     {line}"));
+        for (line, column) in obstacle.places.iter().skip(1) {
+            println!("     also at {}:{line}:{column}", file.display());
+        }
+        println!("     prevents");
+        obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
+    };
+    role.obstacles.iter().filter(|o| o.whole).for_each(tell);
     for way in &role.ways {
         let Ok(justification) = &way.verdict else { continue };
-        println!("\nyes  {}", way.title);
+        let trust =
+            if auto::accepts(justification) { "" } else { ", but only if what is taken on trust is so" };
+        println!("\nyes  {}{trust}", way.title);
         if let Some(gain) = way.gain {
             println!("     {:<12} {gain}", "moves");
         }
@@ -95,16 +108,7 @@ fn details(file: &Path, text: &str, role: &Outlook) {
         println!();
         way.step().lines().for_each(|line| println!("     {line}"));
     }
-    for obstacle in &role.obstacles {
-        println!("\nno   {}", obstacle.refusal.item);
-        let report = render_diagnostic(file, text, &obstacle.refusal.diagnostic, false);
-        report.lines().for_each(|line| println!("     {line}"));
-        for (line, column) in obstacle.places.iter().skip(1) {
-            println!("     also at {}:{line}:{column}", file.display());
-        }
-        println!("     prevents");
-        obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
-    }
+    role.obstacles.iter().filter(|o| !o.whole).for_each(tell);
 }
 
 fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {

@@ -4,7 +4,8 @@ use crate::args::{Effort, Rewrite};
 use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
-use anabranch_dsl::ir::Protocol;
+use anabranch_dsl::fresh::Names;
+use anabranch_dsl::ir::{Column, Protocol};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
@@ -120,6 +121,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
     base.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
     let files = modules.iter().map(|module| args.file.with_file_name(format!("{module}.rs")));
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.learn_types(&text));
+    keys(derivation, &items, &wanted)?;
     let checked = of_sources(base, derived, &items, &wanted).map_err(|what| CommandError {
         exit: Exit::Vacuous,
         message: format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name),
@@ -168,6 +170,56 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         }
     };
     Err(CommandError { exit, message })
+}
+
+/// Looks for runs that contradict the keys which steps take on trust. A table with such a key, which keeps all rows, stops its node there.
+fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
+    for step in &derivation.steps {
+        for on_trust in &step.justification.assumptions {
+            let Assumption::Key { relation, columns, .. } = on_trust else { continue };
+            let Some((p, table)) = with_key(&step.before, step.rewrite.role(), relation, columns) else {
+                continue;
+            };
+            let wanted = Wanted { budget: wanted.budget / 3, crashes: Some(0), ..wanted.clone() };
+            let Ok(checked) = of_sources(&p, &p, items, &wanted) else { continue };
+            let Some(why) = checked.breaks.filter(|why| why.contains(&table)) else { continue };
+            let message = format!(
+                "the result rests on this: {on_trust}; but a run had {}",
+                why.replace(&table, relation)
+            );
+            if checked.symbols.is_empty() {
+                return Err(CommandError {
+                    exit: Exit::Violation,
+                    message: message + ": nothing is written",
+                });
+            }
+            println!("\nWARNING: {message}, unless your functions rule that out");
+        }
+    }
+    Ok(())
+}
+
+/// A protocol with a table that keeps all rows of a relation under a key, and the table's name. `None` if the key is all of a row.
+fn with_key(text: &str, role: &str, relation: &str, key: &[String]) -> Option<(Protocol, String)> {
+    let p = anabranch_dsl::reparse(text).ok()?;
+    let found = p
+        .relations
+        .iter()
+        .find(|r| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role))?;
+    let mut names = Names::of(&p);
+    let (table, vars) = (names.fresh("all_rows_ever"), names.columns(&found.columns));
+    let (first, rest): (Vec<_>, Vec<_>) =
+        found.columns.iter().zip(&vars).partition(|(c, _)| key.contains(&c.name));
+    let typed = |all: &[(&Column, &String)]| {
+        Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0))).join(", ")
+    };
+    let row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str())).join(", ");
+    let (first, values) = (typed(&first), typed(&rest));
+    let text = format!(
+        "{text} at {role} {{ table {table}({first} => {values}); {table}({row}) <= {relation}({}); }}",
+        vars.join(", ")
+    );
+    anabranch_dsl::reparse(&text).ok().filter(|_| !rest.is_empty()).map(|p| (p, table))
 }
 
 /// Whether a file is one of this command, as its first line says.

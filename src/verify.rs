@@ -397,7 +397,9 @@ fn tell(report: &Report, saved: Option<&Path>) {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
     }
     if !report.untried.is_empty() {
-        println!("  help: fewer values make requests meet more often: `--arg NAME=VALUE`, once for each");
+        println!(
+            "  help: if that takes certain values in requests, give them: `--arg NAME=VALUE`, once for each"
+        );
     }
     for reason in &report.vacuous {
         println!("vacuous: {reason}");

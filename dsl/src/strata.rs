@@ -113,7 +113,7 @@ pub struct Strata {
 pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
     let aggregated = head_exprs(&rule.head).iter().any(|e| has_aggregate(e));
     let mut out = Vec::new();
-    body_reads(p, &rule.body, &rule.head, &with_block(p, rule), &mut out);
+    body_reads(p, &rule.body, &rule.head, &with_block(p, rule, &rule.body), &mut out);
     for expr in head_exprs(&rule.head) {
         lookups(expr, &mut out);
     }
@@ -126,8 +126,8 @@ pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
 }
 
 /// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
-fn with_block<'r>(p: &Protocol, rule: &'r Rule) -> Cow<'r, [Literal]> {
-    let mut body = Cow::Borrowed(&rule.body[..]);
+pub fn with_block<'r>(p: &Protocol, rule: &Rule, body: &'r [Literal]) -> Cow<'r, [Literal]> {
+    let mut body = Cow::Borrowed(body);
     let Some((block, n)) = rule.on else { return body };
     for other in p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block) && !std::ptr::eq(*r, rule)) {
         for e in crate::check::walk::body_exprs(&other.body[n..]).into_iter().chain(head_exprs(&other.head)) {

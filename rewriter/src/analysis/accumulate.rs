@@ -166,12 +166,17 @@ impl<'s, 'p> Growing<'s, 'p> {
         let relation = self.s.relation(timer);
         let args = relation.columns.iter().map(|c| Expr::variable(&c.name, relation.place)).collect();
         let Some(id) = walk::readers(self.s.p, timer).first().copied() else { return Ok(()) };
-        let told =
-            Rule { head: Head::Now { rel: timer, args }, place: relation.place, ..self.s.rule(id).clone() };
+        let told = Rule {
+            head: Head::Now { rel: timer, args },
+            place: relation.place,
+            on: None,
+            ..self.s.rule(id).clone()
+        };
         self.holds(&told, rows)
     }
 
     fn holds(&mut self, rule: &Rule, body: &[Literal]) -> Result<(), Against> {
+        let body = &anabranch_dsl::strata::with_block(self.s.p, rule, body)[..];
         for m in walk::body_mentions(body) {
             if self.s.is_static(m.rel) {
                 continue;

@@ -445,7 +445,7 @@ fn agree(
             (Some(found), None) => meeting = Some(found),
             (Some(found), Some(first)) => {
                 if !scope.closure.equal(found.at, first.at) {
-                    return Err(apart(p, read, &found, first));
+                    return Err(apart(p, read, &found, first, routings));
                 }
                 let reasons = scope.closure.because(first.at, found.at);
                 grounds.reasons.extend(reasons);
@@ -515,7 +515,9 @@ fn two_keys(one: &Meeting, other: &Meeting) -> Option<(String, String)> {
     (one != other).then_some((message, help))
 }
 
-fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting) -> Box<Refusal> {
+fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: &Routings) -> Box<Refusal> {
+    let leaves_open = matches!(routings.0.get(&read.rel), Some(Routing::By(e))
+        if p.relation(read.rel).columns.iter().zip(&read.wild).any(|(c, wild)| *wild && e.vars.contains(&c.name)));
     let name = &p.relation(read.rel).name;
     let how = match read.mode {
         Mode::Positive => "meets",
@@ -523,6 +525,12 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting) -> Box<Ref
         Mode::Lookup => "is looked up for",
     };
     let (message, help) = two_keys(first, found).unwrap_or_else(|| {
+        if leaves_open {
+            let message = format!(
+                "this atom of `{name}` leaves open what it is routed by, so its rows may lie in any partition"
+            );
+            return (message, "name the key in it and in the other atoms, in place of `_` or `..`".into());
+        }
         let message = format!("`{name}` {how} rows that may lie in another partition");
         (
             message,

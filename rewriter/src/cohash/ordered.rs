@@ -58,7 +58,9 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             .here("each partition would send this at its own time")
             .help("partition a role at the end of the streams, or before it is split by them"));
         }
-        for rule in p.rules.iter().filter(|r| sends(r, stream) && !agrees(p, r, routings.0.get(&stream))) {
+        // An input beside the stream could see a later unit without an earlier one, unless the sender waits for each.
+        let fine = |r: &Rule| agrees(p, r, routings.0.get(&stream)) && (own.is_none() || p.role(r.role).held);
+        for rule in p.rules.iter().filter(|r| sends(r, stream) && !fine(r)) {
             let sender = p.role(rule.role);
             let (place, sees) = match own {
                 Some(own) => (

@@ -6,7 +6,7 @@
 
 use super::{Closure, Mode, Read, Term};
 use anabranch_dsl::ir::{Expr, Hole, Pattern, Protocol, Tokens, Version};
-use anabranch_dsl::resolve::types::INTEGERS;
+use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
@@ -56,8 +56,10 @@ fn expanded(p: &Protocol, ty: TokenStream, within: &[&str]) -> String {
     words.concat()
 }
 
+const SEQUENCES: [&str; 3] = ["[", "Vec", "Bytes"];
+
 fn is_sequence(ty: &str) -> bool {
-    ["[", "Vec", "Bytes"].iter().any(|word| ty.contains(word))
+    SEQUENCES.iter().any(|word| ty.contains(word))
 }
 
 /// An argument without what does not change its value, and what stood before and behind it.
@@ -231,6 +233,13 @@ impl Closure<'_> {
         self.column_types(term).any(|other| other != own && !(hashed && integers(&other)))
     }
 
+    /// Whether the columns that were read hold sequences of two kinds, at any depth.
+    fn mixes_sequences(&self) -> bool {
+        let columns = self.reads.iter().flat_map(|read| &self.p.relation(read.rel).columns);
+        let types: Vec<String> = columns.map(|c| plain_type(self.p, &c.ty)).collect();
+        SEQUENCES.iter().filter(|word| types.iter().any(|ty| ty.contains(**word))).count() > 1
+    }
+
     fn conjuncts(&mut self, e: &syn::Expr, names: &Names) {
         let (e, ..) = bare(e);
         if let syn::Expr::Binary(b) = e {
@@ -243,7 +252,13 @@ impl Closure<'_> {
                     let (left, right) = (self.rust(&b.left, names), self.rust(&b.right, names));
                     // A `Vec` may equal an array or `Bytes`, and has another hash.
                     let types = [left, right].map(|side| self.column_types(side).next());
-                    if types[0] == types[1] || !types.iter().flatten().any(|ty| is_sequence(ty)) {
+                    let alike = match &types {
+                        [Some(left), Some(right)] => {
+                            left == right || !is_sequence(left) && !is_sequence(right)
+                        }
+                        _ => !types.iter().flatten().any(|ty| is_sequence(ty)) && !self.mixes_sequences(),
+                    };
+                    if alike {
                         self.merge(left, right, &format!("`if {}`", text(b)));
                     }
                 }
@@ -277,7 +292,13 @@ impl Closure<'_> {
                     return self.opaque(e, names);
                 }
                 let made = last.starts_with(char::is_uppercase);
-                if !made {
+                if !made
+                    && !path
+                        .path
+                        .segments
+                        .first()
+                        .is_some_and(|ty| is_everybodys(self.p, &ty.ident.to_string()))
+                {
                     self.functions.insert(function.clone());
                 }
                 let op = if made { format!("ctor {function}") } else { format!("call {function}") };

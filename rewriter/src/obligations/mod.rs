@@ -582,12 +582,14 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
             let relation = c.p.relation(m.rel);
             m.drives(c.p) && !is_input(relation) && !matches!(relation.kind, RelationKind::Timer(_))
         };
+        let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
         let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
         let what = [
             ("draws a value", deeds.draws),
             ("reads the clock", deeds.clock),
             ("numbers the facts of one tick", deeds.numbers),
             ("chooses by the seed of its tick", chooses),
+            ("tells the application in the order of ticks", deeds.writes.filter(told).map(|_| c.place(id))),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
             return Err(Against::new(

@@ -146,6 +146,8 @@ pub struct Checked {
     pub sampled: bool,
     /// Rules of the derived protocol that never gave anything: role and text.
     pub silent: Vec<String>,
+    /// The nodes were compiled ones, which do not tell of all rules.
+    pub compiled: bool,
     /// Its messages that were never sent. That is known also where rules are compiled.
     pub unsent: BTreeSet<String>,
     /// By role of the base: the numbers of instances that were tried.
@@ -407,7 +409,7 @@ impl fmt::Display for Checked {
                 sizes.join(", "),
                 self.histories.1
             )?;
-            if !self.unsent.is_empty() && self.silent.is_empty() {
+            if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
             }
         }
@@ -416,7 +418,8 @@ impl fmt::Display for Checked {
             writeln!(f, "  never answered{ended}: {}", self.unanswered().join(", "))?;
         }
         if !self.silent.is_empty() {
-            writeln!(f, "  rules that never gave anything: {}", self.silent.len())?;
+            let which = if self.compiled { " (those with `<=` are not watched)" } else { "" };
+            writeln!(f, "  rules that never gave anything{which}: {}", self.silent.len())?;
             for rule in self.silent.iter().take(8) {
                 writeln!(f, "    {rule}")?;
             }
@@ -824,7 +827,8 @@ pub fn of_compiled(
     let places = places(&two.base.protocol, &two.derived.protocol, wanted);
     let requests = Requests::new(Request::all(base), &constants, places);
     let readings = 1 + u64::from(other.base.params != two.base.params);
-    check(&|reading| if reading == 0 { two.clone() } else { other.clone() }, readings, &requests, wanted)
+    let two = |reading| if reading == 0 { two.clone() } else { other.clone() };
+    Ok(Checked { compiled: true, ..check(&two, readings, &requests, wanted)? })
 }
 
 /// The places over which keys are to spread: those of the base, and after them those of the derived protocol, whose partitions are

@@ -38,7 +38,7 @@ pub(super) fn lists(
     looked: &mut usize,
     until: usize,
 ) -> Result<Lists, String> {
-    let (requests, layout) = (requests.some(dice), base.system.layout.clone());
+    let (mut requests, layout) = (requests.some(dice), base.system.layout.clone());
     let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
     // Each variant of an argument is like a request of its own.
     let variants = |request: &Request| {
@@ -54,7 +54,8 @@ pub(super) fn lists(
     let (mut writes, mut written) = (BTreeSet::new(), Vec::new());
     let mut open = VecDeque::from([(Script::new(1, if pairs { 65 } else { 90 }), None)]);
     'grow: while let Some((before, rows)) = open.pop_front() {
-        for kind in kinds.iter().copied().cycle().take(TRIES * kinds.len()) {
+        for (tries, kind) in kinds.iter().copied().cycle().take(TRIES * kinds.len()).enumerate() {
+            requests.eager = tries >= kinds.len();
             if *looked >= until {
                 break 'grow;
             }

@@ -48,14 +48,13 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        if rests_on_clock(&search.world.system.protocol, &name) {
+        let clock = rests_on_clock(&search.world.system.protocol, &name).then_some("`now_ms()` stands still");
+        let spent = cut_short.then_some("a timer waits that this scope lets fire no more (`--firings`)");
+        let why: Vec<&str> = spent.into_iter().chain(clock).collect();
+        if !why.is_empty() {
             let message = format!(
-                "INCOMPLETE: `{name}` has not come about in this run, in which `now_ms()` stands still"
-            );
-            search.report.cut_short.push(Found { name, message, moves });
-        } else if cut_short {
-            let message = format!(
-                "INCOMPLETE: `{name}` has not come about in this run, in which a timer waits that this scope lets fire no more (`--firings`)"
+                "INCOMPLETE: `{name}` has not come about in this run, in which {}. It is told up to where it only goes round",
+                why.join(", and ")
             );
             search.report.cut_short.push(Found { name, message, moves });
         } else {
@@ -66,7 +65,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
 }
 
 /// Whether a rule that reads the clock has a part in what a property reads, on whatever node.
-fn rests_on_clock(p: &Protocol, property: &str) -> bool {
+pub(super) fn rests_on_clock(p: &Protocol, property: &str) -> bool {
     let bodies = p.invariants.iter().filter(|i| i.name == property).map(|i| &i.body);
     let (mut left, mut seen) = (Vec::new(), BTreeSet::new());
     let read = |body: &[Literal], exprs: Vec<&Expr>, left: &mut Vec<RelId>| {

@@ -143,6 +143,8 @@ pub struct Report {
     pub violations: Vec<Found>,
     /// `sometimes` properties that never held. Of a finished search.
     pub never_held: Vec<String>,
+    /// Those of them that rest on `now_ms()`.
+    pub timed: Vec<String>,
     /// `eventually` properties that some run never satisfies, with a way to where it cannot any more.
     pub not_reached: Vec<Found>,
     /// Others that had not come about where a timer waited whose firings were used up: the scope does not tell.
@@ -216,6 +218,9 @@ impl fmt::Display for Report {
                 f,
                 "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"
             )?;
+            if self.timed.contains(name) {
+                writeln!(f, "  or time: it rests on `now_ms()`, which stands still in a search")?;
+            }
         }
         if self.passed() && !self.is_empty() {
             writeln!(f, "no violation found")?;

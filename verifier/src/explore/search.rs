@@ -335,6 +335,8 @@ impl Search<'_> {
         if self.report.stopped.is_none() {
             let name = |i: &usize| self.properties.of(*i).0.to_string();
             self.report.never_held = self.waiting.iter().map(name).collect();
+            let timed = |name: &&String| ends::rests_on_clock(&self.world.system.protocol, name);
+            self.report.timed = self.report.never_held.iter().filter(timed).cloned().collect();
             if self.options.ends {
                 ends::conclude(&mut self);
             }

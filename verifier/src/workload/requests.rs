@@ -262,6 +262,8 @@ pub struct Requests {
     weights: Vec<usize>,
     /// By request, whose answers it can use, with how well all its arguments fit together, and the best of them.
     sources: Arc<[Vec<(usize, usize, usize)>]>,
+    /// Whether answers are used also where only their shape fits: a revision for `base`, say.
+    pub eager: bool,
 }
 
 impl Requests {
@@ -280,7 +282,7 @@ impl Requests {
         let sources = sources.collect();
         let weights = vec![1; all.len()];
         let (pool, constants) = (Pool::new(constants, layout), Arc::new(constants.clone()));
-        Requests { all: all.into(), pool, constants, weights, sources }
+        Requests { all: all.into(), pool, constants, weights, sources, eager: false }
     }
 
     /// Those of one run: some values only, so that requests meet, and another mix of requests.
@@ -360,7 +362,7 @@ impl Requests {
     fn after(&self, request: usize, dice: &mut Dice) -> Option<After> {
         let sources = &self.sources[request];
         let best = sources.iter().map(|(_, _, most)| *most).max()?;
-        if !dice.percent([0, 25, 80, 80, 90][best]) {
+        if !dice.percent([0, if self.eager { 90 } else { 25 }, 80, 80, 90][best]) {
             return None;
         }
         let most = sources.iter().map(|(_, sum, _)| *sum).max()?;
@@ -374,7 +376,7 @@ impl Requests {
             let fits = || parts.iter().map(|p| p.fits(name, schema));
             let fit = fits().max().unwrap_or(0);
             // Mostly all that belongs together; now and then something else beside it, as a mistaken client has it.
-            if dice.percent([0, if best > 1 { 80 } else { 40 }, 95, 95, 95][fit]) {
+            if dice.percent([0, if best > 1 || self.eager { 80 } else { 40 }, 95, 95, 95][fit]) {
                 let same = fits().enumerate().filter(|(_, f)| *f == fit).map(|(i, _)| i);
                 // What was answered says more than what was asked. Several ids go each to its own argument.
                 let best = same.min_by_key(|i| {
