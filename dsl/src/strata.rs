@@ -128,15 +128,38 @@ pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
 /// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
 pub fn with_block<'r>(p: &Protocol, rule: &Rule, body: &'r [Literal]) -> Cow<'r, [Literal]> {
     let mut body = Cow::Borrowed(body);
-    let Some((block, n)) = rule.on else { return body };
+    let Some((block, _)) = rule.on else { return body };
     for other in p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block) && !std::ptr::eq(*r, rule)) {
-        for e in crate::check::walk::body_exprs(&other.body[n..]).into_iter().chain(head_exprs(&other.head)) {
-            if e.holes.is_empty() && may_fail(&e.tokens.0) && calculates(&e.tokens.0) {
-                body.to_mut().push(Literal::If(e.clone()));
-            }
-        }
+        guarding(other).into_iter().for_each(|e| body.to_mut().push(Literal::If(e.clone())));
     }
     body
+}
+
+/// What a rule of an `on` block calculates from the prefix alone, and may have no value.
+pub fn guarding(rule: &Rule) -> Vec<&Expr> {
+    fn names(body: &[Literal]) -> Vec<String> {
+        let of = |literal: &Literal| match literal {
+            Literal::Atom(atom) => atom.args.iter().flat_map(crate::check::walk::vars).collect(),
+            Literal::NewJoin(inner, _) => names(inner),
+            Literal::Let(pattern, _) | Literal::For(pattern, _) => crate::check::walk::vars(pattern),
+            Literal::If(_) => Vec::new(),
+        };
+        body.iter().flat_map(of).collect()
+    }
+    let Some((_, n)) = rule.on else { return Vec::new() };
+    // What a rule reads besides is its own affair, and so is what it calculates after that.
+    let (bound, own) = (names(&rule.body[..n]), &rule.body[n..]);
+    let first = own.iter().take_while(|l| matches!(l, Literal::If(_) | Literal::Let(Pattern::Var(_), _)));
+    let mut all: Vec<&Expr> =
+        first.clone().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None }).collect();
+    if first.count() == own.len() {
+        all.extend(head_exprs(&rule.head));
+    }
+    all.retain(|e| {
+        let told = e.holes.is_empty() && e.vars.iter().all(|v| bound.contains(v));
+        told && may_fail(&e.tokens.0) && calculates(&e.tokens.0)
+    });
+    all
 }
 
 /// All expressions of a head.

@@ -477,3 +477,30 @@ fn what_is_wrong_does_not() {
         fails(&run(protocol, &[1], 50, shape(Faults::all())), property);
     }
 }
+
+mod expressions {
+    anabranch::protocol! {
+        /// Each of these gave another value, or did not compile.
+        protocol expressions;
+        role node;
+        request go() -> () at node;
+        at node {
+            table is(got: Vec<u64>, wanted: Vec<u64>);
+            on go(req), let xs = vec![3u64, 1, 2] {
+                is({ let mut ys = xs; let mut all = ys.iter_mut(); *all.next().unwrap() += 10; ys }, vec![13, 1, 2]) <=;
+                is({ let mut ys = vec![xs]; ys[0][1] += 7; ys[0].sort_unstable(); ys.remove(0) }, vec![2, 3, 8]) <=;
+                is({ let (mut ys, mut i) = (xs, 9); ys[i] = { i = 1; 5 }; ys }, vec![3, 5, 2]) <=;
+                reply go(req) <~;
+            }
+            is(collect(y), vec![2, 4, 6]) <= go(_), let xs = vec![3u64, 1, 2], for y in xs.iter().map(|x| x * 2);
+            view all(count(got)) <= is(got, _);
+        }
+        never wrong(got, wanted) <= is(got, wanted) at _, if got != wanted;
+        sometimes four() <= all(4) at _;
+    }
+}
+
+#[test]
+fn expressions_mean_what_they_do_in_rust() {
+    passes(&run(expressions::expressions::protocol(), &[1], 2, shape(Faults::none())));
+}

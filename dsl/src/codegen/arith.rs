@@ -23,7 +23,8 @@ pub fn guarded(tokens: &TokenStream, exit: &TokenStream) -> Option<TokenStream> 
     let mut words = std::collections::BTreeSet::new();
     crate::check::walk::idents(tokens, &mut words);
     let (calls, keeps) = (!calculates(tokens), words.contains("let") || words.contains("mut"));
-    let mut guards = Guards { exit, closures: 0, calls, keeps, found: false };
+    let writes = words.iter().any(|word| word == "mut" || word.ends_with("_mut"));
+    let mut guards = Guards { exit, closures: 0, calls, keeps, writes, found: false };
     guards.visit_expr_mut(&mut expr);
     guards.found.then(|| expr.into_token_stream())
 }
@@ -36,6 +37,8 @@ struct Guards<'a> {
     calls: bool,
     /// Places may be written, or borrowed for longer than a statement.
     keeps: bool,
+    /// Something is mutable.
+    writes: bool,
     found: bool,
 }
 
@@ -183,7 +186,7 @@ impl VisitMut for Guards<'_> {
         let named = matches!(expr, Expr::Index(e) if is_place(&e.expr));
         // The indexes of a place are looked at before it is borrowed to be written.
         let place =
-            writes(expr).filter(|place| self.keeps && is_place(place) && may_fail(&place.to_token_stream()));
+            writes(expr).filter(|place| self.writes && is_place(place) && may_fail(&place.to_token_stream()));
         let before = place.filter(|_| self.closures == 0).map(|place| {
             let mut read = std::mem::replace(place, Expr::Verbatim(place.to_token_stream()));
             self.visit_expr_mut(&mut read);
@@ -204,6 +207,15 @@ impl VisitMut for Guards<'_> {
         if let Some((body, first)) = head {
             body.stmts.insert(0, syn::parse2(first).expect("a statement"));
         }
+        // What is assigned comes first, and may change the place.
+        let assigned = match expr {
+            Expr::Assign(syn::ExprAssign { right, .. }) | Expr::Binary(syn::ExprBinary { right, .. })
+                if before.is_some() =>
+            {
+                Some(std::mem::replace(&mut **right, Expr::Verbatim(quote!(__w))))
+            }
+            _ => None,
+        };
         let guarded = match expr {
             Expr::Binary(e) => self.binary(e),
             Expr::Unary(e) if matches!(e.op, syn::UnOp::Neg(_)) => {
@@ -221,7 +233,11 @@ impl VisitMut for Guards<'_> {
             *expr = Expr::Verbatim(tokens);
         }
         if let Some(read) = before {
-            *expr = Expr::Verbatim(quote!((match { let _ = &#read; } { () => #expr })));
+            let looked = quote!(({ let _ = &#read; }, #expr).1);
+            *expr = Expr::Verbatim(match assigned {
+                Some(value) => quote!((match (#value) { __w => #looked })),
+                None => looked,
+            });
         }
     }
     fn visit_expr_closure_mut(&mut self, closure: &mut syn::ExprClosure) {
@@ -326,7 +342,7 @@ mod tests {
         assert_eq!(count("matches!(x + 1, 3 | 4) && vec![a / b, c].len() as u64 > 1 << n"), (3, 0));
         assert_eq!(count("xs[i + 1]"), (1, 1));
         assert_eq!(count("s.as_bytes()[i]"), (0, 1));
-        assert_eq!(count("{ let mut ys = xs; ys[0][i] += 7; ys }"), (1, 2));
+        assert_eq!(count("{ let mut ys = xs; ys[0][i] += 7; ys }"), (1, 3));
         assert_eq!(count("std::vec![m - 1]"), (1, 0));
         assert_eq!(count("vec![a - 1; 2]"), (1, 0));
         assert_eq!(count("match z { v if 9 / v > 1 => matches!(v, w if w - 1 > 0), _ => false }"), (2, 0));

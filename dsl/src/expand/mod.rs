@@ -18,6 +18,8 @@ use crate::ir::{
     RoleId, Routing, Rule, Tokens, Var, Version,
 };
 use crate::resolve::vars::may_fail;
+use crate::syntax::cursor::is_member;
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The same protocol in plain rules. Places are those of the generated text.
@@ -180,15 +182,28 @@ fn event(
     RelId(out.relations.len() as u32 - 1)
 }
 
-/// An expression over the columns of a message, whose values are in these variables.
+/// An expression over the columns of a message, with variables in place of the columns.
 fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
-    let mut used = columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
-    if let Some((_, variable)) = e.var.as_ref().and_then(|_| used.next()) {
-        return variable.clone();
+    fn go(tokens: TokenStream, seen: &dyn Fn(&Ident) -> Option<Ident>) -> TokenStream {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let renamed = tokens.iter().cloned().enumerate().map(|(at, token)| match token {
+            TokenTree::Ident(i) if !is_member(&tokens, at) => TokenTree::Ident(seen(&i).unwrap_or(i)),
+            TokenTree::Group(g) => TokenTree::Group(Group::new(g.delimiter(), go(g.stream(), seen))),
+            other => other,
+        });
+        renamed.collect()
     }
-    let lets: String =
-        used.map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name)).collect();
-    if lets.is_empty() { e.tokens.0.to_string() } else { format!("{{ {lets}{} }}", e.tokens.0) }
+    let used = || columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
+    // In the braces of a struct or a format string, columns keep their names.
+    let text = e.tokens.0.to_string();
+    if text.contains('{') {
+        let lets = used().map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name));
+        return format!("{{ {}{text} }}", lets.collect::<String>());
+    }
+    let seen = |i: &Ident| {
+        used().find(|(c, _)| *i == c.name).map(|(_, variable)| Ident::new(variable, Span::call_site()))
+    };
+    go(e.tokens.0.clone(), &seen).to_string()
 }
 
 /// Words that can be written, and that nothing carries out yet.

@@ -187,7 +187,7 @@ impl Env<'_> {
                     };
                 }
                 let then = self.block(&i.then_branch, holes, local);
-                if let Some((_, other)) = &i.else_branch {
+                if let (Some((_, other)), true) = (&i.else_branch, self.types.is_integer(&then)) {
                     let other = self.expr(other, holes, local);
                     self.types.unify(&then, &other);
                 }

@@ -127,10 +127,26 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     for i in 0..uses.scopes.len() {
         scope(uses, i, routings, &mut grounds)?;
     }
-    for i in 0..uses.guards.len() {
-        let reads: Vec<Read> = uses.meeting(&uses.guards[i]).into_iter().cloned().collect();
-        agree(uses.p, &mut uses.guards[i], &reads, routings, &mut Grounds::default()).map_err(|mut refusal| {
-            let help = "this is evaluated, and may panic, before the rule compares the keys: write that comparison first";
+    let everywhere = &grounds.everywhere;
+    for guard in &mut uses.guards {
+        let mut reads = guard.closure.reads.clone();
+        reads.retain(|read| {
+            !uses.same.contains(&read.rel) && routings.0.get(&read.rel) != Some(&Routing::All)
+        });
+        // A row that is not here only takes matches away. What is absent here may add some.
+        let adds = |read: &Read| read.mode != Mode::Positive || everywhere.contains(&read.rel);
+        let Some(absent) = reads.iter().find(|read| adds(read)) else { continue };
+        let help = "what follows may panic: before it, read a row with the key, and compare the keys";
+        if reads.iter().all(adds) {
+            let message = format!(
+                "`{}` would be asked for in partitions that do not hold it",
+                uses.p.relation(absent.rel).name
+            );
+            return Err(refuse("same", absent.place, message)
+                .here("nothing says yet which partition runs this")
+                .help(help));
+        }
+        agree(uses.p, guard, &reads, routings, &mut Grounds::default()).map_err(|mut refusal| {
             refusal.diagnostic.help = Some(help.into());
             refusal
         })?;
@@ -404,6 +420,15 @@ fn scope(
     if let Some(numbers) = numbers.next().filter(|_| !placed) {
         return Err(refuse("same", numbers.place, "this would number rows of other partitions, too".into())
             .here("it rests on what is absent, and a row of one partition is absent in all others")
+            .help("let the rule read a row with the key"));
+    }
+    let copy = scope.closure.reads.iter().find(|read| p.relation(read.rel).replicated);
+    let keyed = scope.writes.filter(|rel| p.relation(*rel).key.is_some() && !scope.deletes());
+    if let (Some(copy), Some(keyed), false) = (copy, keyed, placed || reads.is_empty()) {
+        let message =
+            format!("in partitions that lack its key, `{}` may get two rows for it", p.relation(keyed).name);
+        return Err(refuse("same", copy.place, message)
+            .here("this goes on changing there, while the rule rests on what is absent")
             .help("let the rule read a row with the key"));
     }
     // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.

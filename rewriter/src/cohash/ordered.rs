@@ -75,7 +75,9 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             return Err(refuse("ordered", rule.place, format!("a unit of `{name}` would come apart"))
                 .here("its facts go to several partitions, each at its own time")
                 .note(place, sees)
-                .help("partition the sender by the same key first"));
+                .help(
+                    "partition the sender by the same key first; beside other inputs it must be `held`, too",
+                ));
         }
     }
     Ok(())

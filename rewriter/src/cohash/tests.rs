@@ -379,7 +379,8 @@ fn ordered_inputs() {
     };
     let own = "reply get(r) <~ get(r, k), seen(k);";
     check(&program("", ""), "node", "k", Refused("ordered", "unit(k) @ n"));
-    check(&program(own, ", partitioned"), "node", "k", Holds(&["unit by k", "get by k"]));
+    check(&program(own, ", partitioned, held"), "node", "k", Holds(&["unit by k", "get by k"]));
+    check(&program(own, ", partitioned"), "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     let alone = program("", "").replace("request get(k: u64) -> () at node;", "");
     check(&alone, "node", "k", Holds(&["unit by k"]));

@@ -1,13 +1,13 @@
 //! What a role's relations are used for: which are the same in every partition, and which must know their place.
 
-use crate::analysis::walk::{Form, Mention, body_mentions};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
+use crate::obligations::may_panic;
 use crate::routing::is_input;
 use anabranch_dsl::ir::{
-    Call, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
+    Call, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
-use anabranch_dsl::resolve::vars::calculates;
+use anabranch_dsl::strata::{has_aggregate, head_exprs};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
@@ -235,22 +235,20 @@ impl<'p> Uses<'p> {
     }
 }
 
-/// The beginnings of a body that end with a call, which may panic. It is evaluated for all that matches up to there, so what it
-/// looks up, and the absences that guard it, must be right without the equalities that follow.
+/// The beginnings of a rule that end with what may panic. That is evaluated for all that matches up to there, so what it looks up, and the
+/// absences that guard it, must be right without what follows.
 fn guards<'p>(p: &'p Protocol, rule: &Rule, known: &Dependencies) -> Vec<Closure<'p>> {
-    let beginning = |(i, literal): (usize, &Literal)| {
-        let (Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)) = literal else { return None };
-        if calculates(&e.tokens.0) {
-            return None;
-        }
+    let in_body = rule.body.iter().enumerate().filter_map(|(i, literal)| match literal {
+        Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => Some((i, e)),
+        Literal::Atom(_) | Literal::NewJoin(..) => None,
+    });
+    let in_head =
+        head_exprs(&rule.head).into_iter().filter(|e| !has_aggregate(e)).map(|e| (rule.body.len(), e));
+    let beginning = |(i, e): (usize, &Expr)| {
         let body = [&rule.body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat();
-        let asks = |m: &Mention<'_>| !matches!(m.form, Form::Atom { negated: false, .. });
-        body_mentions(&body).iter().any(asks).then(|| {
-            let rule = Rule { head: Head::Nothing, body: body.clone(), on: None, docs: Vec::new(), ..*rule };
-            Closure::of_rule(p, &rule, known)
-        })
+        Closure::of_rule(p, &Rule { head: Head::Nothing, body, on: None, docs: Vec::new(), ..*rule }, known)
     };
-    rule.body.iter().enumerate().filter_map(beginning).collect()
+    in_body.chain(in_head).filter(|(_, e)| may_panic(e)).map(beginning).collect()
 }
 
 /// The relation of the node itself that a rule writes.

@@ -7,7 +7,7 @@ use anabranch_dsl::ir::{
 };
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use anabranch_dsl::resolve::vars;
-use anabranch_dsl::strata::head_exprs;
+use anabranch_dsl::strata::{guarding, head_exprs};
 use anabranch_dsl::syntax::cursor::{is_member, is_punct};
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
@@ -163,23 +163,8 @@ impl FirstTick {
 /// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
 /// value.
 pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
-    let rules = || p.rules.iter().filter_map(|r| r.on.filter(|(g, _)| *g == group).map(|(_, n)| (r, n)));
-    let fails = |(rule, n): (&Rule, usize)| {
-        let bound: BTreeSet<&str> = rule.body[..n].iter().flat_map(walk::literal_vars).collect();
-        // What a rule reads besides is its own affair, and so is what it calculates after that.
-        let own = &rule.body[n..];
-        let first = own.iter().take_while(|l| matches!(l, Literal::If(_) | Literal::Let(Pattern::Var(_), _)));
-        let mut all: Vec<&Expr> =
-            first.clone().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None }).collect();
-        if first.count() == own.len() {
-            all.extend(head_exprs(&rule.head));
-        }
-        all.into_iter().any(|e| {
-            let told = e.holes.is_empty() && e.vars.iter().all(|v| bound.contains(v.as_str()));
-            told && vars::may_fail(&e.tokens.0) && vars::calculates(&e.tokens.0)
-        })
-    };
-    rules().count() > 1 && rules().any(fails)
+    let rules = || p.rules.iter().filter(|r| r.on.is_some_and(|(g, _)| g == group));
+    rules().count() > 1 && rules().any(|rule| !guarding(rule).is_empty())
 }
 
 /// Whether a rule is `t(..) <= replaced()`, `t` is durable, and read only as it is now. Then it could as well have been written in a
@@ -296,7 +281,14 @@ pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
     all
 }
 
-/// The same of plain Rust.
+/// Whether an expression unwraps, or calls a function of the user.
+pub(crate) fn may_panic(e: &Expr) -> bool {
+    let mut words = BTreeSet::new();
+    each(e, &mut |e| anabranch_dsl::check::walk::idents(&e.tokens.0, &mut words));
+    words.contains("unwrap") || words.contains("expect") || !functions(e).is_empty()
+}
+
+/// The same as [`functions`], of plain Rust.
 pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
     struct Calls(BTreeSet<String>);
     impl<'a> syn::visit::Visit<'a> for Calls {

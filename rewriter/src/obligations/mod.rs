@@ -40,7 +40,7 @@ mod answers;
 mod deeds;
 
 pub(crate) use answers::commute;
-pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in};
+pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in, may_panic};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::routing::is_input;
@@ -549,8 +549,9 @@ fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
             let before = led.len();
             for id in walk::ids(p) {
                 let rule = &p.rules[id.index()];
-                let follows =
-                    |rel: RelId| if rel == timer { rules.contains(&id) } else { led.contains(&rel) };
+                let follows = |rel: RelId| {
+                    led.contains(&rel) && walk::readers(p, timer).iter().any(|id| rules.contains(id))
+                };
                 match &rule.head {
                     _ if !walk::mentions(rule).iter().any(|m| follows(m.rel)) => {}
                     Head::Send { .. } if retries => {}
@@ -626,6 +627,21 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
             .here("here")
             .label(c.place(id), "this runs in all partitions")
             .help("do it in an event that no partition has a part in, and read that"));
+        }
+    }
+    // An id is routed by the first column of its event, and a timer leaves its durations behind.
+    let unnamed =
+        |m: &&walk::Mention<'_>| c.p.relation(m.rel).named() == 0 && !c.p.relation(m.rel).columns.is_empty();
+    for (_, deeds, _) in c.rules().filter(|(_, _, run)| c.sequenced || run.ticks != Ticks::Own) {
+        if let (Some(place), Some(timer)) = (deeds.draws, deeds.reads.iter().find(unnamed)) {
+            return Err(Against::new(
+                "draws",
+                place,
+                "an id that is drawn here would be routed by another value",
+            )
+            .here("drawn here")
+            .label(timer.place, "this timer has no column but its duration")
+            .help("give the timer a column"));
         }
     }
     // Rules that choose among the same values in one tick choose the same: not so on two nodes, which have two seeds.

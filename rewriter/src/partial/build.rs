@@ -8,8 +8,9 @@
 //! so that all begin frozen, until the sequencer has brought what it remembers).
 
 use super::divide::{Division, Kind};
-use crate::analysis::walk::{head_exprs_mut, rename_in, rename_in_expr};
+use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
 use crate::keys::aggregates_of;
+use crate::obligations::may_panic;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
 use anabranch_dsl::ir::{
@@ -155,13 +156,16 @@ impl<'d> Builder<'d> {
 
     fn relation(&mut self, like: &Relation, name: String, role: RoleId, kind: RelationKind) -> RelId {
         let columns = like.columns.clone();
+        let mut read = self.p.rules.iter().flat_map(walk::mentions);
+        let looked_up =
+            read.any(|m| m.form == walk::Form::Lookup && self.p.relation(m.rel).name == like.name);
         self.out.relations.push(Relation {
             name,
             docs: Vec::new(),
             role: Some(role),
             kind,
             columns,
-            key: None,
+            key: like.key.filter(|_| looked_up),
             durable: false,
             ghost: false,
             routing: None,
@@ -376,14 +380,13 @@ impl<'d> Builder<'d> {
             }
             // An edge of a copy counts only if a step brought it.
             if let (Some(at), Kind::Applied | Kind::Part) = (edge, kind) {
-                match &mut rule.on {
-                    // A rule that read more than its prefix would no longer do all or nothing with the others.
-                    Some((_, prefix)) if at < *prefix => {
-                        rule.body.splice(*prefix..*prefix, stepping.clone());
-                        *prefix += stepping.len();
-                    }
-                    _ => rule.body.extend(stepping.clone()),
-                }
+                // A rule that read more than its prefix would no longer do all or nothing with the others.
+                let prefix = rule.on.map_or(0, |(_, n)| n);
+                let within = if at < prefix { 0..prefix } else { prefix..rule.body.len() };
+                let panics = |i: &usize| walk::body_exprs(&rule.body[*i..=*i]).into_iter().any(may_panic);
+                let place = within.clone().find(panics).unwrap_or(within.end);
+                rule.body.splice(place..place, stepping.clone());
+                rule.on.iter_mut().filter(|_| at < prefix).for_each(|(_, n)| *n += stepping.len());
             }
             if kind == Kind::Sealed {
                 rule.on = None;

@@ -158,6 +158,8 @@ pub struct Checked {
     pub symbols: Vec<String>,
     /// Expressions that would panic in some run, and were given a value instead.
     pub panics: Vec<String>,
+    /// Those that would in the derived protocol alone.
+    pub new_panics: Vec<String>,
     /// A request that the base answers twice, and differently.
     pub contradicts: Option<String>,
     /// The rules that answer it.
@@ -187,6 +189,7 @@ impl Checked {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
         match () {
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
+            () if !self.new_panics.is_empty() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
             () if self.named && self.open.is_some() => Judgement::Incomplete,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
@@ -372,6 +375,10 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
                     write!(f, "{}", found.talk)?;
                     writeln!(f, "how it came about:\n{}", found.story)?;
+                }
+                None if !self.new_panics.is_empty() => {
+                    let panics = self.new_panics.join("`, `");
+                    writeln!(f, "DIFFERENT: `{panics}` panics in some run, and did in no run of the base")?;
                 }
                 None => {
                     let requests = self.withheld().join("`, `");
@@ -880,18 +887,29 @@ pub fn of_sources(
     let few = few(&base, &closed.defaults());
     let late = late(&base).map(Arc::new);
     late.iter().for_each(|p| Closed::learn(p, items));
+    let mut own = items.clone();
+    own.panics = Arc::default();
     let two = |reading: u64| {
         let given = if reading % 2 == 1 { few.clone() } else { BTreeMap::new() };
         let system =
-            |p: &Arc<Protocol>, sizes| System::with_symbols(p.clone(), items, reading, sizes, &given);
-        let late = late.as_ref().map(|late| system(late, sizes.clone()));
-        Two { base: system(&base, sizes.clone()), derived: system(&derived, Layout::default()), late }
+            |p: &Arc<Protocol>, items, sizes| System::with_symbols(p.clone(), items, reading, sizes, &given);
+        let late = late.as_ref().map(|late| system(late, items, sizes.clone()));
+        Two {
+            base: system(&base, items, sizes.clone()),
+            derived: system(&derived, &own, Layout::default()),
+            late,
+        }
     };
     let symbols = closed.symbols();
     let readings = if symbols.is_empty() { 1 + u64::from(!few.is_empty()) } else { READINGS };
     let mut checked = check(&two, readings, &requests, wanted)?;
     checked.symbols = symbols.into_iter().collect();
-    checked.panics =
-        items.panics.lock().map(|mut seen| std::mem::take(&mut *seen)).into_iter().flatten().collect();
+    let [before, after] = [items, &own]
+        .map(|items| items.panics.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
+    // Texts may differ, since rules are rewritten.
+    (checked.panics, checked.new_panics) = match before.is_empty() {
+        true => (Vec::new(), Vec::from_iter(after)),
+        false => (Vec::from_iter(before), Vec::new()),
+    };
     Ok(checked)
 }

@@ -78,7 +78,7 @@ impl Filling {
                 (Some(given), _) => given,
                 (None, Some(default)) if is_word(default.first(), "_") => continue,
                 // The user has not written it, so it does not speak of his columns by their names.
-                (None, Some(default)) if param.kind == Kind::Value => {
+                (None, Some(default)) if matches!(param.kind, Kind::Value | Kind::Type) => {
                     filling.params.insert(param.name.to_string(), Bound::Tokens(Vec::new()));
                     defaults.push((param, default));
                     continue;
@@ -223,11 +223,19 @@ impl Filling {
 
     /// The same for the declaration of a durable table. Folders know its columns by name, and there these meet no variable.
     fn for_storage(&self) -> Filling {
-        let mut params = self.params.clone();
+        let (mut params, mut names) = (self.params.clone(), Filling::default());
         for bound in params.values_mut() {
-            if let Bound::Columns(columns) = bound {
-                columns.iter_mut().for_each(|column| column.variable.clone_from(&column.stored));
+            let Bound::Columns(columns) = bound else { continue };
+            for column in columns.iter_mut().filter(|column| column.variable != column.stored) {
+                names.variables.insert(
+                    std::mem::replace(&mut column.variable, column.stored.clone()),
+                    column.stored.clone(),
+                );
             }
+        }
+        for bound in params.values_mut() {
+            let Bound::Tokens(tokens) = bound else { continue };
+            *tokens = names.tokens(tokens, Part::Rule, false, &mut Vec::new());
         }
         Filling { params, own: self.own.clone(), variables: BTreeMap::new() }
     }
