@@ -396,7 +396,7 @@ fn tell(report: &Report, saved: Option<&Path>) {
     if report.untried.len() > SHOWN {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
     }
-    if !report.untried.is_empty() {
+    if report.untried.iter().any(|what| !what.contains(" like ways ")) {
         println!(
             "  help: if that takes certain values in requests, give them: `--arg NAME=VALUE`, once for each"
         );

@@ -180,3 +180,17 @@ fn new_refuses_what_cannot_work() {
     assert_eq!(anabranch(&["check", lib]).status.code(), Some(0));
     assert_eq!(anabranch(&["fmt", "--check", lib]).status.code(), Some(0));
 }
+
+#[test]
+fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
+    let dir = folder("trusted_key");
+    let rules = "protocol p; role s; role r; request put(k: u64, v: u64) -> () at s; message out(k: u64, v: u64) to r;
+        at s { event e(k, v) <= put(_, k, v); reply put(req) <~ put(req, ..);
+            table t(k: u64, v: Max<u64>); t(k, v) <= e(k, v); out(k, v) @ r.at(0) <~ new t(k, v); }
+        at r { table got(k: u64, v: u64); got(k, v) <= out(k, v); }";
+    let plan = "name = 'q'\n[[step]]\nrewrite = 'echo'\nrole = 's'\npart = 'part'\nmove = ['t', 'out']\n";
+    let out =
+        anabranch(&["rewrite", &file(&dir, "p.anabranch", rules), "--plan", &file(&dir, "plan.toml", plan)]);
+    let said = text(&out.stderr);
+    assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{said}");
+}

@@ -2,11 +2,11 @@
 //!
 //! The strategy is simple and looks at nothing but the rules:
 //!
-//! 1. Role by role, in order of declaration, the candidate [`cuts`](mod@crate::cuts) and groups of outputs that hang on one
+//! 1. For each role that has no key, in order of declaration, the candidate [`cuts`](mod@crate::cuts) and groups of outputs that hang on one
 //!    event are tried, those that take most off the role first: messages sent and taken and functions called for a
 //!    request, less what must cross ([`traffic`](super::traffic)). What takes nothing off stays. The first that a decoupling
 //!    admits is carried out, and the rest looked at again. Streams of whole ticks ([`mod@crate::state_machine`]) cost
-//!    more than single facts and bind the part to one node: they are tried last, on roles that have no key.
+//!    more than single facts and bind the part to one node: they are tried last, if there is still no key.
 //!    The asymmetric rewrite, under which answers wait for acknowledgements, is left to those who write plans; so is whatever takes on trust
 //!    that a key comes once.
 //! 2. Every role is then partitioned by its finest key, if it has one; if co-hashing refuses all, with a sequencer.
@@ -60,11 +60,14 @@ fn take(p: &mut Protocol, plan: &mut Plan, rewrite: Rewrite) -> bool {
     true
 }
 
-/// Splits off a role whatever lightens it, for as long as anything does.
+/// Splits off a role whatever lightens it, for as long as anything does. A role with a key stays whole: partitions share all of its work,
+/// and no fact has to cross.
 fn split_off(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
-    while split_once(p, role, plan, Costs::Nothing) {}
-    if !cohash::find_keys(p, role).iter().any(|key| key.verdict.is_ok()) {
-        while split_once(p, role, plan, Costs::Partitions) {}
+    let has_key = |p: &Protocol| cohash::find_keys(p, role).iter().any(|key| key.verdict.is_ok());
+    for cost in [Costs::Nothing, Costs::Partitions] {
+        if !has_key(p) {
+            while split_once(p, role, plan, cost) {}
+        }
     }
 }
 

@@ -88,14 +88,9 @@ fn a_plan_is_found() {
             "partial with sealing: partition acceptor, phase2a by slot",
         ]
     );
-    // The coordinator's decisions take more with them than its preparations.
-    assert_eq!(
-        chosen(include_str!("../../../protocols/two_pc/src/lib.rs"))[..2],
-        [
-            "functional: split coordinator_decide off coordinator",
-            "functional: split coordinator_prepare off coordinator",
-        ]
-    );
+    // Each role has a key.
+    let two_pc = chosen(include_str!("../../../protocols/two_pc/src/lib.rs"));
+    assert!(two_pc.len() == 2 && two_pc.iter().all(|step| step.contains(": partition ")), "{two_pc:#?}");
     // Nothing that it does has a key, so a stream of ticks is worth while, behind what goes by single facts.
     assert_eq!(
         chosen(include_str!("../../../protocols/micro/src/state_machine.rs"))[..2],

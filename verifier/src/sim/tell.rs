@@ -88,6 +88,17 @@ impl Teller {
             all.extend(only(r.args));
             columns.insert((r.role, r.name.to_string()), all);
         }
+        // Other relations have no schemas of their own: their columns get those of the same type.
+        let key = |r: &ir::Relation| Some((r.role?.0 as u16, r.name.clone()));
+        let mut by_type = BTreeMap::new();
+        for relation in &ir.relations {
+            let known = key(relation).and_then(|key| columns.get(&key)).into_iter().flatten();
+            by_type.extend(relation.columns.iter().map(|c| c.ty.0.to_string()).zip(known.cloned()));
+        }
+        for (key, relation) in ir.relations.iter().filter_map(|r| Some((key(r)?, r))) {
+            let schema = |c: &ir::Column| by_type.get(&c.ty.0.to_string()).cloned().unwrap_or(Schema::Unit);
+            columns.entry(key).or_insert_with(|| relation.columns.iter().map(schema).collect());
+        }
         let told = nodes.iter().map(|_| Told::default()).collect();
         let about = vec![format!("delays drawn from {}", plan.seed)];
         let trace = Trace {
@@ -183,7 +194,9 @@ impl Teller {
 
 /// A value as text, with the names of roles.
 fn show(schema: Option<&Schema>, value: &Value, roles: &[&str]) -> String {
-    schema.map_or_else(|| value.named(roles), |schema| schema.print(value, roles))
+    schema
+        .filter(|schema| **schema != Schema::Unit)
+        .map_or_else(|| value.named(roles), |schema| schema.print(value, roles))
 }
 
 fn fact(name: &str, columns: Option<&Vec<Schema>>, row: &[Value], roles: &[&str]) -> Fact {

@@ -98,6 +98,17 @@ pub(super) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
     diagnostics.retain(|d| {
         d.code != "syntax" || !misfits.iter().any(|at| within(*at, d.primary.0) && within(d.primary.0, *at))
     });
+    // A module's rules do not fit a second declaration of what it declares itself.
+    for u in used {
+        let given = |span: Span| u.arguments.iter().any(|(at, _)| within(span, *at));
+        let is_cause = |d: &Diagnostic| {
+            d.code == "duplicate" && (given(d.primary.0) || d.labels.iter().any(|(at, _)| given(*at)))
+        };
+        if let Some(cause) = diagnostics.iter_mut().find(|d| is_cause(d)) {
+            cause.help = Some(format!("`module {}` declares it: leave your declaration away", u.name));
+            diagnostics.retain(|d| d.code == "duplicate");
+        }
+    }
     for d in diagnostics {
         if d.code == "missing-event" && used.iter().any(|u| foreign(u, d.primary.0)) {
             d.help = Some("the module expects an event: declare it with `event`".into());
