@@ -232,7 +232,7 @@ fn key_ways(
     let rewrite = Rewrite::Cohash { role: name.clone(), key: keys[0].clone() };
     let more = keys.len().saturating_sub(3);
     let first = keys[..keys.len() - more].join(" or ");
-    let title = of(&if more == 0 { first } else { format!("{first} (or {more} others)") });
+    let title = of(&if more == 0 { first } else { format!("{first} (and {more} more)") });
     let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
     let whole = Way { rewrite, before: None, title, verdict, also: Vec::new(), gain };
     if whole.verdict.is_ok() {

@@ -512,7 +512,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             _ => continue,
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(
-            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`); if times are compared within one key only, say `partitioned` and `routed by` yourself, and `verify`",
+            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash); if times are compared within one key only, say `partitioned` and `routed by` yourself, and `verify`",
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };

@@ -200,6 +200,9 @@ impl fmt::Display for Report {
         match self.stopped {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
             None if self.is_empty() => writeln!(f, "VACUOUS: no request is ever answered in this scope")?,
+            None if !self.cut_short.is_empty() => {
+                writeln!(f, "finished, but this scope is too small for a verdict")?
+            }
             None => writeln!(f, "finished: this is all there is in this scope")?,
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
             Some(Bound::States) => writeln!(f, "INCOMPLETE: stopped by {}. {ENDLESS}", Bound::States)?,

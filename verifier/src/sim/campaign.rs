@@ -14,6 +14,7 @@ use super::{End, Outcome, Reach, Violation};
 use anabranch_dsl::ir::PropertyKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -402,6 +403,8 @@ pub fn must_pass(
 ) -> Report {
     let mut options = options.clone();
     options.shape.speculates |= std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1");
+    // Tests are not optimised, and what their checks cost is not counted.
+    options.shrink = options.shrink.min(SHRINK / 20);
     let report = campaign(make, workload, &options, &found_at_once);
     let report = report.unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
     if let Some(failure) = &report.failure {
@@ -421,7 +424,13 @@ pub fn must_pass(
 /// Says what was found before it is made small, which may take minutes.
 pub fn found_at_once(progress: &Progress<'_>) {
     if let Progress::Found(failure) = progress {
-        eprintln!("seed {}: {}\nThis world is being made smaller.", failure.seed, failure.violation);
+        // Not by `eprintln!`, which a test keeps to itself until it ends.
+        let _ = writeln!(
+            std::io::stderr(),
+            "seed {}: {}\nThis world is being made smaller.",
+            failure.seed,
+            failure.violation
+        );
     }
 }
 
