@@ -27,6 +27,8 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+const SLOW: &str = "still running. Some runs last as long as the longest timer: shorter durations (`[params]` of `--deployment FILE`) or fewer `--seeds` end sooner";
+
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     let protocol = named(protocols, &args.protocol)?;
@@ -108,8 +110,11 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         }
         show(&bar, progress);
     };
+    // Without a terminal there is no bar.
+    let running = (bar.is_hidden() && !args.json).then(|| after_a_while(SLOW.into()));
     let mut report = campaign(&tester, &workload, &options, &tell_now)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
+    drop(running);
     bar.finish_and_clear();
     if args.deployment.is_none() && args.nodes.is_empty() {
         let ir = first.ir();

@@ -185,6 +185,14 @@ impl<'p> Cutting<'p> {
         }
     }
 
+    /// Whether another node than this one takes or reads a relation.
+    fn is_shared(&self, rel: RelId, node: Node) -> bool {
+        self.taken.get(&rel).is_some_and(|taker| *taker != node)
+            || self
+                .rules()
+                .any(|(_, deeds, run)| run.node != node && deeds.reads.iter().any(|m| m.rel == rel))
+    }
+
     fn rules(&self) -> impl Iterator<Item = (RuleId, &Deeds<'p>, Run)> {
         self.runs.iter().map(|(id, run)| (*id, &self.deeds[id.index()], *run))
     }
@@ -577,11 +585,12 @@ pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
 }
 
 fn pure(c: &Cutting<'_>) -> Result<(), Against> {
-    for (id, deeds, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
-        // Groups of one tick choose alike. Inputs and timers may come apart in the original, too.
+    for (id, deeds, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
+        // Groups of one tick choose alike. Inputs and timers may come apart in the original, too, if nobody else has seen them together.
         let derived = |m: &walk::Mention<'_>| {
             let relation = c.p.relation(m.rel);
-            m.drives(c.p) && !is_input(relation) && !matches!(relation.kind, RelationKind::Timer(_))
+            let comes = is_input(relation) || matches!(relation.kind, RelationKind::Timer(_));
+            m.drives(c.p) && (!comes || c.is_shared(m.rel, run.node))
         };
         let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
         let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
@@ -632,8 +641,10 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
     // An id is routed by the first column of its event, and a timer leaves its durations behind.
     let unnamed =
         |m: &&walk::Mention<'_>| c.p.relation(m.rel).named() == 0 && !c.p.relation(m.rel).columns.is_empty();
-    for (_, deeds, _) in c.rules().filter(|(_, _, run)| c.sequenced || run.ticks != Ticks::Own) {
-        if let (Some(place), Some(timer)) = (deeds.draws, deeds.reads.iter().find(unnamed)) {
+    for (_, deeds, run) in c.rules() {
+        let elsewhere = c.sequenced || run.ticks != Ticks::Own || run.node == Node::Moves;
+        let timer = deeds.reads.iter().filter(unnamed).find(|m| elsewhere || c.is_shared(m.rel, run.node));
+        if let (Some(place), Some(timer)) = (deeds.draws, timer) {
             return Err(Against::new(
                 "draws",
                 place,

@@ -156,16 +156,13 @@ impl<'d> Builder<'d> {
 
     fn relation(&mut self, like: &Relation, name: String, role: RoleId, kind: RelationKind) -> RelId {
         let columns = like.columns.clone();
-        let mut read = self.p.rules.iter().flat_map(walk::mentions);
-        let looked_up =
-            read.any(|m| m.form == walk::Form::Lookup && self.p.relation(m.rel).name == like.name);
         self.out.relations.push(Relation {
             name,
             docs: Vec::new(),
             role: Some(role),
             kind,
             columns,
-            key: like.key.filter(|_| looked_up),
+            key: None,
             durable: false,
             ghost: false,
             routing: None,
@@ -258,6 +255,16 @@ impl<'d> Builder<'d> {
             .insert(0, format!("steps({sequencer}, {role}, {relations}, ({n}), ({i}), {counts}) as {steps}"));
     }
 
+    /// An event that rules read in place of a relation. It has that one's key if they look it up.
+    fn stand_in(&mut self, like: &Relation, name: String, role: RoleId) -> RelId {
+        let mut read = self.p.rules.iter().flat_map(walk::mentions);
+        let looked_up =
+            read.any(|m| m.form == walk::Form::Lookup && self.p.relation(m.rel).name == like.name);
+        let event = self.relation(like, name, role, RelationKind::Event);
+        self.out.relations[event.index()].key = like.key.filter(|_| looked_up);
+        event
+    }
+
     /// A relation with the columns that rules name: without the durations of a timer.
     fn as_read(&self, rel: RelId) -> Relation {
         let mut relation = self.p.relation(rel).clone();
@@ -281,7 +288,7 @@ impl<'d> Builder<'d> {
         for rel in &self.d.seen {
             let original = self.as_read(*rel);
             let name = self.free.declare(&format!("{}_seen", original.name));
-            let event = self.relation(&original, name, self.role, RelationKind::Event);
+            let event = self.stand_in(&original, name, self.role);
             self.copy.insert(*rel, event);
         }
     }
@@ -319,7 +326,7 @@ impl<'d> Builder<'d> {
             let original = self.as_read(rel);
             let name = &original.name;
             let now = self.free.stem(&format!("{name}_now"));
-            let event = self.relation(&original, now.clone(), self.new, RelationKind::Event);
+            let event = self.stand_in(&original, now.clone(), self.new);
             self.decided.insert(rel, event);
             let (row, Names { sequencer, wanted, idle, go, .. }) = (row(&original.columns), &self.names);
             self.uses
@@ -340,7 +347,7 @@ impl<'d> Builder<'d> {
             }
             let name = &original.name;
             let now = self.free.stem(&format!("{name}_now"));
-            let event = self.relation(&original, now.clone(), self.role, RelationKind::Event);
+            let event = self.stand_in(&original, now.clone(), self.role);
             self.released.insert(rel, event);
             let (row, Names { role, frozen_at, thawed, thaw, .. }) = (row(&original.columns), &self.names);
             let arguments = format!("{role}, {name}, {row}, {now}, {frozen_at}, {thawed}");

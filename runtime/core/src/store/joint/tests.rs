@@ -96,9 +96,8 @@ fn a_key_goes_with_its_last_row() {
     let key = std::rc::Rc::new(());
     let mut joint = Joint::<(u64, std::rc::Rc<()>), (Group<(u8,)>, Option<()>)>::default();
     for k in 0..1000 {
-        let mut group = joint.several_mut::<0>();
-        assert!((0..20).all(|row| group.insert((k, key.clone()), (row,))));
-        assert!((0..20).all(|row| group.remove(&(k, key.clone()), &(row,))));
+        assert!((0..20).all(|row| joint.several_mut::<0>().insert((k, key.clone()), (row,))));
+        assert!((0..20).all(|row| joint.several_mut::<0>().remove(&(k, key.clone()), &(row,))));
     }
     assert!(std::rc::Rc::strong_count(&key) < 10);
 }
