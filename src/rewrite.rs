@@ -114,7 +114,10 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         Effort::Quick => QUICK,
         Effort::Long => LONG,
     };
-    let wanted = Wanted { budget, seed: args.seed, ..Wanted::default() };
+    let trusted = || derivation.steps.iter().flat_map(|step| &step.justification.assumptions);
+    // The base has no run in which only some keys crash.
+    let apart = trusted().any(|on_trust| matches!(on_trust, Assumption::Crashes { .. }));
+    let wanted = Wanted { budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
     let mut items = if source::is_bare(text) { Items::default() } else { Items::of_file(text) };
     // The crate's root, and the modules beside it from which the protocol imports.
     let mut modules = ["lib", "main"].map(String::from).into();
@@ -127,8 +130,13 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
         message: format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name),
     })?;
     print!("\ncompared with `{}`: {checked}", base.name);
-    let mut trusted = derivation.steps.iter().flat_map(|step| &step.justification.assumptions);
-    let answers = trusted.find(|on_trust| matches!(on_trust, Assumption::Answers { .. }));
+    if apart {
+        println!(
+            "  crashes were left out, since the plan assumes them: `verify {}` tries them",
+            derived.name
+        );
+    }
+    let answers = trusted().find(|on_trust| matches!(on_trust, Assumption::Answers { .. }));
     let (exit, message) = match (checked.judgement(), answers) {
         // It was seen that it is not so.
         (Judgement::Matched, Some(on_trust)) if checked.contradicts.is_some() => {

@@ -229,7 +229,7 @@ fn key_ways(
     let name = &p.role(role).name;
     let of = |key: &str| format!("partition {name} by {key}");
     let all = rules(p, role);
-    let rewrite = Rewrite::Cohash { role: name.clone(), key: keys[0].clone() };
+    let rewrite = Rewrite::cohash(name, &keys[0]);
     let more = keys.len().saturating_sub(3);
     let first = keys[..keys.len() - more].join(" or ");
     let title = of(&if more == 0 { first } else { format!("{first} (and {more} more)") });
@@ -364,7 +364,7 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
 pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let mut ways = ways(p, role);
     if let Some(key) = key {
-        let rewrite = Rewrite::Cohash { role: p.role(role).name.clone(), key: key.into() };
+        let rewrite = Rewrite::cohash(&p.role(role).name, key);
         let verdict = carry_out(p, &rewrite).map(|done| done.justification);
         ways.retain(|way| !way.partitions());
         ways.splice(..0, key_ways(p, role, vec![key.into()], verdict));

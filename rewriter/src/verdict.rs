@@ -82,6 +82,16 @@ pub enum Assumption {
         /// The timer.
         name: String,
     },
+    /// Each key of a role may have a clock of its own.
+    Clocks {
+        /// The role.
+        role: String,
+    },
+    /// A crash of a role may concern some of its keys only.
+    Crashes {
+        /// The role.
+        role: String,
+    },
     /// A rule answers a request once, or always alike.
     Answers {
         /// The rule's text.
@@ -109,6 +119,14 @@ impl fmt::Display for Assumption {
                     "nobody goes by how soon `{name}` fires: the parts hear at different times of what starts it"
                 )
             }
+            Assumption::Clocks { role } => write!(
+                f,
+                "nothing rests on an order of times that `{role}` has read under different keys: each partition has its own clock"
+            ),
+            Assumption::Crashes { role } => write!(
+                f,
+                "a crash of `{role}` may take what is volatile of some keys, and `start` come for these, while the others go on"
+            ),
             Assumption::Answers { rule } => write!(f, "`{rule}` answers a request once, or always alike"),
             Assumption::Other(text) => f.write_str(text),
         }

@@ -68,7 +68,7 @@ struct Grounds {
 /// Checks what no key can help. Gives the role as its obligations see it.
 pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     let run = Run { node: Node::Partition, ticks: Ticks::Own };
-    let cutting = Cutting::running(uses.p, uses.role, |_| run);
+    let cutting = Cutting { assume: uses.assume, ..Cutting::running(uses.p, uses.role, |_| run) };
     whole(uses)?;
     // What all partitions do together needs the steps that `partial` makes.
     for scope in &uses.scopes {
@@ -102,6 +102,13 @@ pub(crate) fn check(
     let (owed, assumed) = obligations::answers(cutting, super::NAME).map_err(refuse)?;
     justification.established.insert(0, owed);
     justification.assumptions.extend(assumed);
+    let role = || uses.p.role(uses.role).name.clone();
+    if uses.assume.clocks && cutting.runs.keys().any(|id| cutting.deeds[id.index()].clock.is_some()) {
+        justification.assumptions.push(Assumption::Clocks { role: role() });
+    }
+    if uses.assume.crashes && lost(uses).is_some() {
+        justification.assumptions.push(Assumption::Crashes { role: role() });
+    }
     Ok(justification)
 }
 
@@ -163,7 +170,8 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
         rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
     };
     owed(&uses).ok()?;
-    let (routings, verdict) = super::infer::search(&mut uses, &super::Start { given, key: None }, judge);
+    let (routings, verdict) =
+        super::infer::search(&mut uses, &super::Start { given, keys: Vec::new() }, judge);
     verdict.ok().map(|()| routings)
 }
 
@@ -760,6 +768,9 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
 
 fn fate(uses: &Uses<'_>) -> String {
     match lost(uses) {
+        Some(what) if uses.assume.crashes && !uses.p.role(uses.role).shares_fate => {
+            format!("{what}; partitions restart apart all the same, since the plan says so")
+        }
         Some(what) => format!("{what}, so the partitions of an instance share fate"),
         None if uses.p.role(uses.role).shares_fate => {
             "the role shares fate already, and so do its partitions".into()

@@ -51,8 +51,8 @@ pub(crate) fn search<E>(
 pub(crate) struct Start {
     /// Routings that stand.
     pub given: Routings,
-    /// The expression to prefer, over any relation that has its columns.
-    pub key: Option<String>,
+    /// The expressions to prefer, over any relation that has their columns.
+    pub keys: Vec<String>,
 }
 
 impl Start {
@@ -71,7 +71,7 @@ impl Start {
             allowed(p, *rel, &expr.vars).then_some((*rel, Routing::By(expr)))
         };
         let first = rels.iter().find_map(by)?;
-        Some(Start { given: Routings(BTreeMap::from([first])), key: Some(key.expression.clone()) })
+        Some(Start { given: Routings(BTreeMap::from([first])), keys: vec![key.expression.clone()] })
     }
 }
 
@@ -85,8 +85,7 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
 
 /// One proposal. `trail` says what to choose where there is a choice, and is prolonged by the first of each.
 fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
-    let mut spread =
-        Spread { routings: start.given.clone(), key: start.key.clone(), wide: false, trail, step: 0 };
+    let mut spread = Spread { routings: start.given.clone(), keys: &start.keys, wide: false, trail, step: 0 };
     loop {
         spread.along_rules(uses);
         let p = uses.p;
@@ -135,7 +134,7 @@ pub(crate) fn first_column(p: &Protocol, rel: RelId) -> Routing {
 
 struct Spread<'t> {
     routings: Routings,
-    key: Option<String>,
+    keys: &'t [String],
     /// Also to heads that need no routing.
     wide: bool,
     trail: &'t mut Trail,
@@ -144,8 +143,8 @@ struct Spread<'t> {
 
 impl Spread<'_> {
     fn by_name(&self, p: &Protocol, rel: RelId) -> Option<Routing> {
-        let expr = over_columns(p.relation(rel), self.key.as_deref()?)?;
-        allowed(p, rel, &expr.vars).then_some(Routing::By(expr))
+        let mut all = self.keys.iter().filter_map(|key| over_columns(p.relation(rel), key));
+        all.find(|expr| allowed(p, rel, &expr.vars)).map(Routing::By)
     }
 
     /// To a fixpoint: each relation is given a routing at most once.
@@ -230,8 +229,7 @@ impl Spread<'_> {
             if alternatives.is_empty() {
                 alternatives.extend(closure.express(key, &usable));
             }
-            let own = self.key.clone();
-            alternatives.sort_by_key(|a| own.as_ref() != Some(a));
+            alternatives.sort_by_key(|a| !self.keys.contains(a));
             if let Some(choice) = self.choose(alternatives.len())
                 && let Some(expr) = over_columns(relation, &alternatives[choice])
             {

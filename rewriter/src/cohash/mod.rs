@@ -28,6 +28,9 @@
 //! loses all of it at once, or if `start` or an `after` timer would act again for all keys; otherwise they restart apart. Durable tables keep their routing, so that rows can move when
 //! the number of partitions changes.
 //!
+//! **What a plan may assume** ([`Assume`]). Keys never meet, so all that they have in common is the node's clock and its crashes. Who says
+//! that the protocol does not count on one of these gets the protocol in which each key has its own. Clients may be able to tell that from the original.
+//!
 //! Beyond the published conditions, `same` is refused; it could be admitted in cases that nobody has asked for.
 
 pub(crate) mod check;
@@ -53,34 +56,61 @@ use uses::Uses;
 /// The rewrite's name in items.
 pub const NAME: &str = "cohash";
 
+/// What the keys of a role need not have in common, by the word of who wrote the plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Assume {
+    /// Each may have a clock of its own.
+    pub clocks: bool,
+    /// A crash, and the `start` after it, may concern some of them only.
+    pub crashes: bool,
+}
+
 /// Partitions a role. Routings that are not given are inferred from those that are.
 pub fn cohash(p: &Protocol, role: RoleId, routings: &Routings) -> Outcome {
     let mut uses = Uses::of(p, role);
-    let start = Start { given: routings.clone(), key: None };
-    finish(p, &mut uses, &start)
+    finish(p, &mut uses, &Start { given: routings.clone(), keys: Vec::new() })
 }
 
 /// Partitions a role by a key, as [`Key::parse`] reads it: `txn`, `prepare.txn`, `put by hash(&key)`.
 pub fn cohash_by(p: &Protocol, role: RoleId, key: &str) -> Outcome {
-    let mut uses = Uses::of(p, role);
+    assuming(p, role, key, Assume::default())
+}
+
+/// The same, with what a plan assumes. Rules that lie apart from all with the key may go by other columns: `run, row`.
+pub fn assuming(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
+    let mut uses = Uses { assume, ..Uses::of(p, role) };
     let start = start(p, &uses, key)?;
     finish(p, &mut uses, &start)
 }
 
 fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>> {
     let role = p.role(uses.role);
-    Start::of(p, uses, &Key::parse(p, uses.role, key)).ok_or_else(|| {
+    let is_column = |name: &str| syn::parse_str::<syn::Ident>(name).is_ok();
+    let (mut first, mut further) = (key, Vec::new());
+    while let Some((before, last)) = first.rsplit_once(',').filter(|(_, last)| is_column(last)) {
+        first = before;
+        further.insert(0, last.trim().to_owned());
+    }
+    let of = |key: &str| {
+        Start::of(p, uses, &Key::parse(p, uses.role, key)).ok_or_else(|| {
         let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
         check::refuse("key", role.place, message).help(
             "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none",
         )
     })
+    };
+    let mut start = of(first)?;
+    for key in further {
+        start.keys.extend(of(&key)?.keys);
+    }
+    Ok(start)
 }
 
 fn finish(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
     with_all_ghosts(p, uses, start).or_else(|refusal| {
         let shed = ghosts::shed(p, &refusal).ok_or(refusal)?;
-        let mut done = finish(&shed.protocol, &mut Uses::of(&shed.protocol, uses.role), start)?;
+        let mut uses = Uses { assume: uses.assume, ..Uses::of(&shed.protocol, uses.role) };
+        let mut done = finish(&shed.protocol, &mut uses, start)?;
         done.justification.assumptions.push(shed.said);
         Ok(done)
     })
@@ -108,7 +138,7 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
             }
         }
     }
-    let shares_fate = check::lost(uses).is_some();
+    let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
     let protocol = apply(p, uses.role, &routings, shares_fate);
     Ok(Rewritten { protocol, justification: found.expect("the verdict was favourable") })
 }
@@ -116,7 +146,7 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
 /// All routings that follow from some, unchecked: of a role that is partitioned already, from those of its inputs.
 pub fn complete(p: &Protocol, role: RoleId, given: Routings) -> Routings {
     let mut uses = Uses::of(p, role);
-    infer::search(&mut uses, &Start { given, key: None }, |_, _| Ok::<(), ()>(())).0
+    infer::search(&mut uses, &Start { given, keys: Vec::new() }, |_, _| Ok::<(), ()>(())).0
 }
 
 /// Partitions a role without asking whether that is right, for tests that must find out that it is not.

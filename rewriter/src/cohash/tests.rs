@@ -1,6 +1,7 @@
 //! Co-hashing, accepted and refused.
 
 use super::*;
+use crate::Assumption;
 use anabranch_dsl::parse_str;
 
 const TWO_PC: &str = include_str!("../../../protocols/two_pc/src/lib.rs");
@@ -696,4 +697,30 @@ fn an_answer_aggregates_where_its_request_is() {
     check(&node(KV, &one), "node", "k", Holds(&["put by k", "get by k"]));
     let all = format!("{rules} reply get(req, Some(max(v))) <~ get(req, _), t(_, v);");
     check(&node(KV, &all), "node", "k", Refused("agree", "t"));
+}
+
+/// Leases by key, and counters by name, which have nothing to do with them.
+const LEASES: &str = "protocol p; role node; request take(k: u64) -> (until: u64) at node; request hit(name: String) -> () at node; \
+    at node { durable table lease(k: u64 => until: Max<u64>); durable table seen(name: String); durable table doubted(k: u64); \
+    lease(k, now_ms() + 10) <= take(_, k); reply take(req, until) <~ take(req, k), lease(k, until); \
+    doubted(k) <= start(_), lease(k, _); seen(name) <= hit(_, name); reply hit(req) <~ hit(req, name), seen(name); }";
+
+#[test]
+fn what_a_plan_assumes_is_said_and_nothing_else_is_let_through() {
+    let p = parse(LEASES);
+    let with = |p: &Protocol, key, clocks, crashes| assuming(p, RoleId(0), key, Assume { clocks, crashes });
+    let refused = |outcome: Outcome| outcome.expect_err("refused").item.name;
+    assert_eq!(refused(with(&p, "k, name", true, false)), "start");
+    assert_eq!(refused(with(&p, "k, name", false, true)), "clock");
+    assert_eq!(refused(with(&p, "k", true, true)), "needs");
+    assert_eq!(refused(with(&p, "k, nmae", true, true)), "key");
+    let done = with(&p, "k, name", true, true).unwrap_or_else(|refusal| panic!("{}", refusal.diagnostic));
+    assert!(!done.protocol.role(RoleId(0)).shares_fate);
+    for said in [Assumption::Clocks { role: "node".into() }, Assumption::Crashes { role: "node".into() }] {
+        assert!(done.justification.assumptions.contains(&said), "{said}");
+    }
+    // Keys that meet are refused as before.
+    let meets =
+        parse(&LEASES.replace("hit(req, name), seen(name)", "hit(req, name), seen(name), !doubted(_)"));
+    assert!(with(&meets, "k, name", true, true).is_err());
 }

@@ -57,6 +57,8 @@ pub struct Uses<'p> {
     pub same: BTreeSet<RelId>,
     /// Relations that must have a routing, with the first reason.
     pub needs: BTreeMap<RelId, Need>,
+    /// What its keys need not have in common.
+    pub assume: super::Assume,
 }
 
 impl<'p> Uses<'p> {
@@ -90,7 +92,8 @@ impl<'p> Uses<'p> {
             guards(p, rule, &known).into_iter().map(scope)
         });
         let guards = guards.collect();
-        let mut uses = Uses { p, role, scopes, guards, same: BTreeSet::new(), needs: BTreeMap::new() };
+        let (same, needs, assume) = Default::default();
+        let mut uses = Uses { p, role, scopes, guards, same, needs, assume };
         uses.find_same();
         uses.find_needs();
         uses

@@ -43,6 +43,7 @@ pub(crate) use answers::commute;
 pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in, may_panic};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
+use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_dsl::ir::{
@@ -93,6 +94,8 @@ pub(crate) struct Cutting<'p> {
     pub unread: BTreeSet<RelId>,
     /// Partitions wait for a sequencer at times, and at their start.
     pub sequenced: bool,
+    /// What the keys of partitions need not have in common.
+    pub assume: Assume,
 }
 
 /// What an obligation is called, and what finds it broken.
@@ -163,6 +166,7 @@ impl<'p> Cutting<'p> {
             taken: s.relations.iter().map(|(rel, side)| (*rel, node(*side))).collect(),
             unread: s.unread.clone(),
             sequenced: false,
+            assume: Assume::default(),
         }
     }
 
@@ -182,6 +186,7 @@ impl<'p> Cutting<'p> {
             taken: BTreeMap::new(),
             unread: BTreeSet::new(),
             sequenced: false,
+            assume: Assume::default(),
         }
     }
 
@@ -393,7 +398,8 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
     let read = c.rules().find_map(|(_, deeds, _)| deeds.reads.iter().find(|m| m.rel == start));
-    let Some(place) = read.map(|m| m.place) else { return Ok(()) };
+    // Where keys start by themselves, no step is shared.
+    let Some(place) = read.map(|m| m.place).filter(|_| !c.assume.crashes) else { return Ok(()) };
     let readers = walk::readers(c.p, start);
     for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
         let lasts = |rel: RelId| {
@@ -428,10 +434,16 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         } else {
             continue;
         };
+        let or = match c.runs[&id].node == Node::Partition && !c.sequenced {
+            true => {
+                "; if each key may crash and start by itself, say `assume = [\"crashes\"]` in the plan's `cohash`"
+            }
+            false => "",
+        };
         return Err(Against::new("start", place, message)
             .here("read here")
             .label(c.place(id), there)
-            .help("let a timer do it, or the first message that needs it"));
+            .help(format!("let a timer do it, or the first message that needs it{or}")));
     }
     Ok(())
 }
@@ -512,7 +524,9 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
         c.rules().filter_map(|(id, d, run)| Some((id, run, d.clock?))).collect();
     for (id, run, place) in &found {
         let (message, place) = match run {
-            Run { node: Node::Partition, .. } => ("each partition has a clock of its own", c.place(*id)),
+            Run { node: Node::Partition, .. } if !c.assume.clocks => {
+                ("each partition has a clock of its own", c.place(*id))
+            }
             Run { ticks: Ticks::Units | Ticks::Sealed, .. } => {
                 ("the part takes a unit later than the tick that it comes from", *place)
             }
@@ -520,7 +534,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             _ => continue,
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(
-            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash); if times are compared within one key only, say `partitioned` and `routed by` yourself, and `verify`",
+            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash); if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`",
         ));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };

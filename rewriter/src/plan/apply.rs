@@ -101,7 +101,7 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         Rewrite::Partial { role, key, sequencer } => {
             partial::partial(p, find(p, role, "partial")?, key, sequencer)
         }
-        Rewrite::Cohash { role, key } => cohash::cohash_by(p, find(p, role, "cohash")?, key),
+        Rewrite::Cohash { role, key, assume } => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
     }?;
     declare_keys(p, &mut done.protocol);
     if !matches!(rewrite, Rewrite::Naming(_)) {

@@ -166,7 +166,7 @@ fn partition(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
     let whole = found.iter().filter(|c| c.verdict.is_ok()).map(|c| c.key.clone()).next();
     let keys = found.into_iter().flat_map(|c| [c.key].into_iter().chain(c.also));
     let done = match whole {
-        Some(key) => take(p, plan, Rewrite::Cohash { role: name.clone(), key }),
+        Some(key) => take(p, plan, Rewrite::cohash(&name, &key)),
         None => {
             let sequencer = explain::sequencer(p, &name);
             let mut ways =

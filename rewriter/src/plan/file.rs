@@ -28,6 +28,7 @@
 //! rewrite = "cohash"
 //! role = "participant"
 //! key = "txn"                       # or "prepare.txn", or "store by digest(&payload)"
+//! assume = ["clocks", "crashes"]    # what keys need not have in common; nothing if left out
 //!
 //! [[step]]
 //! rewrite = "partial"
@@ -41,6 +42,7 @@
 //! ```
 
 use super::{Plan, Rewrite, Size, Step};
+use crate::cohash::Assume;
 use crate::cuts::{self, Costs};
 use crate::{Cut, Naming};
 use serde::Deserialize;
@@ -109,6 +111,7 @@ struct RawStep {
     key: Option<Spanned<String>>,
     sequencer: Option<Spanned<String>>,
     general: Option<Spanned<bool>>,
+    assume: Option<Spanned<Vec<Spanned<String>>>>,
 }
 
 /// All rewrites, in words.
@@ -152,7 +155,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     let split = cuts::named(kind);
     let allowed: &[&str] = match kind {
         "naming" => &["role", "head", "rules", "event"],
-        "cohash" => &["role", "key"],
+        "cohash" => &["role", "key", "assume"],
         "partial" => &["role", "key", "sequencer"],
         _ if matches!(split, Some((.., Costs::Time))) => &["role", "part", "move", "general"],
         _ if split.is_some() => &["role", "part", "move"],
@@ -172,6 +175,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
         ("key", raw.key.as_ref().map(Spanned::span)),
         ("sequencer", raw.sequencer.as_ref().map(Spanned::span)),
         ("general", raw.general.as_ref().map(Spanned::span)),
+        ("assume", raw.assume.as_ref().map(Spanned::span)),
     ];
     for (name, span) in given {
         if let Some(span) = span
@@ -197,7 +201,20 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             rules: raw.rules.map(Spanned::into_inner).unwrap_or_default(),
             event: need(raw.event, "event")?,
         }),
-        "cohash" => Rewrite::Cohash { role, key: need(raw.key, "key")? },
+        "cohash" => {
+            let mut assume = Assume::default();
+            for word in raw.assume.map(Spanned::into_inner).unwrap_or_default() {
+                match word.get_ref().as_str() {
+                    "clocks" => assume.clocks = true,
+                    "crashes" => assume.crashes = true,
+                    other => {
+                        let message = format!("`{other}` cannot be assumed: write `clocks` or `crashes`");
+                        return Err(PlanError::at(word.span(), message));
+                    }
+                }
+            }
+            Rewrite::Cohash { role, key: need(raw.key, "key")?, assume }
+        }
         "partial" => Rewrite::Partial {
             role,
             key: need(raw.key, "key")?,
@@ -257,8 +274,13 @@ pub fn write(plan: &Plan) -> String {
                     let _ = writeln!(out, "general = true");
                 }
             }
-            Rewrite::Cohash { key, .. } => {
+            Rewrite::Cohash { key, assume, .. } => {
                 let _ = writeln!(out, "key = {}", quote(key));
+                let words = [assume.clocks.then_some("clocks"), assume.crashes.then_some("crashes")];
+                let words: Vec<&str> = words.into_iter().flatten().collect();
+                if !words.is_empty() {
+                    let _ = writeln!(out, "assume = {words:?}");
+                }
             }
             Rewrite::Partial { key, sequencer, .. } => {
                 let _ = writeln!(out, "key = {}\nsequencer = {}", quote(key), quote(sequencer));

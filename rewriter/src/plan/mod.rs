@@ -63,6 +63,8 @@ pub enum Rewrite {
         role: String,
         /// The key, as [`crate::routing::Key`] reads it.
         key: String,
+        /// What keys need not have in common.
+        assume: crate::cohash::Assume,
     },
     /// Partitions a role by a key, with a sequencer for what has no key.
     Partial {
@@ -76,6 +78,10 @@ pub enum Rewrite {
 }
 
 impl Rewrite {
+    /// Partitions a role by a key, and assumes nothing.
+    pub fn cohash(role: &str, key: &str) -> Rewrite {
+        Rewrite::Cohash { role: role.into(), key: key.into(), assume: Default::default() }
+    }
     /// The rewrite's name, as plans write it.
     pub fn name(&self) -> &'static str {
         match self {
