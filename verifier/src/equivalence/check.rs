@@ -906,10 +906,10 @@ pub fn of_sources(
     checked.symbols = symbols.into_iter().collect();
     let [before, after] = [items, &own]
         .map(|items| items.panics.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
-    // Texts may differ, since rules are rewritten.
-    (checked.panics, checked.new_panics) = match before.is_empty() {
-        true => (Vec::new(), Vec::from_iter(after)),
-        false => (Vec::from_iter(before), Vec::new()),
-    };
+    // Rules are rewritten, and their texts with them: one that is missing may be any of the others.
+    if before.is_subset(&after) {
+        checked.new_panics = after.difference(&before).cloned().collect();
+    }
+    checked.panics = before.into_iter().collect();
     Ok(checked)
 }

@@ -364,13 +364,19 @@ pub fn campaign(
             report.merge(other.join().expect("what nodes do is caught, and the rest does not panic"));
         }
     });
-    let found = found.into_inner().expect("as before");
+    let mut found = found.into_inner().expect("as before");
     let mut left = if found.is_none() && options.compare > 1 { options.watch } else { 0 };
     for number in (0..options.seeds).filter(|number| options.compare > 1 && number % options.compare > 0) {
         if left == 0 || report.reach.silent(&tester).next().is_none() {
             break;
         }
-        let outcome = tester.run_compared(&tester.plan(&options.shape, workload, options.first + number));
+        let mut plan = tester.plan(&options.shape, workload, options.first + number);
+        plan.vary.speculates = false;
+        let outcome = tester.run_compared(&plan);
+        if outcome.violation.is_some() {
+            found = Some((options.first + number, plan, outcome));
+            break;
+        }
         left = left.saturating_sub(outcome.compared.max(1));
         report.reach.fired.extend(outcome.reach.fired);
         report.reach.watched += 1;
