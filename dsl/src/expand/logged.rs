@@ -23,7 +23,7 @@
 use super::{Carried, ROUTED, divert};
 use crate::diag::Diagnostic;
 use crate::fresh::{Names, numbered};
-use crate::ir::Protocol;
+use crate::ir::{Constant, Protocol, Tokens};
 use std::collections::BTreeSet;
 
 /// Puts all logged messages into plain rules.
@@ -44,7 +44,7 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     }
     let mut out = p.clone();
     let mut names = Names::of(p);
-    let (mut uses, mut taken) = (Vec::new(), BTreeSet::new());
+    let (mut uses, mut taken, mut lanes) = (Vec::new(), BTreeSet::new(), Vec::new());
     for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
         let m = p.relation(message);
         let receiver = m.role.expect("a message is sent to a role");
@@ -58,11 +58,17 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
         // Folders know the tables by this name, so nothing else in the program has a part in it.
         let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
         taken.insert(called.clone());
+        lanes.extend(p.role(receiver).partitioned.then(|| format!("{called}_kept")));
         uses.push(format!(
             "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
         ));
     }
-    crate::with_modules(&out, &[include_str!("logged.anabranch"), ROUTED].concat(), &uses)
+    let mut out = crate::with_modules(&out, &[include_str!("logged.anabranch"), ROUTED].concat(), &uses)?;
+    // What was kept before the receiver was partitioned is for its only partition.
+    for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
+        kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
+    }
+    Ok(out)
 }
 
 #[cfg(test)]
