@@ -353,13 +353,19 @@ fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
     let (Start::Rows { cols, .. }, [tail]) = (&p.start, &p.tails[..]) else { return None };
     let Emit::Row { args, .. } = &tail.emit else { return None };
     let plain = cols.iter().all(|c| matches!(c, Col::Bind(_) | Col::Skip));
-    let whole = p.ops.is_empty() && tail.ops.is_empty();
-    if !matches!(table.class, Class::Table) || p.negated || !plain || !whole {
+    if !matches!(table.class, Class::Table) || p.negated || !plain {
         return None;
     }
-    let column = |e: &PExpr| match e {
-        PExpr::Var(s) => cols.iter().position(|c| matches!(c, Col::Bind(x) if x == s)),
+    // A duration that a column gives has a name of its own.
+    let alias = |op: &Op| match op {
+        Op::Let(Col::Bind(name), PExpr::Var(of)) => Some((*name, *of)),
         _ => None,
+    };
+    let aliases: Vec<_> = p.ops.iter().chain(&tail.ops).map(alias).collect::<Option<_>>()?;
+    let column = |e: &PExpr| {
+        let PExpr::Var(s) = e else { return None };
+        let s = aliases.iter().find(|(name, _)| name == s).map_or(s, |(_, of)| of);
+        cols.iter().position(|c| matches!(c, Col::Bind(x) if x == s))
     };
     let columns = args.iter().map(column).collect::<Option<Vec<_>>>()?;
     (0..table.key?).all(|c| columns.contains(&c)).then_some((rel, columns))

@@ -5,7 +5,7 @@
 //! is another's are in a map. So keys that count up, as ids do, are found, made and closed by one load and
 //! one comparison. Beyond that all keys are in the map, and the cells remember those that were found last.
 
-use super::super::map::Map;
+use super::super::map::{Map, hash_of};
 use super::super::words::{Words, hash_by};
 use std::cell::Cell;
 use std::hash::Hash;
@@ -21,13 +21,54 @@ struct Slot<K, E> {
 #[derive(Clone, Debug)]
 pub struct Slots<K, E> {
     /// Slots of keys that no cell owns; of all keys if `many`.
-    index: Map<K, u32>,
+    index: Index<K>,
     slots: Vec<Slot<K, E>>,
     free: Vec<u32>,
     /// By some bits of a key: the slot of the one that owns the cell or, if `many`, of the latest that was found.
     /// Never a free slot that had just that key.
     cells: Vec<Cell<u32>>,
     many: bool,
+}
+
+/// Numbers of slots. A key that is wide stands in its slot alone, and its hash here, unless that is another's.
+#[derive(Clone, Debug)]
+struct Index<K> {
+    by_key: Map<K, u32>,
+    by_hash: Map<u64, u32>,
+}
+
+impl<K: Hash + Eq + Clone> Index<K> {
+    const WIDE: bool = size_of::<K>() > 32;
+
+    #[inline(always)]
+    fn is_empty(&self) -> bool {
+        self.by_key.is_empty() && (!Self::WIDE || self.by_hash.is_empty())
+    }
+    #[inline(always)]
+    fn get<E>(&self, key: &K, slots: &[Slot<K, E>]) -> Option<u32> {
+        if Self::WIDE {
+            let found = self.by_hash.get(&hash_of(key)).filter(|at| slots[**at as usize].key == *key);
+            if found.is_some() || self.by_key.is_empty() {
+                return found.copied();
+            }
+        }
+        self.by_key.get(key).copied()
+    }
+    /// Of a key that is not there.
+    #[inline(always)]
+    fn insert(&mut self, key: &K, at: u32) {
+        if !Self::WIDE || self.by_hash.try_insert(hash_of(key), at).is_some() {
+            self.by_key.insert(key.clone(), at);
+        }
+    }
+    /// Of a key that is there.
+    #[inline(always)]
+    fn remove(&mut self, key: &K) {
+        let is_by_key = (!Self::WIDE || !self.by_key.is_empty()) && self.by_key.remove(key).is_some();
+        if Self::WIDE && !is_by_key {
+            self.by_hash.remove(&hash_of(key));
+        }
+    }
 }
 
 /// No slot.
@@ -42,7 +83,7 @@ const FEW: usize = MOST / 2;
 impl<K, E> Default for Slots<K, E> {
     fn default() -> Self {
         Slots {
-            index: Map::default(),
+            index: Index { by_key: Map::default(), by_hash: Map::default() },
             slots: Vec::new(),
             free: Vec::new(),
             cells: vec![Cell::new(NONE); LEAST],
@@ -85,7 +126,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     }
     #[inline(never)]
     fn look_up(&self, key: &K, cell: &Cell<u32>) -> Option<usize> {
-        let at = *self.index.get(key)?;
+        let at = self.index.get(key, &self.slots)?;
         if self.many {
             cell.set(at);
         }
@@ -109,12 +150,12 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             self.map_all();
         }
         let free = self.cell(&key).get() == NONE;
-        if free && !self.many && (self.index.is_empty() || !self.index.contains(&key)) {
+        if free && !self.many && (self.index.is_empty() || self.index.get(&key, &self.slots).is_none()) {
             let at = self.take(key);
             self.cell(&self.slots[at as usize].key).set(at);
             return at as usize;
         }
-        if let Some(&at) = self.index.get(&key) {
+        if let Some(at) = self.index.get(&key, &self.slots) {
             if self.many {
                 self.cell(&key).set(at);
             }
@@ -122,7 +163,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         }
         let at = self.take(key);
         let key = &self.slots[at as usize].key;
-        self.index.insert(key.clone(), at);
+        self.index.insert(key, at);
         if self.many {
             self.cell(key).set(at);
         }
@@ -160,7 +201,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         for cell in &self.cells {
             let at = cell.get();
             if at != NONE {
-                self.index.insert(self.slots[at as usize].key.clone(), at);
+                self.index.insert(&self.slots[at as usize].key, at);
             }
         }
     }
@@ -202,11 +243,42 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     /// See [`Map::is_large`].
     #[inline(always)]
     pub fn is_large(&self) -> bool {
-        self.index.is_large()
+        if Index::<K>::WIDE { self.index.by_hash.is_large() } else { self.index.by_key.is_large() }
     }
     /// The slot of a key, by the map alone: see [`Map::warm`].
     #[inline(always)]
     pub fn warm(&self, key: &K) -> Option<&E> {
-        self.index.get(key).map(|&at| self.entry(at as usize))
+        self.index.get(key, &self.slots).map(|at| self.entry(at as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::mix;
+    use std::collections::BTreeMap;
+
+    /// Three of them have one hash.
+    #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+    struct Wide([u64; 5]);
+
+    impl Hash for Wide {
+        fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+            (self.0[0] / 3).hash(hasher);
+        }
+    }
+
+    #[test]
+    fn wide_keys_are_told_apart_though_their_hashes_agree() {
+        let (mut slots, mut model) = (Slots::<Wide, ()>::default(), BTreeMap::new());
+        for step in 0..100_000 {
+            let key = Wide([mix(step) % (4 * FEW as u64); 5]);
+            assert_eq!(slots.spot(&key), model.get(&key).copied());
+            match model.remove(&key) {
+                Some(at) => slots.close(&key, at),
+                None => _ = model.insert(key.clone(), slots.make(key)),
+            }
+        }
+        assert!(slots.many && !slots.index.by_key.is_empty() && slots.len() == model.len());
     }
 }
