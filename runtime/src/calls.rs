@@ -270,10 +270,16 @@ struct Failing {
 /// What has not been called for so long is forgotten when another call does as it should: it may well do so, too.
 const FORGOTTEN: Duration = Duration::from_secs(15);
 
+/// A node and functions that stay within its process take turns within microseconds. Each looks for so long whether the other has more, before it
+/// sleeps: waking a thread takes a good part of that.
+const LINGER: Duration = Duration::from_micros(150);
+
 /// The calls of a running node. Dropping this gives them up.
 pub(crate) struct Calling {
     made: UnboundedSender<Batch>,
     shared: Arc<Shared>,
+    /// Calls have begun since it last lingered.
+    begun: bool,
 }
 
 /// What a node has in common with the tasks of its calls.
@@ -283,6 +289,8 @@ struct Shared {
     calls: Vec<CallInfo>,
     /// By tag: what bounds the calls, and room for so many.
     room: BTreeMap<u16, (CallBounds, Semaphore)>,
+    /// [`LINGER`], or no time.
+    linger: Duration,
     answers: Mutex<Vec<(u64, Vec<u8>)>>,
     answered: Notify,
     /// What fails, by name.
@@ -310,10 +318,12 @@ impl Calling {
             let bounds = protocol.functions().map_or(BOUNDS, |functions| functions.bounds(call.name));
             (call.tag, (bounds, Semaphore::new(bounds.at_once)))
         };
+        let room: BTreeMap<_, _> = calls.iter().map(room).collect();
         let shared = Arc::new(Shared {
             protocol: protocol.clone(),
             deployment,
-            room: calls.iter().map(room).collect(),
+            linger: if room.values().any(|(bounds, _)| bounds.early) { LINGER } else { Duration::ZERO },
+            room,
             calls,
             answers: Mutex::default(),
             answered: Notify::new(),
@@ -327,13 +337,24 @@ impl Calling {
             // Whoever blocks a thread keeps it, and nobody waits.
             runtime.shutdown_background();
         })?;
-        Ok(Some(Calling { made, shared }))
+        Ok(Some(Calling { made, shared, begun: false }))
     }
 
     /// Begins calls.
-    pub fn make(&self, calls: &Batch) {
+    pub fn make(&mut self, calls: &Batch) {
+        self.begun = true;
         // The thread ends after this is dropped.
         let _ = self.made.send(calls.clone());
+    }
+
+    /// For a node that has nothing to do: if it has just begun calls, waits a moment for an answer.
+    pub fn linger(&mut self) {
+        if std::mem::take(&mut self.begun) {
+            let begun = Instant::now();
+            while locked(&self.shared.answers).is_empty() && begun.elapsed() < self.shared.linger {
+                std::thread::yield_now();
+            }
+        }
     }
 
     /// The answers that have come since, as messages to the node, with the numbers of the calls in the order in which they began.
@@ -358,16 +379,28 @@ async fn carry_out(
     mut batches: UnboundedReceiver<Batch>,
     wake: impl Fn() + Send + 'static,
 ) {
-    // A task, so that it stands in line behind the calls that can go on now: those wake the node once, together.
-    let waking = shared.clone();
-    tokio::spawn(async move {
-        loop {
-            waking.answered.notified().await;
-            wake();
-        }
-    });
-    let mut number = 0;
-    while let Some(batch) = batches.recv().await {
+    let (mut number, mut answered) = (0, None::<Instant>);
+    loop {
+        let lingers = answered.is_some_and(|at| at.elapsed() < shared.linger);
+        let batch = tokio::select! {
+            biased;
+            () = shared.answered.notified() => {
+                // Behind the calls that can go on now: those wake the node once, together.
+                tokio::task::yield_now().await;
+                wake();
+                answered = Some(Instant::now());
+                continue;
+            }
+            batch = batches.recv() => match batch {
+                Some(batch) => batch,
+                None => return,
+            },
+            () = tokio::task::yield_now(), if lingers => {
+                std::thread::yield_now();
+                continue;
+            }
+        };
+        answered = None;
         let mut start = 0;
         for end in batch.ends {
             tokio::spawn(shared.clone().answer(number, batch.bytes[start..end as usize].to_vec()));

@@ -222,7 +222,7 @@ impl Outside for World {
         self.traces.iter().for_each(|traces| traces.tell(span));
     }
     fn call(&mut self, calls: &Batch) {
-        let calling = self.calling.as_ref();
+        let calling = self.calling.as_mut();
         calling.expect("a node that calls has somebody who carries that out").make(calls);
     }
 }
@@ -384,6 +384,9 @@ impl Driver {
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
         let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
+        if let Some(calling) = self.host.outside.calling.as_mut().filter(|_| !wait.is_zero()) {
+            calling.linger();
+        }
         match self.poll.poll(events, Some(wait)) {
             // As after SIGCONT: much may have arrived.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
