@@ -236,7 +236,7 @@ impl Asked {
     /// Such a value for people.
     fn told(&self, name: &str, value: &Value) -> String {
         let Value::Bytes(bytes) = value else { return format!("{value:?}") };
-        let known = self.inside(name).and_then(|schema| {
+        let known = self.inside(name).or_else(|| kept::shape(bytes)).and_then(|schema| {
             let value = kept::decode_value(&schema, bytes).ok()?;
             Some(schema.print(&value, self.protocol.roles()))
         });
@@ -250,6 +250,7 @@ impl Asked {
                 let signal = step.strip_prefix("signal ").unwrap_or_default();
                 self.told(&format!("answer to {signal} in {function}"), &of[0])
             }
+            Value::Variant(_, word, _) if **word == *"Late" => "time ran out".into(),
             other => format!("{other:?}").to_lowercase(),
         }
     }
@@ -375,6 +376,17 @@ fn show(runs: &Asked, run: &str) -> Result {
     let [function, args, born, state, steps] = items(&found) else {
         return Err(CommandError::failure("the nodes are of another version"));
     };
+    let list = match steps {
+        Value::List(steps) => &steps[..],
+        _ => &[],
+    };
+    // Only the function knows the types of what its steps gave. It is played them, and stops at one that it does not have.
+    let stop =
+        Value::tuple([Value::Int(0), Value::str("\0"), Value::Variant(0, "Nothing".into(), [].into())]);
+    let log = list.iter().map(|step| Value::tuple(items(step).iter().take(3).cloned())).chain([stop]);
+    let all =
+        Value::Variant(0, "All".into(), [function.clone(), args.clone(), Value::List(log.collect())].into());
+    let _ = runs.next([Value::str(run), born.clone(), Value::Int(0), Value::Int(0), all]);
     let function = text(function);
     let (doing, result) = doing(state);
     println!("{run}  {function}  {doing}");
@@ -388,10 +400,6 @@ fn show(runs: &Asked, run: &str) -> Result {
     let since = |ms: &Value| match (ms, born) {
         (Value::Int(ms), Value::Int(born)) => format!("{:.3} s", (ms - born) as f64 / 1000.0),
         _ => String::new(),
-    };
-    let list = match steps {
-        Value::List(steps) => &steps[..],
-        _ => &[],
     };
     let lines: Vec<Vec<String>> = list
         .iter()

@@ -215,8 +215,7 @@ fn life(dir: &Path) {
 fn runs_of_workflows() {
     let dir = deployment("workflows", "");
     let file = dir.join("workflows.toml");
-    let text_of_file =
-        "protocol = \"workflows\"\ndurability = \"group-commit\"\n\n[roles.shard]\ninstances = 2\n";
+    let text_of_file = "protocol = \"workflows\"\ndurability = \"group-commit\"\n\n[roles.shard]\ninstances = 1\npartitions = 2\n";
     std::fs::write(&file, text_of_file).unwrap();
     let path = file.to_str().unwrap();
     let (mut running, mut lines) = deploy(path);
@@ -232,7 +231,7 @@ fn runs_of_workflows() {
     runs(&["list"], 0, "no runs");
     let out = run(&["call", path, "launch", "order-1", "order", ""]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-    let why = "is tried again: the program has no workflow `order`";
+    let why = "is tried again: neither the node's program nor a worker has a workflow `order`";
     while !text(&run(&["workflows", "show", path, "order-1"]).stdout).contains(why) {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }

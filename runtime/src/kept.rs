@@ -14,10 +14,17 @@ fn mark(schema: &Schema) -> Mark {
     (Schema::fingerprint("", [schema]) as u32).to_le_bytes()
 }
 
+thread_local!(static KNOWN: RefCell<HashMap<TypeId, (Mark, Schema)>> = RefCell::default());
+
 /// The same for a type. Its shape is looked at once.
 fn mark_of<T: Data>() -> Mark {
-    thread_local!(static KNOWN: RefCell<HashMap<TypeId, Mark>> = RefCell::default());
-    KNOWN.with_borrow_mut(|known| *known.entry(TypeId::of::<T>()).or_insert_with(|| mark(&T::schema())))
+    let new = || (mark(&T::schema()), T::schema());
+    KNOWN.with_borrow_mut(|known| known.entry(TypeId::of::<T>()).or_insert_with(new).0)
+}
+
+/// The shape of a value that was kept, if this thread has read or written one of its type.
+pub fn shape(bytes: &[u8]) -> Option<Schema> {
+    KNOWN.with_borrow(|known| Some(known.values().find(|(mark, _)| bytes.starts_with(mark))?.1.clone()))
 }
 
 /// What is behind the mark.

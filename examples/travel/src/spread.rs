@@ -72,7 +72,7 @@ async fn start(
     delay: u64,
 ) -> Result<(Workflows, LocalCluster), Box<dyn Error>> {
     let protocol = protocol(functions().into_iter().chain([STEPS.is(steps)]));
-    let mut deployment = Deployment::local(protocol, &[NODES]).durable_in(folder);
+    let mut deployment = Deployment::local(protocol, &[1]).with_partitions("shard", NODES).durable_in(folder);
     (deployment.durability, deployment.syncs.delay) = (mode, Duration::from_millis(delay));
     let cluster = LocalCluster::start(Arc::new(protocol), deployment)?;
     let workflows = Workflows::connect(cluster.deployment()).await?;

@@ -1,7 +1,7 @@
 //! What a function does, step by step.
 
-use crate::replay::{Past, Workflow, locked};
-use crate::step::{ABORT, BEGIN, Given, Job, Op, Owner, Place, Step, Text, child};
+use crate::replay::{Past, Scope, Workflow, locked};
+use crate::step::{ABORT, BEGIN, CANCEL, Given, Job, Op, Owner, Place, Step, Text, child};
 use crate::tx::Tx;
 use anabranch::calls::CallId;
 use anabranch::core::data::StableHasher;
@@ -14,6 +14,13 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+/// Whole milliseconds, and no more than a thousand years.
+fn millis(time: Duration) -> u64 {
+    time.as_micros().div_ceil(1000).min(1 << 45) as u64
+}
 
 /// The name of a table with its types. Who has it can change the table: keep it private to the module whose table it is.
 pub struct Table<K, V> {
@@ -75,6 +82,12 @@ pub struct Child<R> {
     types: PhantomData<fn() -> R>,
 }
 
+impl<R> Clone for Child<R> {
+    fn clone(&self) -> Child<R> {
+        Child { key: self.key.clone(), types: PhantomData }
+    }
+}
+
 impl<R> Child<R> {
     /// Its key, by which it is known outside as well.
     pub fn key(&self) -> &str {
@@ -92,6 +105,20 @@ impl Display for Cancelled {
     }
 }
 impl std::error::Error for Cancelled {}
+
+/// A time limit has ended ([`Ctx::within`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimedOut {
+    /// The id of the step outside that was given up, if it ended at one. That may have been done, or may yet be.
+    pub unknown: Option<CallId>,
+}
+
+impl Display for TimedOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the time limit has ended")
+    }
+}
+impl std::error::Error for TimedOut {}
 
 /// See [`Ctx::way`].
 pub(crate) struct Way {
@@ -138,12 +165,13 @@ impl Ctx {
         O: Future<Output = Result<T, E>>,
     {
         self.leave().await;
-        let value = match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
-            Ok((at, given)) => self.value(at, name, given).await,
-            Err(id) => self.keep(name, outside(id)).await,
+        let (at, given) = match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
+            Ok(known) => known,
+            Err(id) => self.keep(name, || outside(id)).await,
         };
+        let unknown = (given == Given::Late).then(|| locked(&self.past).id(name));
         locked(&self.past).did(name);
-        value
+        self.result(at, name, given, unknown).await
     }
 
     /// Finds out something outside, and changes nothing there. It is like [`run`](Ctx::run), and faster: it need not wait until the steps before it are
@@ -153,33 +181,111 @@ impl Ctx {
         O: Future<Output = Result<T, E>>,
     {
         self.leave().await;
-        if let Some((at, given)) = self.known(name) {
-            return self.value(at, name, given).await;
-        }
-        if locked(&self.past).is_stopped() {
-            return pending().await;
-        }
-        self.keep(name, outside()).await
+        let (at, given) = match self.known(name) {
+            Some(known) => known,
+            None if locked(&self.past).is_stopped() => pending().await,
+            None => self.keep(name, outside).await,
+        };
+        self.result(at, name, given, None).await
     }
 
-    /// What comes of this is what the step gave.
-    async fn keep<T: Data, E: Display>(
-        &mut self,
-        name: &str,
-        outside: impl Future<Output = Result<T, E>>,
-    ) -> T {
+    /// What comes of this within the time limit is what the step gave.
+    async fn keep<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce() -> O) -> (u64, Given)
+    where
+        O: Future<Output = Result<T, E>>,
+    {
         // Neither value nor error is held while the function waits: they need not be `Send`.
-        let done = match outside.await {
-            Ok(value) => Ok(kept::encode(&value)),
+        let done = async || match outside().await {
+            Ok(value) => Ok(Step::Ran(kept::encode(&value))),
             Err(error) => Err(format!("`{name}`: {error}")),
         };
-        match done {
-            Ok(value) => {
-                let (at, given) = self.step(name, Step::Ran(value)).await;
-                self.value(at, name, given).await
+        let step = match self.time_left() {
+            None => done().await,
+            Some(0) => Ok(Step::Late),
+            // A simulated world has no runtime, and nothing that takes time.
+            Some(_) if Handle::try_current().is_err() => done().await,
+            Some(ms) => timeout(Duration::from_millis(ms), done()).await.unwrap_or(Ok(Step::Late)),
+        };
+        match step {
+            Ok(step) => self.step(name, step).await,
+            Err(why) => {
+                locked(&self.past).fail_outside(why);
+                pending().await
             }
-            Err(why) => self.fail(why).await,
         }
+    }
+
+    /// Milliseconds until the time limit ends, if there is one.
+    fn time_left(&self) -> Option<u64> {
+        let past = locked(&self.past);
+        Some(past.scope.limit?.saturating_sub(past.now))
+    }
+
+    /// What a step gave, unless the time limit ended there.
+    async fn result<T: Data>(&self, at: u64, name: &str, given: Given, unknown: Option<CallId>) -> T {
+        if given == Given::Late && self.time_left().is_some() {
+            return self.time_out(unknown).await;
+        }
+        self.value(at, name, given).await
+    }
+
+    async fn time_out<T>(&self, unknown: Option<CallId>) -> T {
+        locked(&self.past).timed_out = Some(TimedOut { unknown });
+        pending().await
+    }
+
+    /// Steps with a time limit, which goes on whether anything runs meanwhile or not. It ends a wait (`sleep`, `signal`, `join`, `call`), and what
+    /// is done outside or fails there; the steps behind that one do not happen. Steps on tables are waited for, as is what is `uninterrupted`.
+    ///
+    /// ```
+    /// # use anabranch_workflows::Ctx;
+    /// # use std::time::Duration;
+    /// # async fn ask_carrier() -> Result<u64, String> { Ok(7) }
+    /// async fn quote(mut ctx: Ctx, _: ()) -> u64 {
+    ///     let asked = ctx.within(Duration::from_secs(30), async |ctx| ctx.read("quote", ask_carrier).await);
+    ///     asked.await.unwrap_or(500)
+    /// }
+    /// # let _ = anabranch_workflows::Workflow::<(), u64>::new("quote").is(quote);
+    /// ```
+    ///
+    /// # Errors
+    /// [`TimedOut`]. A run that was waited for goes on: see [`cancel`](Ctx::cancel).
+    pub async fn within<T>(
+        &mut self,
+        time: Duration,
+        steps: impl AsyncFnOnce(&mut Ctx) -> T,
+    ) -> Result<T, TimedOut> {
+        let until = self.noted("time limit", |past| past.now + millis(time)).await;
+        let outer = locked(&self.past).scope;
+        // Of two limits the earlier one ends first.
+        let is_first = outer.limit.is_none_or(|limit| until < limit);
+        let scope = Scope { limit: if is_first { Some(until) } else { outer.limit }, ..outer };
+        self.scoped(scope, steps, |past| past.timed_out.take_if(|_| is_first)).await
+    }
+
+    /// Runs steps until they are over, or `ends` finds a reason to drop them.
+    async fn scoped<T, E>(
+        &mut self,
+        scope: Scope,
+        steps: impl AsyncFnOnce(&mut Ctx) -> T,
+        ends: impl Fn(&mut Past) -> Option<E>,
+    ) -> Result<T, E> {
+        let past = self.past.clone();
+        let outer = std::mem::replace(&mut locked(&past).scope, scope);
+        let mut steps = pin!(steps(self));
+        let ended = poll_fn(|cx| match steps.as_mut().poll(cx) {
+            Poll::Ready(value) => Poll::Ready(Ok(value)),
+            Poll::Pending => ends(&mut locked(&past)).map_or(Poll::Pending, |why| Poll::Ready(Err(why))),
+        });
+        let ended = ended.await;
+        locked(&past).scope = outer;
+        ended
+    }
+
+    /// A number that follows from the turn, as it was when the function came here first.
+    async fn noted(&mut self, name: &str, number: impl FnOnce(&Past) -> u64) -> u64 {
+        let past = self.past.clone();
+        self.read(name, move || ready(Ok::<_, Infallible>(number(&locked(&past))))).await
     }
 
     /// Does something that can be cancelled ([`Workflows::cancel`](crate::Workflows::cancel)): its next step does not happen then, and
@@ -213,33 +319,22 @@ impl Ctx {
         &mut self,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
     ) -> Result<T, Cancelled> {
-        let past = self.past.clone();
-        let sheltered = locked(&past).sheltered;
-        let mut steps = pin!(steps(self));
-        poll_fn(|cx| match steps.as_mut().poll(cx) {
-            Poll::Ready(value) => Poll::Ready(Ok(value)),
-            Poll::Pending if locked(&past).take_cancelled() => {
-                locked(&past).sheltered = sheltered;
-                Poll::Ready(Err(Cancelled))
-            }
-            Poll::Pending => Poll::Pending,
-        })
-        .await
+        let scope = locked(&self.past).scope;
+        self.scoped(scope, steps, |past| past.take_cancelled().then_some(Cancelled)).await
     }
 
-    /// Steps that cancelling does not interrupt: it waits until they are over. For steps that undo something, and those
+    /// Steps that neither cancelling nor a time limit around them interrupts: these wait until they are over. For steps that undo something, and those
     /// after which something is to be undone.
     pub async fn uninterrupted<T>(&mut self, steps: impl AsyncFnOnce(&mut Ctx) -> T) -> T {
-        let outer = std::mem::replace(&mut locked(&self.past).sheltered, true);
-        let value = steps(self).await;
-        locked(&self.past).sheltered = outer;
+        let Ok(value) =
+            self.scoped(Scope { sheltered: true, limit: None }, steps, |_| None::<Infallible>).await;
         value
     }
 
-    /// The time, as it was when the function came here first.
+    /// The time at the run's node, as it was when the function came here first.
     pub async fn now(&mut self) -> SystemTime {
-        let now =
-            || ready(Ok::<_, Infallible>(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));
+        let past = self.past.clone();
+        let now = move || ready(Ok::<_, Infallible>(Duration::from_millis(locked(&past).now)));
         UNIX_EPOCH + self.read("now", now).await
     }
 
@@ -333,6 +428,15 @@ impl Ctx {
         self.value(at, "join", given).await
     }
 
+    /// Cancels a run that this one has begun, and waits for its end. Gives its result if it has one all the same: it was too late, or its function has
+    /// undone things and returned something.
+    pub async fn cancel<R: Data>(&mut self, run: Child<R>) -> Option<R> {
+        match self.wait(CANCEL, run.key, Duration::ZERO).await {
+            (_, Given::Nothing) => None,
+            (at, given) => Some(self.value(at, CANCEL, given).await),
+        }
+    }
+
     /// Runs a function as a run of its own and waits for its result. (Plain functions that take a `&mut Ctx` need none of this.)
     pub async fn call<A: Data, R: Data>(&mut self, workflow: Workflow<A, R>, args: A) -> R {
         let run = self.spawn(workflow, args).await;
@@ -341,12 +445,19 @@ impl Ctx {
 
     async fn wait(&mut self, step: &str, mail: Text, time: Duration) -> (u64, Given) {
         self.leave().await;
-        // Whole milliseconds, and no more than a thousand years.
-        let ms = time.as_micros().div_ceil(1000).min(1 << 45) as u64;
+        let ms = millis(time);
         if mail.is_empty() && ms == 0 {
             return (self.number(), Given::Late);
         }
-        self.step(step, Step::Wait(mail, ms)).await
+        // It is a step, so that a function which is played again knows which of the two times ran out.
+        let left = match self.time_left() {
+            Some(left) => Some(self.noted("time left", |_| left).await).filter(|left| ms == 0 || *left < ms),
+            None => None,
+        };
+        match self.step(step, Step::Wait(mail, left.map_or(ms, |left| left.max(1)))).await {
+            (_, Given::Late) if left.is_some() => self.time_out(None).await,
+            ended => ended,
+        }
     }
 
     async fn touch<K: Data, V: Data>(&mut self, what: &str, table: Table<K, V>, key: K, op: Op) -> Option<V> {

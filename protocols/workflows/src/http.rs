@@ -10,6 +10,7 @@ use crate::service::{Listed, Refused, Workflows};
 use crate::step::{Given, NoResult, Run, State, Text};
 use anabranch::core::data::Schema;
 use anabranch::json::{parse, read, write};
+use anabranch::kept;
 use anabranch_http::Answer;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -249,6 +250,9 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
     let (word, about, _) = state(&found.state);
     // Functions elsewhere give their steps names of their own.
     let elsewhere = workflows.inside(&answer_to(ANY, &found.function)).is_some();
+    if !elsewhere && !found.steps.is_empty() {
+        workflows.learn(run, found);
+    }
     let step = |(at, name, given, ms): &(u64, Text, Given, u64)| {
         let told = match given {
             Given::Value(value) if elsewhere => elsewhere::said(name, value),
@@ -274,7 +278,10 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
 fn gave(given: &Given) -> String {
     match given {
         Given::Nothing => String::new(),
-        Given::Value(value) => format!("{} bytes", value.len()),
+        Given::Value(value) => match kept::shape(value).and_then(|schema| read(&schema, value).ok()) {
+            Some(value) => value.to_string(),
+            None => format!("{} bytes", value.len()),
+        },
         Given::Died => "an older run has the row: back".into(),
         Given::Back(step) => format!("anew from step {step}"),
         Given::Late => "time ran out".into(),

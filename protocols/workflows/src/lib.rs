@@ -29,22 +29,24 @@
 //! # }
 //! ```
 //!
-//! A function runs on a worker beside a node. Whatever it does goes through its [`Ctx`] and is a *step*: the node carries the step
+//! A function runs on a worker: beside a node, or [in another process](Workflows::work). Whatever it does goes through its [`Ctx`] and is a *step*: the node carries the step
 //! out, keeps its result, and has the function go on. A function that was interrupted runs again from its beginning and gets the
 //! results that are kept, so that it comes to where it was. Hence it must be deterministic between its steps. The
-//! [rules](mod@rules) are a page.
+//! [rules](mod@rules) are written for one node, and shared out by the rewriter.
 
 mod ctx;
 mod elsewhere;
 pub mod http;
 mod replay;
+#[path = "workflows.rs"]
 pub mod rules;
 mod service;
 pub mod step;
 mod text;
 mod tx;
+mod workers;
 
-pub use ctx::{Cancelled, Child, Ctx, Signal, Table};
+pub use ctx::{Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use elsewhere::said;
 pub use replay::{Definition, Workflow, protocol, with_rules};
 pub use service::{Listed, Refused, Workflows};

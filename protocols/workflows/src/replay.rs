@@ -4,11 +4,13 @@
 //! step gave, so that a step costs the same however many there were. If the future is gone, after a crash, say, a new one is played
 //! all steps so far, and comes to the same place.
 
-use crate::ctx::{Ctx, Signal};
+use crate::ctx::{Ctx, Signal, TimedOut};
 use crate::rules::workflows;
-use crate::step::{ABORT, Given, Next, Owner, Place, Step, Text, Told, Write};
+use crate::step::{ABORT, Given, Next, Owner, Place, Report, Step, Text, Told, Turn, Write};
+use crate::workers::Elsewhere;
 use anabranch::calls::{CallId, Function, equip};
 use anabranch::core::data::{Schema, StableHasher};
+use anabranch::core::id::Req;
 use anabranch::core::node::Protocol;
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, kept};
@@ -21,11 +23,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// How long a function may take from one step to the next, and what it does outside with it.
-const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 /// How many functions a node has run at a time.
 const AT_ONCE: usize = 1024;
 /// How many functions that wait for their next step are kept. The others are played their steps again.
-const KEPT: usize = 10_000;
+pub(crate) const KEPT: usize = 10_000;
 
 /// The name of a function with its types: what a run is begun by.
 pub struct Workflow<A, R> {
@@ -110,7 +112,7 @@ pub(crate) fn answer_to(signal: &str, function: &str) -> String {
 
 type Running = Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
-/// The arguments of the calls: run, when it began, number of the next step, the node's life, what is known of the earlier steps.
+/// The arguments of the calls: a [`Turn`], but for what it may do.
 type Advance = (Text, u64, u64, u64, Told);
 
 /// The protocol with these functions: for `anabranch_cli::main!`, and for simulators, which run the functions themselves.
@@ -129,91 +131,113 @@ pub fn with_rules(
     rules: &'static dyn Protocol,
     definitions: impl IntoIterator<Item = Definition>,
 ) -> &'static dyn Protocol {
-    let mut all = BTreeMap::new();
-    let mut shapes = Vec::new();
-    for mut definition in definitions {
-        let name = definition.name;
-        shapes.append(&mut definition.shapes);
-        assert!(all.insert(name, definition).is_none(), "there are two workflows `{name}`");
-    }
-    let worker = Arc::new(Worker { all, kept: Mutex::default() });
+    let worker = Arc::new(Worker::new(definitions));
+    let elsewhere = Arc::new(Elsewhere::default());
     let function = |name, may: bool| {
-        let (worker, pure) = (worker.clone(), worker.clone());
+        let turn = move |(run, born, at, now, told): Advance| Turn { run, born, at, now, may, told };
+        let (here, pure, elsewhere) = (worker.clone(), worker.clone(), elsewhere.clone());
         let function = Function::new(name, move |_, args: Advance| {
-            let worker = worker.clone();
-            async move { worker.advance(may, args).await }
-        });
-        // What a simulator asks must not depend on what it has asked before: nothing is kept, and all is played again after each step.
-        let function = function.model(move |(run, born, at, life, told): Advance| {
-            let Told::All(function, args, log) = told else { return Ok(Next::Forgotten) };
-            let mut replay = pure.begin(may, (run, born, at, life), &function, &args, log)?;
-            match replay.poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(next) => next,
-                // A `read` that is not ready at once.
-                Poll::Pending if !may => Ok(Next::Outside(locked(&replay.past).sheltered)),
-                Poll::Pending => {
-                    Err("the function waits for something outside, which a simulated world has not".into())
-                }
+            let (here, elsewhere, turn) = (here.clone(), elsewhere.clone(), turn(args));
+            async move {
+                let is_here = match &turn.told {
+                    Told::All(function, ..) => here.all.contains_key(&**function),
+                    _ => !elsewhere.keeps(&turn),
+                };
+                if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await }
             }
         });
-        function.within(PATIENCE).at_once(AT_ONCE)
+        function.model(move |args| pure.model(turn(args))).within(PATIENCE).at_once(AT_ONCE)
     };
     let mut advance = function("advance", false).early();
-    for (name, schema) in shapes {
+    for (name, schema) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
         advance = advance.carries(name, schema);
     }
-    equip(rules, [advance, function("outside", true)])
+    let outside = function("outside", true);
+    let meet = Function::new("meet", move |_, (_, _, report): (u64, Req, Report)| {
+        let elsewhere = elsewhere.clone();
+        async move { Ok::<_, String>(elsewhere.meet(report).await) }
+    });
+    let nobody = |_: (u64, Req, Report)| Ok(Vec::<(u64, Turn)>::new());
+    equip(rules, [advance, outside, meet.model(nobody).early().at_once(usize::MAX)])
 }
 
-/// Runs functions for the nodes of this process.
-struct Worker {
+/// Runs functions.
+pub(crate) struct Worker {
     all: BTreeMap<&'static str, Definition>,
     kept: Mutex<Kept>,
 }
 
 impl Worker {
-    /// `may`: it may do one thing outside.
-    async fn advance(&self, may: bool, (run, born, at, life, told): Advance) -> Result<Next, String> {
-        let key = (run.clone(), born);
+    /// # Panics
+    /// If two functions have one name.
+    pub fn new(definitions: impl IntoIterator<Item = Definition>) -> Worker {
+        let mut all = BTreeMap::new();
+        for definition in definitions {
+            let name = definition.name;
+            assert!(all.insert(name, definition).is_none(), "there are two workflows `{name}`");
+        }
+        Worker { all, kept: Mutex::default() }
+    }
+
+    /// The names of its functions.
+    pub fn functions(&self) -> Vec<Text> {
+        self.all.keys().map(|&name| name.into()).collect()
+    }
+
+    /// What a function does next. Of two turns of one run the later one counts, by the order of these calls.
+    pub fn advance(self: Arc<Worker>, turn: Turn) -> impl Future<Output = Result<Next, String>> {
+        let key = (turn.run.clone(), turn.born);
         let (number, kept, gives_way) = self.kept().lend(&key);
-        drop(gives_way);
-        let went = self.go_on(kept, may, (run, born, at, life, told)).await;
-        let (next, replay) = went.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
-        let outdated = self.kept().give_back(&key, number, replay);
-        drop(outdated);
-        next
+        async move {
+            drop(gives_way);
+            let went = self.go_on(kept, turn).await;
+            let (next, replay) =
+                went.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
+            let outdated = self.kept().give_back(&key, number, replay);
+            drop(outdated);
+            next
+        }
+    }
+
+    /// What a simulator asks must not depend on what it has asked before: nothing is kept, and all is played again after each step.
+    fn model(&self, turn: Turn) -> Result<Next, String> {
+        let may = turn.may;
+        let Some(mut replay) = self.resume(None, turn)? else { return Ok(Next::Forgotten) };
+        match replay.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(next) => next,
+            // A `read` that is not ready at once.
+            Poll::Pending if !may => Ok(Next::Outside(locked(&replay.past).scope.sheltered)),
+            Poll::Pending => {
+                Err("the function waits for something outside, which a simulated world has not".into())
+            }
+        }
     }
 
     /// What the function does next, and the function, unless it is over.
-    async fn go_on(
-        &self,
-        kept: Option<Replay>,
-        may: bool,
-        (run, born, at, life, told): Advance,
-    ) -> Result<(Next, Option<Replay>), String> {
-        let mut replay = match told {
-            Told::All(function, args, log) => {
-                // The node begins anew, and what the function holds may be of an earlier life.
-                drop(kept);
-                self.begin(may, (run, born, at, life), &function, &args, log)?
-            }
-            Told::Last(name, given) => match kept.filter(|replay| replay.is_before(at, life, &given)) {
-                Some(replay) => {
-                    replay.tell(may, at, Some((name, given)));
-                    replay
-                }
-                None => return Ok((Next::Forgotten, None)),
-            },
-            Told::Go => match kept.filter(|replay| replay.is_at(at, life)) {
-                Some(replay) => {
-                    replay.tell(may, at, None);
-                    replay
-                }
-                None => return Ok((Next::Forgotten, None)),
-            },
-        };
+    async fn go_on(&self, kept: Option<Replay>, turn: Turn) -> Result<(Next, Option<Replay>), String> {
+        let Some(mut replay) = self.resume(kept, turn)? else { return Ok((Next::Forgotten, None)) };
         let next = poll_fn(|cx| replay.poll(cx)).await?;
-        Ok((next, (!replay.over).then_some(replay)))
+        let over = replay.over || matches!(next, Next::Fails(..));
+        Ok((next, (!over).then_some(replay)))
+    }
+
+    /// The function, ready for its turn; `None` if it has to be told everything.
+    fn resume(&self, kept: Option<Replay>, turn: Turn) -> Result<Option<Replay>, String> {
+        let Turn { run, born, at, now, may, told } = turn;
+        let (replay, last) = match told {
+            // What a function that was kept has been told may never have come to the disk.
+            Told::All(function, args, log) => {
+                drop(kept);
+                (Some(self.begin(run, born, &function, &args, log, at)?), None)
+            }
+            // Who goes back begins anew.
+            Told::Last(_, Given::Back(_)) => (None, None),
+            Told::Last(name, given) => {
+                (kept.filter(|replay| replay.is_at(at.wrapping_sub(1))), Some((name, given)))
+            }
+            Told::Go => (kept.filter(|replay| replay.is_at(at)), None),
+        };
+        Ok(replay.inspect(|replay| replay.tell(may, at, now, last)))
     }
 
     /// Nobody's code runs while this is held: what is taken out is dropped after it.
@@ -223,30 +247,16 @@ impl Worker {
 
     fn begin(
         &self,
-        may: bool,
-        (run, born, at, life): (Text, u64, u64, u64),
+        run: Text,
+        born: u64,
         function: &str,
         args: &Bytes,
         log: Vec<(u64, Text, Given)>,
+        at: u64,
     ) -> Result<Replay, String> {
         let definition =
             self.all.get(function).ok_or_else(|| format!("the program has no workflow `{function}`"))?;
-        let steps = what_counts(log);
-        let past = Past {
-            run,
-            born,
-            life,
-            may,
-            done: BTreeMap::new(),
-            at,
-            steps,
-            left: None,
-            next: None,
-            cancelled: false,
-            sheltered: false,
-            waker: None,
-        };
-        let past = Arc::new(Mutex::new(past));
+        let past = Arc::new(Mutex::new(Past { run, born, at, steps: what_counts(log), ..Past::default() }));
         let running = (definition.begin)(Ctx::new(past.clone()), args)?;
         Ok(Replay { past, running, over: false })
     }
@@ -300,24 +310,17 @@ struct Replay {
 }
 
 impl Replay {
-    /// Whether it waits for what the step before this one gave. Who goes back begins anew.
-    fn is_before(&self, at: u64, life: u64, given: &Given) -> bool {
-        self.is_at(at.wrapping_sub(1), life) && !matches!(given, Given::Back(_))
+    /// Whether this step is its next.
+    fn is_at(&self, at: u64) -> bool {
+        locked(&self.past).at == at
     }
 
-    /// Whether this step is its next. What it was told by an earlier life of the node may never have come to the disk.
-    fn is_at(&self, at: u64, life: u64) -> bool {
-        let past = locked(&self.past);
-        (past.at, past.life) == (at, life)
-    }
-
-    /// Its next step has this number, and the one before it gave this, unless it is told only what it may do.
-    fn tell(&self, may: bool, at: u64, last: Option<(Text, Given)>) {
+    /// Its next step has this number, and the one before it gave this, unless it knows that already.
+    fn tell(&self, may: bool, at: u64, now: u64, last: Option<(Text, Given)>) {
         let waker = {
             let mut past = locked(&self.past);
             past.steps.extend(last.map(|(name, given)| (at - 1, name, given)));
-            past.at = at;
-            past.may = may;
+            (past.at, past.may, past.now) = (at, may, now);
             past.waker.take()
         };
         // Who waits may be one of several futures that the function has joined.
@@ -358,14 +361,24 @@ fn what_counts(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Given)> {
     steps
 }
 
+/// What holds for the steps within `uninterrupted` and `within`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Scope {
+    /// They cannot be cancelled.
+    pub sheltered: bool,
+    /// When their time is over.
+    pub limit: Option<u64>,
+}
+
 /// What a function has behind it.
+#[derive(Default)]
 pub(crate) struct Past {
     /// The run's key.
     pub run: Text,
     /// When it began.
     pub born: u64,
-    /// The node's life in which it was told its steps.
-    life: u64,
+    /// The time at its node when this turn began.
+    pub now: u64,
     /// It may do one thing outside.
     may: bool,
     /// By name, how many steps outside it has behind it.
@@ -380,8 +393,9 @@ pub(crate) struct Past {
     next: Option<Result<Next, String>>,
     /// It goes no further since the run is cancelled, and has not heeded that yet.
     pub cancelled: bool,
-    /// Its steps cannot be cancelled now.
-    pub sheltered: bool,
+    /// It goes no further since a time limit has ended, and has not heeded that yet.
+    pub timed_out: Option<TimedOut>,
+    pub scope: Scope,
     /// Of who waits for a step.
     waker: Option<Waker>,
 }
@@ -421,7 +435,7 @@ impl Past {
             return Poll::Ready(known);
         }
         if !self.is_stopped() {
-            self.next = Some(Ok(Next::Step(name.into(), step.clone(), self.sheltered)));
+            self.next = Some(Ok(Next::Step(name.into(), step.clone(), self.scope.sheltered)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
@@ -436,7 +450,7 @@ impl Past {
             if std::mem::take(&mut self.may) {
                 return Poll::Ready(Err(self.id(name)));
             }
-            self.next = Some(Ok(Next::Outside(self.sheltered)));
+            self.next = Some(Ok(Next::Outside(self.scope.sheltered)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
@@ -444,7 +458,7 @@ impl Past {
 
     /// What the next step of this name is known by outside. It does not go by the step's number: a step that fails may be tried again by
     /// a program that does something else before it.
-    fn id(&self, name: &str) -> CallId {
+    pub fn id(&self, name: &str) -> CallId {
         let half = |seed| {
             let mut hasher = StableHasher::new(seed);
             hasher.bytes(self.run.as_bytes());
@@ -464,6 +478,14 @@ impl Past {
     /// The function fails: the first reason counts.
     pub fn fail(&mut self, why: String) {
         self.next.get_or_insert(Err(why));
+    }
+
+    /// A step outside fails. A time limit ends that, so it must be tried again by then.
+    pub fn fail_outside(&mut self, why: String) {
+        self.next.get_or_insert(match self.scope.limit {
+            Some(until) => Ok(Next::Fails(why, until)),
+            None => Err(why),
+        });
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -568,18 +590,22 @@ mod tests {
         done.unwrap_or(0)
     }
 
+    fn turn(may: bool, at: u64, told: Told) -> Turn {
+        Turn { run: "run".into(), born: 7, at, now: 7, may, told }
+    }
+
     /// What a function does, if it is kept between its steps or played from the beginning each time.
     fn steps(definition: Definition, kept: bool) -> Vec<Next> {
-        let worker = Worker { all: BTreeMap::from([(FUNCTION.name(), definition)]), kept: Mutex::default() };
+        let worker = Arc::new(Worker::new([definition]));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let mut log: Vec<(u64, Text, Given)> = Vec::new();
         let mut all = Vec::new();
         loop {
             let at = log.len() as u64;
             let advance = |told| {
-                let mut next = runtime.block_on(worker.advance(false, ("run".into(), 7, at, 1, told)));
+                let mut next = runtime.block_on(worker.clone().advance(turn(false, at, told)));
                 if matches!(next, Ok(Next::Outside(_))) {
-                    next = runtime.block_on(worker.advance(true, ("run".into(), 7, at, 1, Told::Go)));
+                    next = runtime.block_on(worker.clone().advance(turn(true, at, Told::Go)));
                 }
                 next.expect("it goes on")
             };
@@ -639,9 +665,8 @@ mod tests {
             ctx.read("look", look).await;
             n
         };
-        let all = BTreeMap::from([(FUNCTION.name(), FUNCTION.is(function))]);
-        let worker = Worker { all, kept: Mutex::default() };
-        let call = |at, told| Box::pin(worker.advance(false, ("run".into(), 7, at, 1, told)));
+        let worker = Arc::new(Worker::new([FUNCTION.is(function)]));
+        let call = |at, told| Box::pin(worker.clone().advance(turn(false, at, told)));
         let found = |n: i64| {
             let log = vec![(0, "get table".into(), Given::Value(kept::encode(&n)))];
             Told::All(FUNCTION.name().into(), kept::encode(&()), log)

@@ -1,9 +1,9 @@
 //! Workflows in a program.
 
 use crate::ctx::Signal;
-use crate::replay::{Definition, Workflow, protocol};
+use crate::replay::{Definition, Worker, Workflow, protocol};
 use crate::rules::workflows::{self, Client};
-use crate::step::{NoResult, Run, State, Text};
+use crate::step::{Given, NoResult, Run, State, Text, Told};
 use anabranch::client::{CallError, ConnectError};
 use anabranch::control::{AskError, Control};
 use anabranch::core::data::Schema;
@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +101,35 @@ impl Workflows {
     /// Knows what functions that run elsewhere take and give, to speak of them [over HTTP](crate::http).
     pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
         Workflows { protocol: protocol(definitions), ..self }
+    }
+
+    /// Runs functions for the nodes, in this process, until `stop` is over; then it ends the steps that it has begun, and comes back. Any number of
+    /// workers may come and go. They are given the runs whose function the program of the nodes lacks.
+    ///
+    /// # Errors
+    /// If no node can be reached at the beginning. Later it waits for them.
+    ///
+    /// # Panics
+    /// If two functions have one name.
+    pub async fn work(
+        &self,
+        definitions: impl IntoIterator<Item = Definition>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ConnectError> {
+        crate::workers::work(&self.deployment, Worker::new(definitions), stop).await
+    }
+
+    /// Has this program learn the types of what a run's steps gave ([`kept::shape`]), by playing them to its function, if it has that.
+    pub(crate) fn learn(&self, key: &str, run: &Run) {
+        let mut log: Vec<_> =
+            run.steps.iter().map(|(at, name, given, _)| (*at, name.clone(), given.clone())).collect();
+        // No function does this step, so it stops there.
+        log.push((u64::MAX, "\0".into(), Given::Nothing));
+        let mut turn = Vec::new();
+        (Text::from(key), run.born, 0_u64, 0_u64, Told::All(run.function.clone(), run.args.clone(), log))
+            .encode(&mut turn);
+        let play = || self.protocol.functions()?.model("advance", &turn);
+        let _ = catch_unwind(AssertUnwindSafe(play));
     }
 
     /// The shape of what a run takes, gives, or is told.

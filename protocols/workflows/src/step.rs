@@ -2,6 +2,8 @@
 
 use anabranch::core::data::StableHasher;
 use anabranch::{Bytes, Data, kept};
+use std::sync::Arc;
+use std::time::Duration;
 
 pub use crate::text::Text;
 
@@ -75,6 +77,34 @@ pub enum Next {
     Outside(bool),
     /// The worker has not kept the function: it must be told everything.
     Forgotten,
+    /// It has failed for this reason, and is to be tried again at this time at the latest.
+    Fails(String, u64),
+}
+
+/// A function's turn, as a worker is told of it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub struct Turn {
+    /// The run's key.
+    pub run: Text,
+    /// When it began.
+    pub born: u64,
+    /// The number of its next step.
+    pub at: u64,
+    /// The time at its node, in milliseconds since 1970.
+    pub now: u64,
+    /// It may do one thing outside.
+    pub may: bool,
+    /// What is known of its earlier steps.
+    pub told: Told,
+}
+
+/// What a worker in another process says to a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub enum Report {
+    /// The worker with this id asks for turns of these functions. It numbers its questions: one that it repeats has the same answer.
+    Ready(u64, u64, Vec<Text>),
+    /// What came of the turn with this number.
+    Did(u64, Arc<Result<Next, String>>),
 }
 
 /// What a worker is told when a function may go on.
@@ -101,6 +131,8 @@ pub enum Step {
     Wait(Text, u64),
     /// Begins a run: its key, the function's name and its arguments.
     Begin(Text, Text, Bytes),
+    /// Something outside had no result when a time limit ended.
+    Late,
 }
 
 /// What a step gave.
@@ -213,7 +245,7 @@ impl Next {
     pub fn heeds(&self, force: bool) -> bool {
         match self {
             Next::Done(_) => false,
-            Next::Step(_, Step::Ran(_), _) => force,
+            Next::Step(_, Step::Ran(_) | Step::Late, _) => force,
             Next::Step(_, Step::Wait(what, _), _) if is_child(what) => force,
             Next::Step(_, _, false) => true,
             _ => force,
@@ -221,9 +253,12 @@ impl Next {
     }
 }
 
-/// What mail gives. Runs that were cancelled send some without a value.
-pub fn arrived(value: Option<Bytes>) -> Given {
-    value.map_or(Given::Cancelled, Given::Value)
+/// The name of the step that cancels another run, and waits for its end.
+pub const CANCEL: &str = "cancel a run";
+
+/// What mail gives to a step. Runs that were cancelled send some without a value: who did not ask for that is cancelled, too.
+pub fn arrived(step: &str, value: Option<Bytes>) -> Given {
+    value.map_or(if step == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
 }
 
 impl From<Option<Bytes>> for Given {
@@ -244,15 +279,9 @@ impl Step {
         match self {
             Step::Ran(value) => Some(Given::Value(value.clone())),
             Step::Release(..) | Step::Begin(..) => Some(Given::Nothing),
+            Step::Late => Some(Given::Late),
             Step::Touch(..) | Step::Wait(..) => None,
         }
-    }
-}
-
-impl Owner {
-    /// Whether it is a transaction of this run that began with this step or later.
-    pub fn is_of(&self, run: &str, born: u64, since: u64) -> bool {
-        self.run == *run && self.born == born && self.first >= since
     }
 }
 
@@ -310,11 +339,16 @@ pub fn begins_run(name: &str, given: &Given) -> bool {
     *given == Given::Nothing && name.starts_with(BEGIN)
 }
 
-/// With which of so many others a run is taken up after a start.
-pub fn portion(key: &str) -> u64 {
+/// How long after a start a run is taken up: the first go on while the others still wait.
+pub fn spread(key: &str) -> Duration {
     let mut hasher = StableHasher::new(0);
     hasher.bytes(key.as_bytes());
-    hasher.finish() % 256
+    Duration::from_millis(hasher.finish() % 256)
+}
+
+/// The time from one moment to another, if that is later.
+pub fn between(from_ms: u64, to_ms: u64) -> Duration {
+    Duration::from_millis(to_ms.saturating_sub(from_ms))
 }
 
 /// The key of the run that a run begins in a step. Another run that has the same key one day has other children.
@@ -336,16 +370,6 @@ pub fn parent(run: &str) -> Option<Text> {
 pub const COMMIT: &str = "commit";
 /// The name of the step that ends any other one.
 pub const ABORT: &str = "abort";
-
-/// Whether a transaction ended with this step. (What a function calls so itself has a value.)
-pub fn ends_transaction(name: &str, given: &Given) -> bool {
-    *given == Given::Nothing && (name == COMMIT || name == ABORT)
-}
-
-/// The number of the first step of a run whose transactions have ended with this one.
-pub fn behind(end: Option<u64>) -> u64 {
-    end.map_or(0, |step| step + 1)
-}
 
 /// Whether a run of this key may be begun from outside.
 pub fn is_free(key: &str) -> bool {

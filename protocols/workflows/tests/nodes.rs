@@ -1,4 +1,4 @@
-//! `kill -9` of nodes, and of a program that runs functions elsewhere, at random moments, while clients begin runs.
+//! `kill -9` of nodes, of workers, and of a program that runs functions elsewhere, at random moments, while clients begin runs.
 //!
 //! Each node is all that a workflow meets: it keeps runs and rows, runs functions, and decides the transactions of its runs. Money goes from row to row,
 //! on all nodes, and is neither made nor lost at any moment; who pays elsewhere has paid once; and every run ends.
@@ -8,7 +8,7 @@
 //! cargo test -p anabranch-workflows --test nodes -- --rounds 200 --seed 7
 //! ```
 //!
-//! Without libtest's harness: this program is also the node process, and the one elsewhere.
+//! Without libtest's harness: this program is also the node process, the worker, and the one elsewhere.
 
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
@@ -18,6 +18,7 @@ use anabranch_verifier::random::Dice;
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows, protocol};
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::future::{pending, ready};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -36,6 +37,11 @@ const TRANSFER: Workflow<(u64, u64, i64), bool> = Workflow::new("transfer");
 const AUDIT: Workflow<(), Vec<i64>> = Workflow::new("audit");
 /// It is elsewhere.
 const PAY: Workflow<u64, u64> = Workflow::new("pay");
+
+/// Only workers have it.
+const CHARGE: Workflow<u64, i64> = Workflow::new("charge");
+const CHARGES: Table<String, i64> = Table::new("charges");
+const WORKERS: usize = 2;
 
 async fn transfer(mut ctx: Ctx, (from, to, cents): (u64, u64, i64)) -> bool {
     let mut tx = ctx.begin();
@@ -62,6 +68,32 @@ async fn audit(mut ctx: Ctx, _: ()) -> Vec<i64> {
 fn functions(port: &str) -> Arc<dyn Protocol> {
     let pay = PAY.at(&format!("http://127.0.0.1:{port}/")).expect("an address");
     Arc::new(protocol([TRANSFER.is(transfer), AUDIT.is(audit), pay]))
+}
+
+/// A worker. Its function pays as the program elsewhere does, and counts how often it does the steps around that.
+fn worker(folder: PathBuf, addresses: &[String]) {
+    let charge = move |mut ctx: Ctx, _: u64| {
+        let (folder, key) = (folder.clone(), ctx.key());
+        async move {
+            ctx.add(CHARGES, &key, 1).await;
+            ctx.run("pay", |id| ready(std::fs::write(folder.join(id.to_string()), &key))).await;
+            let mut tx = ctx.begin();
+            tx.update(CHARGES, &key, |n| *n += 1).await;
+            tx.commit().await;
+            ctx.add(CHARGES, &key, 1).await
+        }
+    };
+    let mut deployment = nodes(protocol([]));
+    deployment.set_addresses(&Vec::from_iter(addresses.iter().map(|at| at.parse().expect("an address"))));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let workflows = Workflows::connect(&deployment).await.expect("connect");
+        workflows.work([CHARGE.is(charge)], pending()).await.expect("connect");
+    });
+}
+
+fn nodes(protocol: &dyn Protocol) -> Deployment {
+    Deployment::local(protocol, &[1]).with_partitions("shard", NODES)
 }
 
 /// The program elsewhere: it keeps a file for each payment, whose name is the idempotency key.
@@ -110,6 +142,7 @@ fn main() {
         [what, port, folder] if what == "elsewhere" => {
             return elsewhere(port, folder.as_ref()).expect("a port");
         }
+        [what, folder, addresses @ ..] if what == "worker" => return worker(folder.into(), addresses),
         // `cargo test NAME` asks every test program.
         [filter, ..] if !filter.starts_with('-') && !"nodes".contains(filter.as_str()) => return,
         _ => {}
@@ -126,8 +159,8 @@ fn main() {
 
 #[derive(Default)]
 struct Done {
-    /// Runs of `transfer` that moved something, of `audit`, and of `pay`.
-    ended: [AtomicU64; 3],
+    /// Runs of `transfer` that moved something, of `audit`, of `pay`, and of `charge`.
+    ended: [AtomicU64; 4],
     over: AtomicBool,
 }
 
@@ -139,7 +172,7 @@ async fn client(workflows: Arc<Workflows>, done: Arc<Done>, client: u64) {
             return;
         }
         let key = format!("{client}-{n}");
-        let kind = match random.below(4) {
+        let kind = match random.below(5) {
             0 => {
                 let all = workflows.run(AUDIT, &key, ()).await.expect("a result");
                 let right = all.iter().sum::<i64>() == ACCOUNTS as i64 * START && all.iter().all(|n| *n >= 0);
@@ -149,6 +182,10 @@ async fn client(workflows: Arc<Workflows>, done: Arc<Done>, client: u64) {
             1 => {
                 assert_eq!(workflows.run(PAY, &key, n).await, Ok(n));
                 Some(2)
+            }
+            2 => {
+                assert_eq!(workflows.run(CHARGE, &key, n).await, Ok(3));
+                Some(3)
             }
             _ => {
                 let (from, by) = (random.word() % ACCOUNTS, 1 + random.word() % (ACCOUNTS - 1));
@@ -173,7 +210,7 @@ fn run(folder: &Path, rounds: u64, mut random: Dice) {
     let paid: PathBuf = folder.join("paid");
     let mut other = begin(&port, &paid);
     let protocol = functions(&port);
-    let mut deployment = Deployment::local(protocol.as_ref(), &[NODES]).durable_in(&folder.join("data"));
+    let mut deployment = nodes(protocol.as_ref()).durable_in(&folder.join("data"));
     for (name, ms) in [("first_pause", 20), ("longest_pause", 200)] {
         deployment = deployment.with_param(name, Value::Int(ms));
     }
@@ -181,6 +218,13 @@ fn run(folder: &Path, rounds: u64, mut random: Dice) {
     deployment.limits.snapshot_bytes = 1 << 20;
     let options = LaunchOptions::this_program(&["node", &port]).expect("this program");
     let mut cluster = Cluster::launch(protocol, deployment, options, &mut |_| {}).expect("launch");
+    let addresses = cluster.deployment().addresses().expect("they run");
+    let worker = || {
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.arg("worker").arg(&paid).args(addresses.iter().map(ToString::to_string));
+        command.spawn().expect("a process")
+    };
+    let mut workers = [(); WORKERS].map(|()| worker());
     let done = Arc::new(Done::default());
     let (deployment, seen) = (cluster.deployment().clone(), done.clone());
     let clients = std::thread::spawn(move || {
@@ -212,23 +256,30 @@ fn run(folder: &Path, rounds: u64, mut random: Dice) {
         }
         victims.iter().for_each(|&node| cluster.restart(node).expect("restart"));
         victims.iter().for_each(|&node| cluster.wait_ready(node).expect("ready"));
+        if random.below(4) == 0 {
+            let mut gone = std::mem::replace(&mut workers[random.word() as usize % WORKERS], worker());
+            gone.kill().and_then(|()| gone.wait()).expect("it is gone");
+            killed += 1;
+        }
         let ended = cluster.ended();
         assert!(ended.is_empty(), "round {round}: nodes ended by themselves: {ended:?}");
         assert!(!clients.is_finished(), "round {round}: a client was told something wrong");
     }
     done.over.store(true, Ordering::Relaxed);
     clients.join().expect("what they are told is right");
-    let [moved, audits, pays] = [0, 1, 2].map(|kind| done.ended[kind].load(Ordering::Relaxed));
+    let [moved, audits, pays, charges] = [0, 1, 2, 3].map(|kind| done.ended[kind].load(Ordering::Relaxed));
     println!(
-        "{rounds} rounds in {:.1} s, {killed} kills: {moved} transfers, {audits} audits, {pays} payments elsewhere",
+        "{rounds} rounds in {:.1} s, {killed} kills: {moved} transfers, {audits} audits, {pays} payments elsewhere, {charges} by workers",
         began.elapsed().as_secs_f64()
     );
     let files = std::fs::read_dir(&paid).expect("a folder").map(|file| file.expect("a file").path());
     let payers: Vec<String> = files.map(|file| std::fs::read_to_string(file).expect("a file")).collect();
     let once: BTreeSet<&String> = payers.iter().collect();
-    assert_eq!((payers.len() as u64, once.len()), (pays, payers.len()), "each has paid once");
-    assert!(moved > 0 && audits > 0 && pays > 0, "nothing was done");
-    other.kill().and_then(|()| other.wait()).expect("it is gone");
+    assert_eq!((payers.len() as u64, once.len()), (pays + charges, payers.len()), "each has paid once");
+    assert!(moved > 0 && audits > 0 && pays > 0 && charges > 0, "nothing was done");
+    for mut process in workers.into_iter().chain([other]) {
+        process.kill().and_then(|()| process.wait()).expect("it is gone");
+    }
     for ended in cluster.stop(Duration::from_secs(10)) {
         assert!(ended.orderly, "{ended:?}");
     }

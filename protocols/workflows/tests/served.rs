@@ -3,7 +3,7 @@
 use anabranch::calls::CallId;
 use anabranch_workflows::step::State;
 use anabranch_workflows::{Ctx, Definition, NoResult, Refused, Signal, Table, Workflow, Workflows};
-use std::future::ready;
+use std::future::{pending, ready};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -573,4 +573,133 @@ fn who_is_ended_by_force_writes_nothing_more() {
         assert_eq!(workflows.run(LOOK, "b", "a".into()).await, Ok(0));
         workflows.close();
     });
+}
+
+const LIMITED: Workflow<String, String> = Workflow::new("limited");
+const SOON: Duration = Duration::from_millis(20);
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Says how steps of one kind end within a limit, after a further step by which they are played again.
+async fn limited(mut ctx: Ctx, kind: String) -> String {
+    let fails = |_| ready(Err::<(), _>("no"));
+    let limit = if kind.starts_with("in time") { DAY } else { SOON };
+    let steps = async |ctx: &mut Ctx| {
+        match &*kind {
+            "sleep" => ctx.sleep(DAY).await,
+            "signal" => _ = ctx.signal(APPROVED).await,
+            "hangs" => ctx.run("hangs", |_| pending::<Result<(), String>>()).await,
+            "fails" => ctx.run("fails", fails).await,
+            "read" => ctx.read("fails", || ready(Err::<(), _>("no"))).await,
+            "outer" => _ = ctx.within(DAY, async |ctx| ctx.sleep(DAY).await).await,
+            "in time" => assert_eq!(ctx.signal_within(APPROVED, SOON).await, None),
+            "in time, inner" => assert!(ctx.within(SOON, async |ctx| ctx.sleep(DAY).await).await.is_err()),
+            _ => ctx.uninterrupted(async |ctx| ctx.sleep(SOON * 2).await).await,
+        }
+        ctx.add(SEEN, &kind, 1).await
+    };
+    let ended = ctx.within(limit, steps).await.map_err(|late| late.unknown.is_some());
+    ctx.signal(Signal::<()>::new("go on")).await;
+    format!("{ended:?} {:?}", ctx.get(SEEN, &kind).await)
+}
+
+#[test]
+fn time_limits() {
+    let folder = Folder::new("limits");
+    let all = [
+        ("sleep", "Err(false) None"),
+        ("signal", "Err(false) None"),
+        ("hangs", "Err(true) None"),
+        ("fails", "Err(true) None"),
+        ("read", "Err(false) None"),
+        ("outer", "Err(false) None"),
+        ("in time", "Ok(1) Some(1)"),
+        ("in time, inner", "Ok(1) Some(1)"),
+        ("uninterrupted", "Ok(1) Some(1)"),
+    ];
+    run(async {
+        let workflows = folder.open([LIMITED.is(limited)]).await;
+        for (kind, _) in all {
+            assert_eq!(workflows.start(LIMITED, kind, kind.into()).await, Ok(()));
+            comes_to(&workflows, kind, "signal go on").await;
+        }
+        workflows.close();
+        let workflows = folder.open([LIMITED.is(limited)]).await;
+        for (kind, expected) in all {
+            assert!(workflows.signal(kind, Signal::new("go on"), ()).await);
+            assert_eq!(workflows.run(LIMITED, kind, kind.into()).await.as_deref(), Ok(expected), "{kind}");
+        }
+    });
+}
+
+/// Waits until a run waits for this step.
+async fn comes_to(workflows: &Workflows, run: &str, step: &str) {
+    while workflows.show(run).await.map(|run| run.state) != Some(State::Waits(step.into())) {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Who cancels a run is not cancelled by that, and hears what has become of it.
+#[test]
+fn a_run_cancels_those_that_it_has_begun() {
+    const BOTH: Workflow<(), (Option<i64>, Option<i64>)> = Workflow::new("both");
+    let both = |mut ctx: Ctx, ()| async move {
+        let (waits, ends) = (ctx.spawn(ORDER, "book".into()).await, ctx.spawn(LOOK, "pen".into()).await);
+        ctx.join(ends.clone()).await;
+        (ctx.cancel(waits).await, ctx.cancel(ends).await)
+    };
+    let folder = Folder::new("cancels");
+    run(async {
+        let workflows = folder.open([BOTH.is(both), order(Arc::default()), LOOK.is(look)]).await;
+        assert_eq!(workflows.run(BOTH, "both", ()).await, Ok((None, Some(0))));
+    });
+}
+
+/// The node's program has no function. A run waits for the first worker, and the second one goes on where that has left it.
+#[test]
+fn workers_come_and_go() {
+    let folder = Folder::new("workers");
+    let charged = Arc::new(AtomicU64::new(0));
+    run(async {
+        let workflows = folder.open([]).await;
+        assert_eq!(workflows.start(ORDER, "order-1", "book".into()).await, Ok(()));
+        assert!(trouble(&workflows, "order-1").await.contains("nor a worker has a workflow `order`"));
+        let waits = comes_to(&workflows, "order-1", "signal approved");
+        workflows.work([order(charged.clone())], waits).await.expect("the node is there");
+        assert!(workflows.signal("order-1", APPROVED, true).await);
+        let ends = async { assert_eq!(workflows.run(ORDER, "order-1", "book".into()).await, Ok(2)) };
+        workflows.work([order(charged.clone())], ends).await.expect("the node is there");
+    });
+    assert_eq!(charged.load(Ordering::SeqCst), 1);
+}
+
+/// What a worker was doing when it went is done again by another one, under the same id.
+#[test]
+fn a_worker_that_is_gone_is_not_waited_for() {
+    const PAY: Workflow<(), ()> = Workflow::new("pay");
+    let folder = Folder::new("gone");
+    let (ids, asked) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
+    let pay = |hangs: bool| {
+        let (ids, asked) = (ids.clone(), asked.clone());
+        PAY.is(move |mut ctx: Ctx, ()| {
+            let (ids, asked) = (ids.clone(), asked.clone());
+            let pay = move |id: CallId| async move {
+                ids.lock().expect("no panic").push(id);
+                asked.notify_one();
+                if hangs { pending().await } else { Ok::<(), String>(()) }
+            };
+            async move { ctx.run("pay", pay).await }
+        })
+    };
+    run(async {
+        let workflows = folder.open([]).await;
+        assert_eq!(workflows.start(PAY, "pay", ()).await, Ok(()));
+        tokio::select! {
+            ended = workflows.work([pay(true)], pending()) => panic!("{ended:?}"),
+            () = asked.notified() => {}
+        }
+        let ends = async { assert_eq!(workflows.run(PAY, "pay", ()).await, Ok(())) };
+        workflows.work([pay(false)], ends).await.expect("the node is there");
+    });
+    let ids = ids.lock().expect("no panic");
+    assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
 }

@@ -8,13 +8,13 @@ mod planted {
 }
 
 use anabranch::core::host::Breach;
-use anabranch::core::node::{Layout, Protocol};
+use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::kept;
 use anabranch_verifier::random::Dice;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, Report, campaign};
 use anabranch_verifier::sim::{RunEnd, Runtime, Shape, Tester, Workload};
-use anabranch_workflows::{Ctx, Definition, Table, Tx, Workflow, protocol, with_rules};
+use anabranch_workflows::{Ctx, Definition, Signal, Table, Tx, Workflow, protocol, with_rules};
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
@@ -23,6 +23,12 @@ use std::time::Duration;
 const COUNTS: Table<String, i64> = Table::new("counts");
 const COUNT: Workflow<(), i64> = Workflow::new("count");
 const ADD: Workflow<String, i64> = Workflow::new("add");
+const WAIT: Workflow<(), ()> = Workflow::new("wait");
+
+/// Nobody answers.
+async fn wait(mut ctx: Ctx, _: ()) {
+    ctx.signal(Signal::new("never")).await
+}
 
 /// Adds one five times to a number that nobody else changes, with all kinds of steps between.
 async fn count(mut ctx: Ctx, _: ()) -> i64 {
@@ -31,6 +37,15 @@ async fn count(mut ctx: Ctx, _: ()) -> i64 {
     let two = ctx.run("outside", |_| ready(Ok::<i64, String>(2))).await;
     ctx.add(COUNTS, &key, two - 1).await;
     ctx.sleep(Duration::from_millis(20)).await;
+    // A limit ends what fails, and a wait for a run, which is cancelled then.
+    let fails = async |ctx: &mut Ctx| ctx.run("fails", |_| ready(Err::<(), _>("no"))).await;
+    let waits = ctx.spawn(WAIT, ()).await;
+    let joined = async |ctx: &mut Ctx| ctx.join(waits.clone()).await;
+    let soon = Duration::from_millis(30);
+    if ctx.within(soon, fails).await.is_ok() || ctx.within(soon, joined).await.is_ok() {
+        return 0;
+    }
+    ctx.cancel(waits).await;
     let mut tx = ctx.begin();
     let n = tx.get(COUNTS, &key).await.unwrap_or(0);
     tx.put(COUNTS, &key, n + 1).await;
@@ -133,6 +148,10 @@ fn check(end: &RunEnd<'_>) -> Result<(), String> {
     Ok(())
 }
 
+fn layout() -> Layout {
+    Layout { roles: vec![RoleLayout { instances: 1, partitions: 2 }] }
+}
+
 struct Case {
     transfer: Definition,
     keep_ms: i128,
@@ -159,7 +178,7 @@ impl Case {
     }
 
     fn run(self, seeds: u64) -> Report {
-        let functions = [self.transfer, COUNT.is(count), ADD.is(add), AUDIT.is(audit)];
+        let functions = [self.transfer, COUNT.is(count), ADD.is(add), WAIT.is(wait), AUDIT.is(audit)];
         let protocol: &'static dyn Protocol = match self.fault {
             None => protocol(functions),
             Some(_) => with_rules(planted::workflows::protocol(), functions),
@@ -169,10 +188,10 @@ impl Case {
         let fault = self.fault.map(|name| (name.to_string(), Value::Bool(true)));
         let params: BTreeMap<String, Value> = params.chain(fault).collect();
         let make = || -> Result<Tester, Vec<String>> {
-            let tester = Tester::new(protocol, Layout::of(&[2]), params.clone())?;
+            let tester = Tester::new(protocol, layout(), params.clone())?;
             Ok(tester.with_check(Arc::new(|| Box::new(AtEnd { name: "once", rest_us: 0, check }))))
         };
-        let workload = Workload::of(protocol, Arc::new(Layout::of(&[2])), Arc::new(self.ask));
+        let workload = Workload::of(protocol, Arc::new(layout()), Arc::new(self.ask));
         let shape =
             Shape { requests: 40, runtime: self.runtime, speculates: self.speculates, ..Shape::default() };
         let options = Options { seeds, shrink: 0, shape, compare: self.compare, ..Options::default() };

@@ -241,7 +241,8 @@ impl Scaled {
             line.expect("a plan says it").trim().trim_matches('"').to_string()
         };
         let plans = texts.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".plan.toml"));
-        let scaled = plans.map(|(_, text)| {
+        // What assumes that keys crash apart differs from its base without any fault.
+        let scaled = plans.filter(|(_, text)| !text.contains("\nassume")).map(|(_, text)| {
             let (base, items) = protocol(&said(text, "protocol"));
             Scaled { base, items, derived: protocol(&said(text, "name")).0 }
         });

@@ -26,7 +26,7 @@ mod serial;
 pub use anabranch_verifier::random::Dice;
 pub use serial::{Did, Transaction, strictly_serializable};
 
-use anabranch::core::node::{Layout, Protocol};
+use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::{Data, kept};
 use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, found_at_once};
@@ -313,5 +313,5 @@ fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
 }
 
 fn layout() -> Layout {
-    Layout::of(&[2])
+    Layout { roles: vec![RoleLayout { instances: 1, partitions: 2 }] }
 }
