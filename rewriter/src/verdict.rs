@@ -121,7 +121,7 @@ impl fmt::Display for Assumption {
             }
             Assumption::Clocks { role } => write!(
                 f,
-                "nothing rests on an order of times that `{role}` has read under different keys: each partition has its own clock"
+                "nothing rests on an order of times that `{role}` has read for inputs that are routed by different values: each partition has its own clock"
             ),
             Assumption::Crashes { role } => write!(
                 f,

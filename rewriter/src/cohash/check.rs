@@ -70,6 +70,13 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     let run = Run { node: Node::Partition, ticks: Ticks::Own };
     let cutting = Cutting { assume: uses.assume, ..Cutting::running(uses.p, uses.role, |_| run) };
     whole(uses)?;
+    let role = uses.p.role(uses.role);
+    if uses.assume.crashes && role.shares_fate {
+        let message =
+            format!("`{}` shares fate with other parts, so its partitions cannot restart apart", role.name);
+        return Err(refuse("divided", role.place, message)
+            .help("partition the role before it is split, or do not assume `crashes`"));
+    }
     // What all partitions do together needs the steps that `partial` makes.
     for scope in &uses.scopes {
         let sent = scope
@@ -768,7 +775,7 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
 
 fn fate(uses: &Uses<'_>) -> String {
     match lost(uses) {
-        Some(what) if uses.assume.crashes && !uses.p.role(uses.role).shares_fate => {
+        Some(what) if uses.assume.crashes => {
             format!("{what}; partitions restart apart all the same, since the plan says so")
         }
         Some(what) => format!("{what}, so the partitions of an instance share fate"),

@@ -95,7 +95,7 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
         Start::of(p, uses, &Key::parse(p, uses.role, key)).ok_or_else(|| {
         let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
         check::refuse("key", role.place, message).help(
-            "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none",
+            "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none; further keys, behind a comma, are plain columns",
         )
     })
     };

@@ -398,8 +398,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
     let read = c.rules().find_map(|(_, deeds, _)| deeds.reads.iter().find(|m| m.rel == start));
-    // Where keys start by themselves, no step is shared.
-    let Some(place) = read.map(|m| m.place).filter(|_| !c.assume.crashes) else { return Ok(()) };
+    let Some(place) = read.map(|m| m.place) else { return Ok(()) };
     let readers = walk::readers(c.p, start);
     for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
         let lasts = |rel: RelId| {
@@ -413,7 +412,9 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         let number = |m: &walk::Mention<'_>| {
             m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
         };
-        let lasting = c.p.rules[id.index()].head.relation().filter(|rel| lasts(*rel)).map(|rel| {
+        // Where keys may crash apart, so may what a start makes last.
+        let written = c.p.rules[id.index()].head.relation().filter(|_| !c.assume.crashes);
+        let lasting = written.filter(|rel| lasts(*rel)).map(|rel| {
             let name = &c.p.relation(rel).name;
             format!("`start` leads to a change of `{name}`, which survives crashes: a crash could keep that change on one node and lose it on another")
         });
@@ -434,7 +435,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         } else {
             continue;
         };
-        let or = match c.runs[&id].node == Node::Partition && !c.sequenced {
+        let or = match lasting.is_some() && c.runs[&id].node == Node::Partition && !c.sequenced {
             true => {
                 "; if each key may crash and start by itself, say `assume = [\"crashes\"]` in the plan's `cohash`"
             }
