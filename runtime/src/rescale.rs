@@ -6,6 +6,9 @@
 //! name a node by its number in the layout, and numbers change: so every node of the deployment begins in a later
 //! incarnation than any that ran before.
 //!
+//! No `logged` message may be under way to or from the role, since it is kept for a partition's number. Then its nodes need not remember which they
+//! have taken: later incarnations number theirs anew.
+//!
 //! Omitted: rescaling while nodes run; machines, which no partition has; durable events of a node that crashed and
 //! were not yet handed to the application (stop the nodes in good order).
 
@@ -60,6 +63,13 @@ pub enum RescaleError {
         /// Whose instance.
         instance: String,
     },
+    /// A node has yet to hear that `logged` messages have arrived.
+    UnderWay {
+        /// Their name.
+        message: String,
+        /// The sender.
+        node: String,
+    },
     /// An earlier rescaling's folders are there.
     Leftover(PathBuf),
     /// A node's folder cannot be opened: it runs, or is damaged.
@@ -83,6 +93,11 @@ impl fmt::Display for RescaleError {
                 f,
                 "the partitions of {instance} disagree about `{table}`\n  help: let the nodes come to rest before \
                  they are stopped"
+            ),
+            RescaleError::UnderWay { message, node } => write!(
+                f,
+                "{node} has messages `{message}` that are still under way\n  help: start all nodes, let them come to rest without \
+                 clients, and stop them in good order"
             ),
             RescaleError::Leftover(path) => write!(
                 f,
@@ -159,7 +174,22 @@ pub fn rescale(
         old.push((seat, recovered, log));
     }
     let (mut mine, mut others) = (Vec::new(), Vec::new());
+    let tables = protocol.tables();
     for (seat, recovered, log) in old {
+        let concerns =
+            |(_, kept, have): &Outbox<'_>| kept.role == seat.role && [kept.role, have.role].contains(&number);
+        let sent: Vec<Outbox<'_>> = outboxes(&tables).filter(concerns).collect();
+        if !sent.is_empty() {
+            let node = node(protocol, deployment, seat, Some(&recovered))?;
+            let keeps =
+                |(_, kept, _): &&Outbox<'_>| node.rows(kept.name).is_some_and(|rows| !rows.is_empty());
+            if let Some((message, ..)) = sent.iter().find(keeps) {
+                return Err(RescaleError::UnderWay {
+                    message: message.to_string(),
+                    node: deployment.seat_name(seat),
+                });
+            }
+        }
         if seat.role == number {
             let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
             judged.map_err(|error| RescaleError::Open(deployment.seat_name(seat), Box::new(error)))?;
@@ -235,6 +265,19 @@ pub fn rescale(
         sync(folder).map_err(io)?;
     }
     Ok(rescaled)
+}
+
+/// A `logged` message: its name, the table in which senders keep it, and that in which receivers note what they have taken.
+type Outbox<'t> = (&'t str, &'t TableInfo, &'t TableInfo);
+
+fn outboxes(tables: &[TableInfo]) -> impl Iterator<Item = Outbox<'_>> {
+    tables.iter().filter_map(|have| {
+        let columns = have.columns.iter().map(|(name, _)| *name);
+        let outbox =
+            have.name.strip_suffix("_have").filter(|_| columns.eq(["sender", "part", "era", "unit"]))?;
+        let kept = tables.iter().find(|kept| kept.name.strip_suffix("_kept") == Some(outbox))?;
+        Some((outbox.rsplit_once("_log")?.0, kept, have))
+    })
 }
 
 fn sync(folder: &Path) -> std::io::Result<()> {
@@ -335,7 +378,10 @@ fn distribute(
     let mut records: Vec<(Seat, Vec<u8>)> = seats.map(|seat| (seat, Vec::new())).collect();
     let (mut counts, mut moved) = (BTreeMap::new(), 0);
     let tables = protocol.tables();
-    for table in tables.iter().filter(|t| t.role == role && t.durable) {
+    let of_outbox = |table: &TableInfo| {
+        outboxes(&tables).any(|(_, kept, have)| [kept.name, have.name].contains(&table.name))
+    };
+    for table in tables.iter().filter(|t| t.role == role && t.durable && !of_outbox(t)) {
         let mut count = vec![0; records.len()];
         let mut same: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
         let mut seen: BTreeMap<(u32, u32), Vec<Value>> = BTreeMap::new();
