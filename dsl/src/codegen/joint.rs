@@ -6,7 +6,7 @@
 //! those, holds the rest of its rows under the key.
 //!
 //! Not joined are tables that some rule scans, since the scan would go over the others' rows, and tables of which only
-//! one ever loses rows: the rows of the other may be many more.
+//! one ever loses rows: the rows of the other may be many more. Nor are wide ones: each key has room for a row of each table.
 
 use super::context::Cx;
 use super::storage::{Accumulator, Door, Kind, Physical, Place, Shape, Stored, tuple};
@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 const MOST: usize = 6;
 /// How many columns a key that is split may have (`core::store::joint::LONGEST`).
 const LONGEST: usize = 4;
+
+/// How many columns a table may have beside those by which it is kept.
+const WIDEST: usize = 3;
 
 /// By column of a table: the variable that a rule reaches it by.
 type Reach = Vec<Option<Slot>>;
@@ -38,6 +41,7 @@ fn candidates(plan: &RolePlan, stored: &[Stored]) -> Vec<RelIx> {
             && !relation.ghost
             && first.kind != Kind::One
             && !first.prefix.is_empty()
+            && first.rest.len() <= WIDEST
             && first.prefix.iter().all(|c| relation.columns[*c].ty.is_some())
             && !pipelines(plan).any(|p| scans(plan, stored, p, rel))
     })
@@ -296,6 +300,10 @@ mod tests {
         assert!(
             joint(&format!("{two} s(x, y) <= d(x, y), k(x, _); out(x) @ me <~ d(_, _), k(x, _);")).is_empty()
         );
+        // One is wide.
+        let wide = "table k(x: u64 => a: u64, b: u64, c: u64, e: u64); k(x, y, y, y, y) <= m(x, y); k(x, ..) <- d(x, _);
+            table s(x: u64, y: u64); s(x, y) <- d(x, y); s(x, y) <= d(x, y), k(x, ..);";
+        assert!(joint(wide).is_empty());
         // The other never loses a row.
         let kept = "table k(x: u64 => y: u64); k(x, y) <= m(x, y);
             table s(x: u64, y: u64); s(x, y) <- d(x, y); s(x, y) <= d(x, y), k(x, _);";
