@@ -337,6 +337,11 @@ fn check(runs: &Asked) -> Result {
     }
     print!("{}", columns(&wrong));
     println!("{good} of {} runs can go on with this program", good + wrong.len());
+    if good == 0 && !wrong.is_empty() {
+        println!(
+            "  help: ask with the command of the program that has the functions: the workers', if there are any"
+        );
+    }
     if elsewhere > 0 {
         println!("{elsewhere} others are of functions in other languages, which were not asked");
     }

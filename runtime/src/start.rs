@@ -18,7 +18,6 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 /// Why a node or a cluster could not be started.
-#[derive(Debug)]
 pub enum StartError {
     /// The deployment does not fit the protocol.
     Invalid(Vec<String>),
@@ -63,6 +62,13 @@ pub enum StartError {
     NotReady(Vec<String>),
     /// The operating system failed.
     Io(io::Error),
+}
+
+/// In words, too: a `main` that returns it prints this.
+impl fmt::Debug for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl fmt::Display for StartError {

@@ -1,6 +1,6 @@
 //! What a function does, step by step.
 
-use crate::replay::{Past, Scope, Workflow, locked};
+use crate::replay::{PATIENCE, Past, Scope, Workflow, locked};
 use crate::step::{ABORT, BEGIN, CANCEL, Given, Job, Op, Owner, Place, Step, Text, child};
 use crate::tx::Tx;
 use anabranch::calls::CallId;
@@ -8,7 +8,7 @@ use anabranch::core::data::StableHasher;
 use anabranch::{Data, kept};
 use std::convert::Infallible;
 use std::fmt::{self, Display};
-use std::future::{pending, poll_fn, ready};
+use std::future::{pending, poll_fn};
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -16,6 +16,9 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+
+/// What is done outside within a time limit fails after so long: before the node gives it up, which knows nothing of the limit.
+const LONGEST: Duration = PATIENCE.saturating_sub(Duration::from_secs(1));
 
 /// Whole milliseconds, and no more than a thousand years.
 fn millis(time: Duration) -> u64 {
@@ -92,6 +95,24 @@ impl<R> Child<R> {
     /// Its key, by which it is known outside as well.
     pub fn key(&self) -> &str {
         &self.key
+    }
+}
+
+/// What a run can wait for beside other things ([`Ctx::first`]): a run that it has begun, or a signal.
+pub trait Awaited: Sync {
+    /// The name under which its end, or its answer, comes.
+    fn mail(&self) -> &str;
+}
+
+impl<R> Awaited for Child<R> {
+    fn mail(&self) -> &str {
+        &self.key
+    }
+}
+
+impl<T> Awaited for Signal<T> {
+    fn mail(&self) -> &str {
+        self.name
     }
 }
 
@@ -204,7 +225,11 @@ impl Ctx {
             Some(0) => Ok(Step::Late),
             // A simulated world has no runtime, and nothing that takes time.
             Some(_) if Handle::try_current().is_err() => done().await,
-            Some(ms) => timeout(Duration::from_millis(ms), done()).await.unwrap_or(Ok(Step::Late)),
+            Some(ms) => match timeout(Duration::from_millis(ms).min(LONGEST), done()).await {
+                Ok(done) => done,
+                Err(_) if ms <= millis(LONGEST) => Ok(Step::Late),
+                Err(_) => Err(format!("`{name}`: no answer within {LONGEST:?}")),
+            },
         };
         match step {
             Ok(step) => self.step(name, step).await,
@@ -223,10 +248,16 @@ impl Ctx {
 
     /// What a step gave, unless the time limit ended there.
     async fn result<T: Data>(&self, at: u64, name: &str, given: Given, unknown: Option<CallId>) -> T {
-        if given == Given::Late && self.time_left().is_some() {
-            return self.time_out(unknown).await;
+        match (given, self.time_left()) {
+            (Given::Late, Some(_)) => self.time_out(unknown).await,
+            (Given::Late, None) => {
+                self.fail(format!(
+                    "step {at}, `{name}`, was ended by a time limit, and the function has none there now"
+                ))
+                .await
+            }
+            (given, _) => self.value(at, name, given).await,
         }
-        self.value(at, name, given).await
     }
 
     async fn time_out<T>(&self, unknown: Option<CallId>) -> T {
@@ -255,7 +286,8 @@ impl Ctx {
         time: Duration,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
     ) -> Result<T, TimedOut> {
-        let until = self.noted("time limit", |past| past.now + millis(time)).await;
+        let now = locked(&self.past).now;
+        let until = self.noted("time limit", now + millis(time)).await;
         let outer = locked(&self.past).scope;
         // Of two limits the earlier one ends first.
         let is_first = outer.limit.is_none_or(|limit| until < limit);
@@ -282,10 +314,12 @@ impl Ctx {
         ended
     }
 
-    /// A number that follows from the turn, as it was when the function came here first.
-    async fn noted(&mut self, name: &str, number: impl FnOnce(&Past) -> u64) -> u64 {
-        let past = self.past.clone();
-        self.read(name, move || ready(Ok::<_, Infallible>(number(&locked(&past))))).await
+    /// A value that follows from the time, as it was when the function came here first.
+    async fn noted<T: Data>(&mut self, name: &str, value: T) -> T {
+        let value = kept::encode(&value);
+        self.leave().await;
+        let (at, given) = self.step(name, Step::Ran(value)).await;
+        self.value(at, name, given).await
     }
 
     /// Does something that can be cancelled ([`Workflows::cancel`](crate::Workflows::cancel)): its next step does not happen then, and
@@ -333,9 +367,8 @@ impl Ctx {
 
     /// The time at the run's node, as it was when the function came here first.
     pub async fn now(&mut self) -> SystemTime {
-        let past = self.past.clone();
-        let now = move || ready(Ok::<_, Infallible>(Duration::from_millis(locked(&past).now)));
-        UNIX_EPOCH + self.read("now", now).await
+        let now = Duration::from_millis(locked(&self.past).now);
+        UNIX_EPOCH + self.noted("now", now).await
     }
 
     /// A random number, drawn once. Not for secrets: it follows from the run's key, its beginning and the step, so that a simulated world
@@ -343,7 +376,7 @@ impl Ctx {
     pub async fn random(&mut self) -> u64 {
         let mut hasher = StableHasher::new(0);
         self.owner().stable_hash(&mut hasher);
-        self.read("random", || ready(Ok::<_, Infallible>(hasher.finish()))).await
+        self.noted("random", hasher.finish()).await
     }
 
     /// Reads a row.
@@ -414,6 +447,11 @@ impl Ctx {
     /// Begins a run of a function and goes on. Several of them run at the same time.
     pub async fn spawn<A: Data, R: Data>(&mut self, workflow: Workflow<A, R>, args: A) -> Child<R> {
         self.leave().await;
+        if let Some(left) = self.time_left()
+            && self.noted("time is over", left == 0).await
+        {
+            return self.time_out(None).await;
+        }
         let Owner { born, run, first } = self.owner();
         let key = child(&run, born, first);
         let begin = Step::Begin(key.clone(), workflow.name().into(), kept::encode(&args));
@@ -426,6 +464,33 @@ impl Ctx {
     pub async fn join<R: Data>(&mut self, run: Child<R>) -> R {
         let (at, given) = self.wait("join", run.key, Duration::ZERO).await;
         self.value(at, "join", given).await
+    }
+
+    /// Waits until one of these runs is over, or one of these signals has its answer, and says which. Of several that are there it is the foremost. The others
+    /// go on; `join` and `signal` give the values.
+    ///
+    /// ```
+    /// # use anabranch_workflows::{Ctx, Workflow};
+    /// # const OFFER: Workflow<String, u64> = Workflow::new("offer");
+    /// async fn soonest(mut ctx: Ctx, _: ()) -> u64 {
+    ///     let (rail, road) = (ctx.spawn(OFFER, "rail".into()).await, ctx.spawn(OFFER, "road".into()).await);
+    ///     let (first, other) = if ctx.first(&[&rail, &road]).await == 0 { (rail, road) } else { (road, rail) };
+    ///     ctx.cancel(other).await;
+    ///     ctx.join(first).await
+    /// }
+    /// # let _ = Workflow::<(), u64>::new("soonest").is(soonest);
+    /// ```
+    pub async fn first(&mut self, of: &[&dyn Awaited]) -> usize {
+        if of.is_empty() {
+            return self.fail("`first` of nothing would wait for ever".into()).await;
+        }
+        // Who changes the list changes the step.
+        let shown: Vec<&str> =
+            of.iter().map(|one| one.mail().rsplit('/').next().unwrap_or_default()).collect();
+        let step = format!("first of {}", shown.join(", "));
+        let names = of.iter().map(|one| one.mail().into()).collect();
+        let (at, given) = self.wait_for(&step, Text::default(), 0, names).await;
+        self.value::<u64>(at, &step, given).await as usize
     }
 
     /// Cancels a run that this one has begun, and waits for its end. Gives its result if it has one all the same: it was too late, or its function has
@@ -449,12 +514,17 @@ impl Ctx {
         if mail.is_empty() && ms == 0 {
             return (self.number(), Given::Late);
         }
+        self.wait_for(step, mail, ms, Vec::new()).await
+    }
+
+    async fn wait_for(&mut self, step: &str, mail: Text, ms: u64, either: Vec<Text>) -> (u64, Given) {
+        self.leave().await;
         // It is a step, so that a function which is played again knows which of the two times ran out.
         let left = match self.time_left() {
-            Some(left) => Some(self.noted("time left", |_| left).await).filter(|left| ms == 0 || *left < ms),
+            Some(left) => self.noted("time left", Some(left).filter(|left| ms == 0 || *left < ms)).await,
             None => None,
         };
-        match self.step(step, Step::Wait(mail, left.map_or(ms, |left| left.max(1)))).await {
+        match self.step(step, Step::Wait(mail, left.map_or(ms, |left| left.max(1)), either)).await {
             (_, Given::Late) if left.is_some() => self.time_out(None).await,
             ended => ended,
         }

@@ -191,7 +191,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                 Some(other) => Err(wrong(format!("`?force` is known here, and not `?{other}`"))),
             }
         }
-        _ => Err((StatusCode::NOT_FOUND, "there is no such request; see docs/workflows.md".into())),
+        _ => Err((StatusCode::NOT_FOUND, "there is no such request; write a `/` in a key as `%2F`".into())),
     }
 }
 

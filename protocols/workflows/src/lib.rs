@@ -46,7 +46,7 @@ mod text;
 mod tx;
 mod workers;
 
-pub use ctx::{Cancelled, Child, Ctx, Signal, Table, TimedOut};
+pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use elsewhere::said;
 pub use replay::{Definition, Workflow, protocol, with_rules};
 pub use service::{Listed, Refused, Workflows};

@@ -127,8 +127,8 @@ pub enum Step {
     Touch(Place, Job),
     /// Ends a transaction: its rows become this, all at once.
     Release(Owner, Vec<(Place, Write)>),
-    /// Waits for mail of this name, for so many milliseconds at most; 0: for ever.
-    Wait(Text, u64),
+    /// Waits for mail of this name, for so many milliseconds at most; 0: for ever. Or until there is mail of one of these names: gives which.
+    Wait(Text, u64, Vec<Text>),
     /// Begins a run: its key, the function's name and its arguments.
     Begin(Text, Text, Bytes),
     /// Something outside had no result when a time limit ended.
@@ -246,11 +246,19 @@ impl Next {
         match self {
             Next::Done(_) => false,
             Next::Step(_, Step::Ran(_) | Step::Late, _) => force,
-            Next::Step(_, Step::Wait(what, _), _) if is_child(what) => force,
+            Next::Step(_, Step::Wait(what, ..), _) if is_child(what) => force,
             Next::Step(_, _, false) => true,
             _ => force,
         }
     }
+}
+
+/// What the reason begins with for which a run fails whose function nobody has.
+pub const NO_WORKER: &str = "neither the node's program nor a worker has a workflow";
+
+/// What a step gives that has waited for the first of several things.
+pub fn which(number: u64) -> Given {
+    Given::Value(kept::encode(&number))
 }
 
 /// The name of the step that cancels another run, and waits for its end.

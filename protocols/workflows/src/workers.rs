@@ -6,12 +6,12 @@
 
 use crate::replay::{KEPT, PATIENCE, Worker};
 use crate::rules::workflows::Client;
-use crate::step::{Next, Report, Text, Told, Turn};
-use anabranch::Data;
+use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn};
 use anabranch::calls::panicked;
 use anabranch::client::{CallError, ConnectError};
 use anabranch::core::node::{NodeIndex, instance_of, partition_of};
 use anabranch::deploy::Deployment;
+use anabranch::{Data, kept};
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
@@ -27,6 +27,8 @@ use tokio::time::{sleep, timeout};
 const POLL: Duration = Duration::from_secs(1);
 /// One that has not asked for so long is gone.
 const SILENT: Duration = Duration::from_secs(3);
+/// A worker that has begun nothing for so long gives its turns back.
+const BLOCKED: Duration = Duration::from_secs(2);
 /// Until a node is asked again that gave no answer.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Runs without a worker look for one after so many milliseconds. If they are many, one looks in each millisecond, for which it waits so long at most.
@@ -103,7 +105,7 @@ impl Known {
                 let Some((&id, _)) = able.min_by_key(|(_, worker)| worker.load) else {
                     self.keep(run, None);
                     self.looks_at = (self.looks_at + 1).clamp(turn.now + LOOKS.0, turn.now + LOOKS.1);
-                    let why = format!("neither the node's program nor a worker has a workflow `{function}`");
+                    let why = format!("{NO_WORKER} `{function}`");
                     return Err(Next::Fails(why, self.looks_at).into());
                 };
                 id
@@ -220,10 +222,10 @@ pub(crate) async fn work(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let talk = async move {
         let client = Client(Client::connect(&deployment).await?.0.with_timeout(SILENT));
-        let mut nodes = JoinSet::new();
+        let (mut nodes, most) = (JoinSet::new(), deployment.limits.frame_bytes / 2);
         for (node, lane) in lanes(&deployment) {
             let (client, worker, functions) = (client.clone(), worker.clone(), functions.clone());
-            nodes.spawn(Lane { client, node, lane, worker, functions }.work(stopping.clone()));
+            nodes.spawn(Lane { client, node, lane, most, worker, functions }.work(stopping.clone()));
         }
         tokio::select! {
             _ = nodes.join_all() => {}
@@ -263,11 +265,12 @@ fn lanes(deployment: &Deployment) -> Vec<(String, u64)> {
 }
 
 /// A worker's dealings with one node.
-#[derive(Clone)]
 struct Lane {
     client: Client,
     node: String,
     lane: u64,
+    /// A report that is longer may not fit into a frame.
+    most: usize,
     worker: Arc<Worker>,
     /// Where functions run.
     functions: Handle,
@@ -283,33 +286,36 @@ impl Drop for Aborts {
 }
 
 impl Lane {
-    /// Asks for turns, and carries them out. Who stops offers no function any more, and says so until its last turn is over.
+    /// Asks for turns, and carries them out. Who stops, or cannot run anything, offers no function, and keeps the turns that it has begun.
     async fn work(self, stopping: watch::Receiver<bool>) {
-        let (id, mut question, mut heard) = (random(), 1, Instant::now());
-        let (mut turns, mut silent) = (JoinSet::new(), false);
+        let (id, mut question, mut turns) = (random(), 1, JoinSet::new());
+        let probe = || (self.functions.spawn(async {}), Instant::now());
+        let (mut probed, mut said) = (probe(), None);
         loop {
             while turns.try_join_next().is_some() {}
-            let stops = *stopping.borrow();
-            let functions = if stops { Vec::new() } else { self.worker.functions() };
-            match self.client.work(self.lane, Report::Ready(id, question, functions)).await {
-                Ok(given) => {
-                    (question, heard, silent) = (question + 1, Instant::now(), false);
-                    given.into_iter().for_each(|(number, turn)| _ = turns.spawn(self.turn(number, turn)));
-                }
-                Err(why) => {
-                    if !std::mem::replace(&mut silent, true) {
-                        tracing::warn!(node = self.node, "a node gives no work, and is asked again: {why}");
-                    }
-                    // Others have these turns by now, or will.
-                    if heard.elapsed() > SILENT {
-                        turns.shutdown().await;
-                    }
-                }
+            if probed.0.is_finished() {
+                probed = probe();
             }
+            let (stops, blocked) =
+                (*stopping.borrow(), !probed.0.is_finished() && probed.1.elapsed() > BLOCKED);
+            let functions = if stops || blocked { Vec::new() } else { self.worker.functions() };
+            let trouble = match self.client.work(self.lane, Report::Ready(id, question, functions)).await {
+                Ok(given) => {
+                    question += 1;
+                    given.into_iter().for_each(|(number, turn)| _ = turns.spawn(self.turn(number, turn)));
+                    blocked
+                        .then(|| "a function blocks its thread: put that into `spawn_blocking`".to_string())
+                }
+                Err(why) => Some(why.to_string()),
+            };
+            if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
+                tracing::warn!(node = self.node, "a worker takes no work of a node, and keeps trying: {why}");
+            }
+            said = trouble;
             if stops && turns.is_empty() {
                 return;
             }
-            if stops || silent {
+            if stops || said.is_some() {
                 sleep(PAUSE).await;
             }
         }
@@ -317,25 +323,36 @@ impl Lane {
 
     /// Begins a turn, and gives what tells the node of its end.
     fn turn(&self, number: u64, turn: Turn) -> impl Future<Output = ()> + use<> {
+        let (now, (begins, begun)) = (turn.now, oneshot::channel());
         let next = self.worker.clone().advance(turn);
-        let task = self.functions.spawn(async move { timeout(PATIENCE, next).await });
-        let (aborts, client, lane) = (Aborts(task.abort_handle()), self.client.clone(), self.lane);
+        // A turn that was given back does not begin.
+        let task = self
+            .functions
+            .spawn(async move { if begins.send(()).is_ok() { next.await } else { Ok(Next::Forgotten) } });
+        let (aborts, Lane { client, lane, most, .. }) = (Aborts(task.abort_handle()), self);
+        let (client, lane, most) = (client.clone(), *lane, *most);
         async move {
-            let _aborts = aborts;
-            let mut next = match task.await {
-                Ok(next) => next.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}"))),
-                Err(error) => Err(error.try_into_panic().map_or("its worker ends".into(), |p| panicked(&*p))),
+            let mut next = match timeout(BLOCKED, begun).await {
+                Err(_) => Ok(Next::Fails("another function blocks the thread of its worker".into(), now)),
+                Ok(_) => match timeout(PATIENCE, task).await {
+                    Ok(Ok(next)) => next,
+                    Ok(Err(error)) => {
+                        Err(error.try_into_panic().map_or("its worker ends".into(), |p| panicked(&*p)))
+                    }
+                    Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+                },
             };
-            loop {
+            drop(aborts);
+            // After that the node has given this worker up.
+            let until = Instant::now() + SILENT * 2;
+            while Instant::now() < until {
                 match client.work(lane, Report::Did(number, next.clone().into())).await {
                     Ok(_) => return,
-                    // It may be too long, say.
-                    Err(CallError::NotSent(why)) => {
+                    Err(CallError::NotSent(why)) if kept::encode(&next).len() > most => {
                         next = Err(format!("its worker cannot say what it did: {why}"))
                     }
-                    Err(_) => {}
+                    Err(_) => sleep(PAUSE).await,
                 }
-                sleep(PAUSE).await;
             }
         }
     }

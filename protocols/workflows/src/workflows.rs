@@ -35,8 +35,9 @@
 //! - `differs` is pure
 //! - `is_child` is pure
 //! - `parent` is pure
-//! - nothing rests on an order of times that `shard` has read under different keys: each partition has its own
-//!   clock
+//! - `which` is pure
+//! - nothing rests on an order of times that `shard` has read for inputs that are routed by different values:
+//!   each partition has its own clock
 //! - a crash of `shard` may take what is volatile of some keys, and `start` come for these, while the others go
 //!   on
 //! - `reply work(req, turns) <~ meet.done(_, req, turns)` answers a request once, or always alike
@@ -47,7 +48,7 @@ anabranch::protocol! {
     use crate::step::{CANCEL, Given, Job, Next, NoResult, Owner, Place, Run, State, Step, Text, Told, Write};
     use crate::step::{arrived, bad_key, begins_run, between, child, differs, is_child, is_free, parent,
             spread};
-    use crate::step::{Report, Turn};
+    use crate::step::{NO_WORKER, Report, Turn, which};
     use std::sync::Arc;
 
     role shard, partitioned;
@@ -142,6 +143,7 @@ anabranch::protocol! {
 
         event go_on(key: Text, at: u64, name: Text, given: Given);
         event failed(key: Text, why: String);
+        view warning(why: String);
         event said(key: Text, at: u64, next: Next);
         event asked(key: Text, at: u64, name: Text, what: Step);
         event ended(key: Text, at: u64, name: Text, given: Given);
@@ -180,6 +182,7 @@ anabranch::protocol! {
         trouble(key, max(why)) <+ failed(key, why), !stopped(key);
         trouble(key, max(format!("it was cancelled, and {why}"))) <+ failed(key, why), stopped(key);
         trouble(key, _) <- answer(key, _, next), if next.gets_on();
+        warning(why) <= trouble(_, why), if why.starts_with(NO_WORKER);
         reply retry(req, turn[key].is_some()) <~ retry(req, key);
         meet(lane, req, report) <~ work(req, lane, report);
         reply work(req, turns) <~ meet.done(_, req, turns);
@@ -207,7 +210,7 @@ anabranch::protocol! {
         }
 
         begin(child, f, a) @ shard.of(child) <~ asked(_, _, _, Step::Begin(child, f, a));
-        stop(child) @ shard.of(child) <~ asked(_, _, name, Step::Wait(child, _)), if name == CANCEL;
+        stop(child) @ shard.of(child) <~ asked(_, _, name, Step::Wait(child, ..)), if name == CANCEL;
         ended(key, at, name, given) <= touched(key, at, given), step(key, at, name);
         on ended(key, at, name, given) {
             log(key, at, name, given, now_ms()) <=;
@@ -271,7 +274,7 @@ anabranch::protocol! {
         table sleeps(key: Text => left: Duration, until: u64);
         timer rings(key: Text) after left while sleeps(key, left, _);
         cut(key, at) <= new (stopping(key, force), awaits(key, what, deaf), step(key, at, _)),
-            if force || !deaf && !is_child(&what), !mail(key, what, _), !rings(key);
+            if force || !deaf && !is_child(&what), !mail(key, what, _), !rings(key), !came(key, _);
         ended(key, at, Text::from("cancel"), Given::Cancelled) <= cut(key, at), !stopping(key, true);
         on ended(key, _, _, Given::Cancelled) {
             stopped(key) <=;
@@ -304,8 +307,8 @@ anabranch::protocol! {
         contrary(key, req) <= signal(req, key, name, value), mail(key, name, known), if known != Some(value);
         reply signal(req, running[key].is_some()) <~ signal(req, key, ..), !contrary(key, req);
         reply signal(req, false) <~ signal(req, key, ..), contrary(key, req);
-        awaits(key, name, deaf) <= answer(key, _, Next::Step(_, Step::Wait(name, _), deaf)), !heeds(key, _);
-        on asked(key, _, _, Step::Wait(_, ms)), if ms > 0, let now = now_ms() {
+        awaits(key, name, deaf) <= answer(key, _, Next::Step(_, Step::Wait(name, ..), deaf)), !heeds(key, _);
+        on asked(key, _, _, Step::Wait(_, ms, _)), if ms > 0, let now = now_ms() {
             alarm(now + ms, key) <=;
             sleeps(key, between(0, ms), now + ms) <=;
         }
@@ -314,7 +317,13 @@ anabranch::protocol! {
         ended(key, at, name, arrived(&name, v)) <=
             new (awaits(key, what, _), mail(key, what, v), step(key, at, name));
         ended(key, at, name, Given::Late) <= rings(key), step(key, at, name), awaits(key, what, _),
-            !mail(key, what, _);
+            !mail(key, what, _), !came(key, _);
+
+        durable table either(key: Text, mail: Text => number: u64) routed by key;
+        either(key, name, min(n)) <= asked(key, _, _, Step::Wait(_, _, names)),
+            for (n, name) in (0_u64..).zip(names);
+        event came(key => min(n)) <= new (either(key, name, n), mail(key, name, _));
+        ended(key, at, name, which(n)) <= came(key, n), step(key, at, name);
 
         event wakes(key: Text);
         wakes(key) <= ended(key, ..);
@@ -323,6 +332,7 @@ anabranch::protocol! {
             awaits(key, ..) <-;
             alarm(until, key) <- sleeps(key, _, until);
             sleeps(key, ..) <-;
+            either(key, ..) <-;
         }
 
         durable table row(place: Place => value: Bytes) routed by place;

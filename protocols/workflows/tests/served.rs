@@ -1,10 +1,14 @@
 //! Workflows as programs use them: in a folder that is opened again.
 
 use anabranch::calls::CallId;
+use anabranch::deploy::Deployment;
+use anabranch::embed::LocalCluster;
+use anabranch::rescale::{RescaleError, rescale};
 use anabranch_workflows::step::State;
 use anabranch_workflows::{Ctx, Definition, NoResult, Refused, Signal, Table, Workflow, Workflows};
 use std::future::{pending, ready};
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -590,6 +594,11 @@ async fn limited(mut ctx: Ctx, kind: String) -> String {
             "hangs" => ctx.run("hangs", |_| pending::<Result<(), String>>()).await,
             "fails" => ctx.run("fails", fails).await,
             "read" => ctx.read("fails", || ready(Err::<(), _>("no"))).await,
+            "first" => _ = ctx.first(&[&APPROVED]).await,
+            "spawn" => {
+                ctx.uninterrupted(async |ctx| ctx.sleep(SOON * 2).await).await;
+                ctx.spawn(LOOK, kind.clone()).await;
+            }
             "outer" => _ = ctx.within(DAY, async |ctx| ctx.sleep(DAY).await).await,
             "in time" => assert_eq!(ctx.signal_within(APPROVED, SOON).await, None),
             "in time, inner" => assert!(ctx.within(SOON, async |ctx| ctx.sleep(DAY).await).await.is_err()),
@@ -611,6 +620,8 @@ fn time_limits() {
         ("hangs", "Err(true) None"),
         ("fails", "Err(true) None"),
         ("read", "Err(false) None"),
+        ("first", "Err(false) None"),
+        ("spawn", "Err(false) None"),
         ("outer", "Err(false) None"),
         ("in time", "Ok(1) Some(1)"),
         ("in time, inner", "Ok(1) Some(1)"),
@@ -644,7 +655,9 @@ fn a_run_cancels_those_that_it_has_begun() {
     const BOTH: Workflow<(), (Option<i64>, Option<i64>)> = Workflow::new("both");
     let both = |mut ctx: Ctx, ()| async move {
         let (waits, ends) = (ctx.spawn(ORDER, "book".into()).await, ctx.spawn(LOOK, "pen".into()).await);
-        ctx.join(ends.clone()).await;
+        assert_eq!(ctx.first(&[&APPROVED, &waits, &ends]).await, 2);
+        // It is there already.
+        assert_eq!(ctx.first(&[&waits, &ends, &ends]).await, 1);
         (ctx.cancel(waits).await, ctx.cancel(ends).await)
     };
     let folder = Folder::new("cancels");
@@ -702,4 +715,41 @@ fn a_worker_that_is_gone_is_not_waited_for() {
     });
     let ids = ids.lock().expect("no panic");
     assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+}
+
+/// Rows, a run that waits, and one that is over, on two nodes and then on three.
+#[test]
+fn the_number_of_nodes_changes() {
+    let folder = Folder::new("rescaled");
+    let protocol = anabranch_workflows::protocol([order(Arc::default()), LOOK.is(look)]);
+    let nodes = |n| Deployment::local(protocol, &[1]).with_partitions("shard", n).durable_in(&folder.0);
+    let with = |n, asks: &dyn Fn(Workflows) -> Pin<Box<dyn Future<Output = ()>>>| {
+        let cluster = LocalCluster::start(Arc::new(protocol), nodes(n)).expect("they start");
+        run(async { asks(Workflows::connect(cluster.deployment()).await.expect("they run")).await });
+        cluster.stop();
+    };
+    let orders = || (0..12).map(|n| (format!("order-{n}"), format!("item-{n}")));
+    with(2, &|workflows| {
+        Box::pin(async move {
+            for (key, item) in orders() {
+                assert_eq!(workflows.start(ORDER, &key, item).await, Ok(()));
+                comes_to(&workflows, &key, "signal approved").await;
+            }
+            assert_eq!(workflows.run(LOOK, "before", "item-0".into()).await, Ok(1));
+        })
+    });
+    // The last acknowledgements may have been under way.
+    while let Err(error) = rescale(protocol, &nodes(2), "shard", 3) {
+        assert!(matches!(error, RescaleError::UnderWay { .. }), "{error}");
+        with(2, &|_| Box::pin(tokio::time::sleep(SOON)));
+    }
+    with(3, &|workflows| {
+        Box::pin(async move {
+            for (n, (key, item)) in (1..).zip(orders()) {
+                assert!(workflows.signal(&key, APPROVED, true).await);
+                assert_eq!(workflows.run(ORDER, &key, item).await, Ok(1 + n));
+            }
+            assert_eq!(workflows.run(LOOK, "before", "item-0".into()).await, Ok(1));
+        })
+    });
 }

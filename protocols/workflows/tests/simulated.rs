@@ -51,6 +51,7 @@ async fn count(mut ctx: Ctx, _: ()) -> i64 {
     tx.put(COUNTS, &key, n + 1).await;
     tx.commit().await;
     let (a, b) = (ctx.spawn(ADD, key.clone()).await, ctx.spawn(ADD, key.clone()).await);
+    ctx.first(&[&a, &b]).await;
     ctx.join(b).await;
     ctx.join(a).await;
     ctx.get(COUNTS, &key).await.unwrap_or(0)

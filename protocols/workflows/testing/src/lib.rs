@@ -174,7 +174,13 @@ impl Worlds {
         let report = campaign(&|| self.tester(), &self.workload, &self.options(worlds), &found_at_once)
             .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         if let Some(failure) = &report.failure {
-            panic!("{failure}\n{}", self.story(failure.smallest().0));
+            let help = match &*failure.violation.property {
+                "all_done" => {
+                    "A run has not ended within a minute: it fails, sleeps for longer, or waits for an answer that nobody gives.\n"
+                }
+                _ => "",
+            };
+            panic!("{failure}\n{help}{}", self.story(failure.smallest().0));
         }
         // What else a campaign may lack concerns the library's own rules, which have their own tests.
         let [answered, ..] = report.requests;
@@ -222,7 +228,7 @@ impl Worlds {
         let done = |what: &What| matches!(what, What::Send { from, to, fact, .. } if from == to && fact.relation.starts_with("outside"));
         let done = trace.steps.iter().filter(|step| done(&step.what));
         moments.extend(done.map(|step| (step.time_us + SOON_US, Point::Now)));
-        let mut worlds = 0;
+        let (mut worlds, all) = (0, moments.len() * layout().nodes() as usize);
         for (at_us, point) in moments {
             for node in 0..layout().nodes() {
                 let what = FaultKind::Crash { node, point, power: true, down_us: 1000 };
@@ -230,6 +236,9 @@ impl Worlds {
                     Plan { faults: vec![Fault { at_us, what }], calm_us: at_us + 1000, ..calm.clone() };
                 right(tester.run(&plan), &plan);
                 worlds += 1;
+                if worlds % 200 == 1 {
+                    eprintln!("{worlds} of {all} worlds; fewer `requests` make fewer and shorter ones");
+                }
             }
         }
         assert!(worlds > 0, "nothing happened");
