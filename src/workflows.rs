@@ -30,6 +30,12 @@ fn refused(message: String) -> CommandError {
     CommandError { exit: Exit::Violation, message }
 }
 
+fn lacks(function: &str) -> CommandError {
+    CommandError::usage(format!(
+        "this program has no function `{function}`\n  help: use the command of the program that has it"
+    ))
+}
+
 /// Runs the command.
 pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
     let asked = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
@@ -50,11 +56,7 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
         WorkflowsVerb::Check { deployment } => check(&Asked::new(deployment, protocols)?),
         WorkflowsVerb::Start { name, function, arguments } => {
             let runs = Asked::new(&name.deployment, protocols)?;
-            let schema = runs.inside(&format!("arguments of {function}")).ok_or_else(|| {
-                CommandError::usage(format!(
-                    "this program has no function `{function}`\n  help: use the command of the program that has it"
-                ))
-            })?;
+            let schema = runs.inside(&format!("arguments of {function}")).ok_or_else(|| lacks(function))?;
             let arguments = runs.written(function, &schema, arguments)?;
             runs.ask("launch", &name.run, &[Value::str(function), arguments])?;
             println!("{} is begun", name.run);
@@ -84,10 +86,13 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
                         .map_err(|why| CommandError::usage(format!("{value:?}: {why}")))?;
                     Value::Bytes(kept::encode(&Json(value.clone())))
                 }
+                None if runs.inside(&format!("arguments of {function}")).is_none() => {
+                    return Err(lacks(&function));
+                }
                 None => {
                     return Err(CommandError::usage(format!(
                         "this program does not say that `{function}` waits for `{signal}`\n  help: register the function with \
-                         `.hears(..)`, and use the command of the program that has it"
+                         `.hears(..)`"
                     )));
                 }
             };

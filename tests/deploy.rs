@@ -237,7 +237,7 @@ fn runs_of_workflows() {
     }
     runs(&["list"], 0, "order-1  order");
     runs(&["retry", "order-1"], 0, "is tried again");
-    runs(&["signal", "order-1", "approved", "true"], 2, ".hears(..)");
+    runs(&["signal", "order-1", "approved", "true"], 2, "has no function `order`");
     runs(&["cancel", "order-1", "--force"], 0, "ends without its function");
     while !text(&run(&["workflows", "show", path, "order-1"]).stdout).contains("cancelled") {
         std::thread::sleep(std::time::Duration::from_millis(20));
@@ -319,6 +319,21 @@ fn nodes_are_replaced_one_after_the_other() {
     drop(node);
     assert!(run(&["replace", path, "proposer.1"]).status.success());
     assert!(refused("proposer.1").contains("no node of this deployment answers"));
+}
+
+/// A participant may have been cut off, which only the coordinator's folder says.
+#[test]
+fn a_node_that_speculates_is_replaced_while_the_others_run() {
+    let file = deployment("replaced_speculating", "").join("two_pc.toml");
+    let path = file.to_str().unwrap();
+    let text_of_file = "protocol = \"two_pc\"\ndurability = \"speculative\"\n\
+                        [roles.coordinator]\ninstances = 1\naddresses = [\"127.84.9.1:7000\"]\n\
+                        [roles.participant]\ninstances = 1\naddresses = [\"127.84.9.2:7000\"]\n";
+    std::fs::write(&file, text_of_file).unwrap();
+    let replace = || run(&["replace", path, "coordinator.0"]);
+    assert!(text(&replace().stderr).contains("participant.0 does not answer"));
+    let _node = Running(Command::new(BIN).args(["node", path, "participant.0"]).spawn().unwrap());
+    while text(&replace().stderr).contains("participant.0 does not answer") {}
 }
 
 #[test]

@@ -26,6 +26,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Until whoever waits for a result asks anew. Nodes keep a request that waits for twice as long.
 const PATIENCE: Duration = Duration::from_secs(300);
 
+/// The deployment file in a program's folder.
+const FILE: &str = "workflows.toml";
+
 /// What else is in a request: its key, say.
 const HEAD: usize = 4096;
 
@@ -80,7 +83,11 @@ impl Workflows {
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
         let protocol = protocol(definitions);
-        let deployment = Deployment::local(protocol, &[1]).durable_in(folder.as_ref());
+        // It may have been rescaled.
+        let before = Deployment::load(&folder.as_ref().join(FILE), protocol);
+        let nodes = before.map_or(1, |before| before.roles[0].partitions);
+        let deployment =
+            Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(folder.as_ref());
         let node = LocalCluster::start(Arc::new(protocol), deployment)?;
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
@@ -316,14 +323,14 @@ fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
     let addresses = deployment.addresses().unwrap_or_default();
     let text = format!(
         "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\nprotocol = \"{}\"\nname = \"{}\"\ndata_dir = \".\"\n\n\
-         [roles.shard]\ninstances = {}\naddresses = {:?}\n",
+         [roles.shard]\ninstances = 1\npartitions = {}\naddresses = {:?}\n",
         folder.display(),
         deployment.protocol,
         deployment.name,
         addresses.len(),
         addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
     );
-    let (file, new) = (folder.join("workflows.toml"), folder.join("workflows.toml.new"));
+    let (file, new) = (folder.join(FILE), folder.join(format!("{FILE}.new")));
     let mut told = File::create(&new)?;
     told.write_all(text.as_bytes())?;
     told.lock()?;

@@ -189,7 +189,7 @@ pub struct Run {
     pub born: u64,
     /// What it does.
     pub state: State,
-    /// Its steps so far, which are forgotten with its end: number, name, what it gave, and when it was over.
+    /// Its steps so far, which are forgotten some time after its end: number, name, what it gave, and when it was over.
     pub steps: Vec<(u64, Text, Given, u64)>,
 }
 
@@ -218,8 +218,8 @@ impl State {
 }
 
 impl Run {
-    /// One that is not over.
-    pub fn going(
+    /// With its steps, if it has any.
+    pub fn of(
         function: Text,
         args: Bytes,
         born: u64,
@@ -227,11 +227,6 @@ impl Run {
         steps: Option<Vec<(u64, Text, Given, u64)>>,
     ) -> Run {
         Run { function, args, born, state, steps: steps.unwrap_or_default() }
-    }
-
-    /// One that is.
-    pub fn over(function: Text, args: Bytes, born: u64, result: Option<Bytes>) -> Run {
-        Run { function, args, born, state: State::over(result), steps: Vec::new() }
     }
 }
 

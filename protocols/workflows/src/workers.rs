@@ -86,7 +86,13 @@ impl Known {
     /// Forgets who is silent, which ends the wait for its turns.
     fn expire(&mut self) {
         let before = self.workers.len();
-        self.workers.retain(|_, worker| worker.heard.elapsed() < SILENT);
+        self.workers.retain(|_, Remote { heard, load: (turns, _), functions, .. }| {
+            let is_there = heard.elapsed() < SILENT;
+            if !is_there && *turns > 0 {
+                tracing::warn!(?functions, "a worker is silent: its {turns} steps are given to others");
+            }
+            is_there
+        });
         if self.workers.len() < before {
             let workers = &self.workers;
             self.open.retain(|_, (worker, _)| workers.contains_key(worker));

@@ -23,9 +23,9 @@
 //! Taken on trust:
 //!
 //! - `Arc::unwrap_or_clone` is pure
-//! - `Run::going` is pure
-//! - `Run::over` is pure
+//! - `Run::of` is pure
 //! - `State::of` is pure
+//! - `State::over` is pure
 //! - `State::stops` is pure
 //! - `Text::default` is pure
 //! - `Text::from` is pure
@@ -56,6 +56,7 @@ anabranch::protocol! {
     param first_pause: Duration = 1s;
     param longest_pause: Duration = 5min;
     param keep: Duration = 24h;
+    param keep_steps: Duration = 1h;
 
     /// Begins a run, unless there is one with this key. It is answered once that is on disk, and refused if that one was begun otherwise.
     request launch(key: Text, function: Text, args: Bytes) -> () else String at shard by key routed by key;
@@ -97,6 +98,10 @@ anabranch::protocol! {
                 result: Option<Bytes>) routed by key;
         timer forget_result(key: Text) after keep while done(key, ..);
         done(key, ..) <- forget_result(key);
+        log(key, ..) <- forget_result(key);
+
+        timer forget_steps(key: Text) after keep_steps while done(key, ..);
+        log(key, ..) <- forget_steps(key);
 
         event asks(req: Req, key: Text, function: Text, args: Bytes);
         asks(req, key, f, a) <= launch(req, key, f, a), if is_free(&key);
@@ -234,7 +239,6 @@ anabranch::protocol! {
             running(key, ..) <-;
             turn(key, _) <-;
             step(key, ..) <-;
-            log(key, ..) <-;
             mail(key, ..) <-;
             trouble(key, _) <-;
             stopping(key, _) <-;
@@ -295,11 +299,12 @@ anabranch::protocol! {
         withdraw(place, (key, born, at)) @ shard.of(place) <~ insist(key), wants(key, row),
             let place = Arc::unwrap_or_clone(row), running(key, _, _, born), step(key, at, _);
         event story(key => collect((at, name, given, ms))) <= show(_, key), log(key, at, name, given, ms);
-        reply show(req, Some(Run::going(f, a, born, State::of(step[key], trouble[key]), story[key]))) <~
+        reply show(req, Some(Run::of(f, a, born, State::of(step[key], trouble[key]), story[key]))) <~
             show(req, key), running(key, f, a, born), !done(key, ..), !stopping(key, _);
-        reply show(req, Some(Run::going(f, a, born, State::stops(trouble[key]), story[key]))) <~
-            show(req, key), running(key, f, a, born), !done(key, ..), stopping(key, _);
-        reply show(req, Some(Run::over(f, a, born, result))) <~ show(req, key), done(key, f, a, born, result);
+        reply show(req, Some(Run::of(f, a, born, State::stops(trouble[key]), story[key]))) <~ show(req, key),
+            running(key, f, a, born), !done(key, ..), stopping(key, _);
+        reply show(req, Some(Run::of(f, a, born, State::over(result), story[key]))) <~ show(req, key),
+            done(key, f, a, born, result);
         reply show(req, None) <~ show(req, key), !running(key, ..), !done(key, ..);
         posted(key, name, value) <= post(key, name, value);
         posted(key, name, Some(value)) <= signal(_, key, name, value), if is_free(&name);

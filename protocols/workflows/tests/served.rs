@@ -664,6 +664,8 @@ fn a_run_cancels_those_that_it_has_begun() {
     run(async {
         let workflows = folder.open([BOTH.is(both), order(Arc::default()), LOOK.is(look)]).await;
         assert_eq!(workflows.run(BOTH, "both", ()).await, Ok((None, Some(0))));
+        let steps = workflows.show("both").await.expect("it is known").steps;
+        assert_eq!(steps.last().map(|(_, name, ..)| &**name), Some("cancel a run"));
     });
 }
 
@@ -715,6 +717,21 @@ fn a_worker_that_is_gone_is_not_waited_for() {
     });
     let ids = ids.lock().expect("no panic");
     assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+}
+
+#[test]
+fn a_folder_that_was_rescaled_is_opened() {
+    let folder = Folder::new("more");
+    run(async {
+        folder.open([LOOK.is(look)]).await.close();
+        let (file, protocol) = (folder.0.join("workflows.toml"), anabranch_workflows::protocol([]));
+        rescale(protocol, &Deployment::load(&file, protocol).expect("a file"), "shard", 2).expect("at rest");
+        std::fs::write(&file, "protocol = 'workflows'\n[roles.shard]\ninstances = 1\npartitions = 2")
+            .expect("written");
+        for key in ["once", "again"] {
+            assert_eq!(folder.open([LOOK.is(look)]).await.run(LOOK, key, key.into()).await, Ok(0));
+        }
+    });
 }
 
 /// Rows, a run that waits, and one that is over, on two nodes and then on three.
