@@ -255,7 +255,9 @@ impl Asked {
                 let signal = step.strip_prefix("signal ").unwrap_or_default();
                 self.told(&format!("answer to {signal} in {function}"), &of[0])
             }
-            Value::Variant(_, word, _) if **word == *"Late" => "time ran out".into(),
+            Value::Variant(_, word, _) if **word == *"Late" => {
+                if step == "sleep" { "" } else { "time ran out" }.into()
+            }
             other => format!("{other:?}").to_lowercase(),
         }
     }

@@ -255,6 +255,7 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
     }
     let step = |(at, name, given, ms): &(u64, Text, Given, u64)| {
         let told = match given {
+            Given::Late if *name == "sleep" => Some((name.to_string(), String::new())),
             Given::Value(value) if elsewhere => elsewhere::said(name, value),
             _ => None,
         };

@@ -83,12 +83,27 @@ impl Workflows {
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
         let protocol = protocol(definitions);
-        // It may have been rescaled.
-        let before = Deployment::load(&folder.as_ref().join(FILE), protocol);
-        let nodes = before.map_or(1, |before| before.roles[0].partitions);
-        let deployment =
+        // It may have been rescaled, and workers look for it where it was.
+        let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
+        let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
+        let anywhere =
             Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(folder.as_ref());
-        let node = LocalCluster::start(Arc::new(protocol), deployment)?;
+        let mut there = anywhere.clone();
+        if let Some(addresses) =
+            before.and_then(|before| before.addresses()).filter(|all| all.len() == nodes as usize)
+        {
+            there.set_addresses(&addresses);
+        }
+        let node = match LocalCluster::start(Arc::new(protocol), there) {
+            Err(error @ (StartError::PortInUse { .. } | StartError::Bind { .. })) => {
+                let node = LocalCluster::start(Arc::new(protocol), anywhere)?;
+                tracing::warn!(
+                    "it listens elsewhere now, so workers and clients in other processes must be restarted: {error}"
+                );
+                node
+            }
+            node => node?,
+        };
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
         let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;

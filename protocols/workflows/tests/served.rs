@@ -687,6 +687,31 @@ fn workers_come_and_go() {
     assert_eq!(charged.load(Ordering::SeqCst), 1);
 }
 
+#[test]
+fn a_worker_finds_a_program_that_was_restarted() {
+    let folder = Folder::new("again");
+    let address = || std::fs::read_to_string(folder.0.join("workflows.toml")).expect("it is written");
+    run(async {
+        let workflows = folder.open([]).await;
+        let (first, file) = (address(), folder.0.join("workflows.toml"));
+        let deployment = Deployment::load(&file, anabranch_workflows::protocol([])).expect("a file");
+        let worker = Workflows::connect(&deployment).await.expect("it runs");
+        let restarts = async {
+            assert_eq!(workflows.run(LOOK, "before", "book".into()).await, Ok(0));
+            workflows.close();
+            // Now and then another test has taken the port.
+            let mut workflows = folder.open([]).await;
+            while address() != first {
+                workflows.close();
+                std::fs::write(&file, &first).expect("written");
+                workflows = folder.open([]).await;
+            }
+            assert_eq!(workflows.run(LOOK, "after", "book".into()).await, Ok(0));
+        };
+        worker.work([LOOK.is(look)], restarts).await.expect("the node is there");
+    });
+}
+
 /// What a worker was doing when it went is done again by another one, under the same id.
 #[test]
 fn a_worker_that_is_gone_is_not_waited_for() {
