@@ -159,6 +159,7 @@ fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
         Assumption::Key { .. } => true,
         // Which of two answers comes first.
         Assumption::Answers { .. } => compared.contradicts.is_some(),
+        Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
         Assumption::Other(text) => !text.contains("`general`"),
     })
 }

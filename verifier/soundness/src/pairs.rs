@@ -79,7 +79,7 @@ pub fn all(p: &Protocol) -> Vec<Rewrite> {
         for key in keys {
             let role = role.name.clone();
             let sequencer = format!("order{}", p.roles.len());
-            steps.push(Rewrite::cohash(role, key));
+            steps.push(Rewrite::cohash(&role, &key));
             steps.push(Rewrite::Partial { role, key, sequencer });
         }
     }
