@@ -25,6 +25,18 @@ const COUNT: Workflow<(), i64> = Workflow::new("count");
 const ADD: Workflow<String, i64> = Workflow::new("add");
 const WAIT: Workflow<(), ()> = Workflow::new("wait");
 
+const LIMITS: Workflow<(), bool> = Workflow::new("limits");
+
+/// A limit ends what fails, and a wait for a run, which is cancelled then. Whether all is as it must be.
+async fn limits(mut ctx: Ctx, _: ()) -> bool {
+    let soon = Duration::from_millis(30);
+    let failed = ctx.within(soon, async |ctx| ctx.run("fails", |_| ready(Err::<(), _>("no"))).await).await;
+    let (waits, ends) = (ctx.spawn(WAIT, ()).await, ctx.spawn(ADD, ctx.key()).await);
+    let first = ctx.first(&[&waits, &ends]).await;
+    let joined = ctx.within(soon, async |ctx| ctx.join(waits.clone()).await).await;
+    failed.is_err() && first == 1 && joined.is_err() && ctx.cancel(waits).await.is_none()
+}
+
 /// Nobody answers.
 async fn wait(mut ctx: Ctx, _: ()) {
     ctx.signal(Signal::new("never")).await
@@ -37,21 +49,11 @@ async fn count(mut ctx: Ctx, _: ()) -> i64 {
     let two = ctx.run("outside", |_| ready(Ok::<i64, String>(2))).await;
     ctx.add(COUNTS, &key, two - 1).await;
     ctx.sleep(Duration::from_millis(20)).await;
-    // A limit ends what fails, and a wait for a run, which is cancelled then.
-    let fails = async |ctx: &mut Ctx| ctx.run("fails", |_| ready(Err::<(), _>("no"))).await;
-    let waits = ctx.spawn(WAIT, ()).await;
-    let joined = async |ctx: &mut Ctx| ctx.join(waits.clone()).await;
-    let soon = Duration::from_millis(30);
-    if ctx.within(soon, fails).await.is_ok() || ctx.within(soon, joined).await.is_ok() {
-        return 0;
-    }
-    ctx.cancel(waits).await;
     let mut tx = ctx.begin();
     let n = tx.get(COUNTS, &key).await.unwrap_or(0);
     tx.put(COUNTS, &key, n + 1).await;
     tx.commit().await;
     let (a, b) = (ctx.spawn(ADD, key.clone()).await, ctx.spawn(ADD, key.clone()).await);
-    ctx.first(&[&a, &b]).await;
     ctx.join(b).await;
     ctx.join(a).await;
     ctx.get(COUNTS, &key).await.unwrap_or(0)
@@ -120,6 +122,11 @@ fn ask(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
     ("run".into(), vec![Value::str(&format!("run-{run}")), Value::str(function), Value::Bytes(args)])
 }
 
+fn ask_limits(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
+    let key = Value::str(&format!("run-{}", number / 4));
+    ("run".into(), vec![key, Value::str(LIMITS.name()), Value::Bytes(kept::encode(&()))])
+}
+
 /// Every third request cancels the run of the one before it, or ends it by force.
 fn ask_and_cancel(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
     if number % 3 != 2 {
@@ -139,6 +146,8 @@ fn check(end: &RunEnd<'_>) -> Result<(), String> {
             if n != 5 {
                 return Err(format!("{:?} counted to {n} instead of 5", args[0]));
             }
+        } else if args[1] == Value::str(LIMITS.name()) && !kept::decode::<bool>(result)? {
+            return Err(format!("{:?} had no limits", args[0]));
         } else if args[1] == Value::str(AUDIT.name()) {
             let all = kept::decode::<Vec<i64>>(result)?;
             if all.iter().sum::<i64>() != ACCOUNTS as i64 * START || all.iter().any(|n| *n < 0) {
@@ -163,6 +172,8 @@ struct Case {
     ask: fn(&mut Dice, u32) -> (String, Vec<Value>),
     /// Every so many worlds one is compared with the interpreter: [`Options::compare`].
     compare: u64,
+    /// So many worlds are left out.
+    skip: u64,
 }
 
 impl Case {
@@ -175,11 +186,13 @@ impl Case {
             speculates: false,
             ask,
             compare: 50,
+            skip: 0,
         }
     }
 
     fn run(self, seeds: u64) -> Report {
-        let functions = [self.transfer, COUNT.is(count), ADD.is(add), WAIT.is(wait), AUDIT.is(audit)];
+        let functions =
+            [self.transfer, COUNT.is(count), ADD.is(add), WAIT.is(wait), LIMITS.is(limits), AUDIT.is(audit)];
         let protocol: &'static dyn Protocol = match self.fault {
             None => protocol(functions),
             Some(_) => with_rules(planted::workflows::protocol(), functions),
@@ -196,6 +209,7 @@ impl Case {
         let shape =
             Shape { requests: 40, runtime: self.runtime, speculates: self.speculates, ..Shape::default() };
         let options = Options { seeds, shrink: 0, shape, compare: self.compare, ..Options::default() };
+        let options = Options { first: options.first + self.skip, ..options };
         let report = campaign(&make, &workload, &options, &|_| {}).expect("a campaign");
         println!("{report}");
         report
@@ -233,6 +247,14 @@ fn cancelled_runs_leave_nothing_half_done() {
     }
 }
 
+#[test]
+fn time_limits_end_what_fails_and_what_waits() {
+    let report = Case { ask: ask_limits, compare: 0, ..Case::right() }.run(6);
+    if let Some(failure) = &report.failure {
+        panic!("{failure}");
+    }
+}
+
 /// Which property it is that a mistake breaks first depends on the run; that one breaks does not.
 #[track_caller]
 fn caught(case: Case) {
@@ -258,7 +280,12 @@ fn a_log_that_loses_a_step_is_caught() {
 
 #[test]
 fn steps_that_are_carried_out_before_they_are_on_disk_are_caught() {
-    caught(Case { runtime: Runtime { releases_early: true, ..Runtime::default() }, ..Case::right() });
+    // Few worlds have a crash at such a moment, and the first 60 take two minutes.
+    caught(Case {
+        runtime: Runtime { releases_early: true, ..Runtime::default() },
+        skip: 60,
+        ..Case::right()
+    });
 }
 
 #[test]

@@ -52,7 +52,11 @@ fn mistakes_have_places() {
         wrong("head = \"tell\"\n", ""),
         "5:11: `naming` needs `head`: it takes role, head, rules, event"
     );
-    assert_eq!(wrong("key =", "part = \"x\"\nkey ="), "20:8: `cohash` takes no `part`: it takes role, key");
+    assert_eq!(
+        wrong("key =", "part = \"x\"\nkey ="),
+        "20:8: `cohash` takes no `part`: it takes role, key, assume"
+    );
+    assert!(wrong("key =", "assume = [\"luck\"]\nkey =").starts_with("20:11: `luck` cannot be assumed"));
     assert_eq!(
         wrong("\"add#1\"", "\"add#one\""),
         "15:17: `add#one` names no head: write a relation's name, or `name#1` for its second rule"
