@@ -509,16 +509,14 @@ impl Ctx {
     }
 
     async fn wait(&mut self, step: &str, mail: Text, time: Duration) -> (u64, Given) {
-        self.leave().await;
-        let ms = millis(time);
-        if mail.is_empty() && ms == 0 {
-            return (self.number(), Given::Late);
-        }
-        self.wait_for(step, mail, ms, Vec::new()).await
+        self.wait_for(step, mail, millis(time), Vec::new()).await
     }
 
     async fn wait_for(&mut self, step: &str, mail: Text, ms: u64, either: Vec<Text>) -> (u64, Given) {
         self.leave().await;
+        if mail.is_empty() && either.is_empty() && ms == 0 {
+            return (self.number(), Given::Late);
+        }
         // It is a step, so that a function which is played again knows which of the two times ran out.
         let left = match self.time_left() {
             Some(left) => self.noted("time left", Some(left).filter(|left| ms == 0 || *left < ms)).await,

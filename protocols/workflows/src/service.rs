@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Until a node is asked again that gave no answer.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// Until whoever waits for a result asks anew. Nodes keep a request that waits for twice as long.
 const PATIENCE: Duration = Duration::from_secs(300);
 

@@ -6,6 +6,7 @@
 
 use crate::replay::{KEPT, PATIENCE, Worker};
 use crate::rules::workflows::Client;
+use crate::service::PAUSE;
 use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn};
 use anabranch::calls::panicked;
 use anabranch::client::{CallError, ConnectError};
@@ -29,8 +30,6 @@ const POLL: Duration = Duration::from_secs(1);
 const SILENT: Duration = Duration::from_secs(3);
 /// A worker that has begun nothing for so long gives its turns back.
 const BLOCKED: Duration = Duration::from_secs(2);
-/// Until a node is asked again that gave no answer.
-const PAUSE: Duration = Duration::from_millis(50);
 /// Runs without a worker look for one after so many milliseconds. If they are many, one looks in each millisecond, for which it waits so long at most.
 const LOOKS: (u64, u64) = (1000, 60_000);
 

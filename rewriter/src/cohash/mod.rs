@@ -93,11 +93,11 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
     }
     let of = |key: &str| {
         Start::of(p, uses, &Key::parse(p, uses.role, key)).ok_or_else(|| {
-        let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
-        check::refuse("key", role.place, message).help(
-            "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none; further keys, behind a comma, are plain columns",
-        )
-    })
+            let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
+            check::refuse("key", role.place, message).help(
+                "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none; further keys, behind a comma, are plain columns",
+            )
+        })
     };
     let mut start = of(first)?;
     for key in further {
