@@ -1,5 +1,5 @@
 //! MultiPaxos as shipped is linearizable and answers every request under all faults. Broken variants are in `verifier/paxos`.
-//! `SEEDS=1000` tries more.
+//! `SEEDS=1000` tries more, `SEEDS=1000..2000` others.
 
 use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch_core::value::Value;
@@ -12,6 +12,10 @@ use anabranch_verifier::sim::{
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+// As in the command. With the C library's, runs take a fifth longer.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Few slots are kept, so that laggards need images, which take several pieces. Few are executed at once.
@@ -30,11 +34,18 @@ fn options(seeds: u64) -> Options {
     Options { seeds, threads: 2, compare: 60, shrink: 1_000_000, shape, ..Options::default() }
 }
 
+/// The same with the seeds that are asked for, if any are.
+fn asked_or(seeds: u64) -> Options {
+    let Ok(asked) = std::env::var("SEEDS") else { return options(seeds) };
+    let (first, end) = asked.split_once("..").unwrap_or(("0", &asked));
+    let [first, end] = [first, end].map(|n| n.parse::<u64>().expect("SEEDS is a number or a range"));
+    Options { first, ..options(end - first) }
+}
+
 #[test]
 fn multi_paxos_is_linearizable_under_all_faults() {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
-    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(10);
-    let options = Options { least_faults: 5, least_answered: 40, ..options(seeds) };
+    let options = Options { least_faults: 5, least_answered: 40, ..asked_or(10) };
     let report = must_pass(&|| tester(shipped), &workload(shipped), &options);
     println!("{report}");
     assert!(report.compared > 0);
@@ -281,9 +292,8 @@ fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>
 fn the_scaled_form_changes_members_among_all_faults() {
     let make = || scaled(&[2, 4, 4], &[("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)]);
     let tester = make().unwrap();
-    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(5);
-    let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
-    let options = Options { shape, compare: 0, ..options(seeds) };
+    let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(0).shape };
+    let options = Options { shape, compare: 0, ..asked_or(5) };
     println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
 }
 
@@ -316,12 +326,11 @@ fn an_acceptor_is_not_there_without_all_its_partitions() {
 #[test]
 fn members_change_among_all_faults() {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
-    let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
-    let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(seeds).shape };
+    let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(0).shape };
     let report = must_pass(
         &|| of_five(shipped),
         &commands_and_members(&of_five(shipped).unwrap()),
-        &Options { shape, compare: 0, ..options(seeds) },
+        &Options { shape, compare: 0, ..asked_or(20) },
     );
     println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));
 }

@@ -1,7 +1,7 @@
 //! Nodes: [hosts](anabranch_core::host) as they serve, with a simulated disk and application around them, and their crashes.
 
 use super::faults::{Kind, Point};
-use super::net::Sock;
+use super::net::{Sock, Written};
 use super::shadow::INTERPRETER;
 use super::world::{Event, World};
 use crate::random::Dice;
@@ -117,6 +117,7 @@ pub(super) struct Home {
     pub disk: SimDisk,
     /// Connections with something to read.
     pub ready: Vec<u32>,
+    pub written: Written,
     pub round_at: Option<u64>,
     /// The last tick asked for another at once.
     deferred: bool,
@@ -149,6 +150,7 @@ impl Home {
             lives: 0,
             disk: SimDisk::new(),
             ready: Vec::new(),
+            written: Written::default(),
             round_at: None,
             deferred: false,
             left_over: false,

@@ -8,8 +8,10 @@ use super::faults::Kind;
 use super::world::{Event, World};
 use crate::random::Dice;
 use anabranch_core::host;
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// What travels, each by a connection.
@@ -39,7 +41,13 @@ pub(super) struct Sock {
     pub may_read: usize,
     closed: bool,
     output: Vec<u8>,
+    /// Of a node: where it notes that there is output, and for which place.
+    notes: Option<(Written, u32)>,
 }
+
+/// Places to which a node may have written, each by its number modulo 64. Most rounds write to one or none.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Written(Rc<Cell<u64>>);
 
 impl Sock {
     /// For a client, which reads all that comes.
@@ -77,6 +85,9 @@ impl host::Sock for Sock {
         }
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let Some((Written(places), to)) = &self.notes {
+            places.set(places.get() | 1 << (to % 64));
+        }
         from.iter().for_each(|slice| self.output.extend_from_slice(slice));
         Ok(from.iter().map(|slice| slice.len()).sum())
     }
@@ -221,10 +232,11 @@ impl World<'_> {
         let now = Duration::from_micros(self.now_us);
         match packet {
             Packet::Open => {
+                let notes = Some((self.homes[to as usize].written.clone(), from));
                 let Some(life) = self.homes[to as usize].life.as_mut() else {
                     return self.put(connection, to, Packet::Refused);
                 };
-                let sock = Sock { connection, open: Some(true), ..Sock::default() };
+                let sock = Sock { connection, open: Some(true), notes, ..Sock::default() };
                 let number = life.accept(now, |_, _| Ok(sock)).expect("there is a socket");
                 self.connections[connection as usize].ends[0] = Some(number);
                 self.put(connection, to, Packet::Accepted);
@@ -288,12 +300,14 @@ impl World<'_> {
         let connection = self.connections.len() as u32;
         self.connections.push(Connection { link, ends: [None, Some(number)] });
         self.links[link as usize].open.push(connection);
-        let nodes = self.nodes();
+        let (nodes, notes) =
+            (self.nodes(), self.homes.get(from as usize).map(|home| (home.written.clone(), to)));
         let sock = match self.homes.get_mut(from as usize) {
             Some(home) => home.life.as_mut().and_then(|life| life.socket(number)),
             None => self.clients[(from - nodes) as usize].core.socket(number),
         };
-        sock.expect("it was just made").connection = connection;
+        let sock = sock.expect("it was just made");
+        (sock.connection, sock.notes) = (connection, notes);
         self.put(connection, from, Packet::Open);
     }
 
@@ -301,7 +315,8 @@ impl World<'_> {
     /// Whether anything was written.
     pub(super) fn carry(&mut self, place: u32) -> bool {
         let mut wrote = false;
-        for other in 0..self.places() {
+        let places = self.homes.get(place as usize).map_or(u64::MAX, |home| home.written.0.take());
+        for other in (0..self.places()).filter(|other| places >> (other % 64) & 1 == 1) {
             let Some(link) = self.link_of(place, other) else { continue };
             for i in (0..self.links[link as usize].open.len()).rev() {
                 let connection = self.links[link as usize].open[i];

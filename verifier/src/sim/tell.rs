@@ -443,9 +443,9 @@ impl World<'_> {
     }
 
     pub(super) fn tell_fired(&mut self, node: u32, timer: u16, row: &Value) {
-        let name = self.protocol.timers().into_iter().find(|t| t.tag == timer);
+        let protocol = self.protocol;
         let Some((teller, shapes)) = self.teller() else { return };
-        let Some(info) = name else { return };
+        let Some(info) = protocol.timers().into_iter().find(|t| t.tag == timer) else { return };
         let schemas: Vec<Schema> = info.columns.into_iter().map(|c| c.1).collect();
         let timer = fact(info.name, Some(&schemas), row_of(row), shapes.roles());
         teller.nodes[node as usize].inputs.push(timer.clone());
