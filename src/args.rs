@@ -883,7 +883,7 @@ pub struct Verify {
     #[arg(long, value_name = "N")]
     pub timers: Option<u32>,
     /// Exhaustive: at most so many rows of a timer fire in all; without it a timer whose firings are counted, such as one
-    /// that draws ballots, makes the search endless
+    /// that draws ballots, makes the search endless. `_` stands for all other timers
     #[arg(long, value_name = "TIMER=N,…", value_delimiter = ',')]
     pub firings: Vec<String>,
     /// Exhaustive: how often a client repeats a request declared `resend` that waits while nothing is under way

@@ -265,11 +265,15 @@ fn numbers(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String,
     Ok(all)
 }
 
-/// How many rows of which timers may fire, as in `election=2`.
-fn limits(given: &[String]) -> Result<BTreeMap<String, u32>> {
+/// How many rows of which timers may fire, as in `election=2`; `_` stands for all others.
+fn limits(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let wrong = |given: &String| format!("`{given}` is no number of firings: write timer=2");
     let limit = |(timer, n): (&str, u32)| (timer.to_string(), n);
-    given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g)))).collect()
+    let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g))));
+    let mut named = named.collect::<Result<BTreeMap<_, _>>>()?;
+    let others = named.remove("_").into_iter();
+    let others = others.flat_map(|n| protocol.timers().into_iter().map(move |timer| limit((timer.name, n))));
+    Ok(others.chain(named).collect())
 }
 
 /// What the rewriter knows of the order of deliveries.
@@ -287,7 +291,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         clients: args.clients.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }) as usize,
         crashes: args.crashes.unwrap_or(0),
         timers: args.timers.unwrap_or(0),
-        limits: limits(&args.firings)?,
+        limits: limits(protocol, &args.firings)?,
         repeats: args.repeats,
         together: args.together,
         max_states: args.max_states.unwrap_or(10_000_000),
@@ -322,7 +326,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         clients: args.clients.map(|n| n as usize),
         crashes: args.crashes,
         timers: args.timers,
-        limits: limits(&args.firings)?,
+        limits: limits(base, &args.firings)?,
         repeats: args.repeats,
         together: args.together,
         asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
