@@ -150,7 +150,8 @@ impl Logs {
         loop {
             match self.client.append(log.to_string(), epoch, Some(end), Vec::new()).await {
                 Ok(Some(offset)) => {
-                    return Ok(Writer { logs: self.clone(), log: log.to_string(), epoch, next: offset + 1 });
+                    let (logs, log) = (self.clone(), log.to_string());
+                    return Ok(Writer { logs, log, epoch, next: offset + 1, in_doubt: Vec::new() });
                 }
                 // Somebody else may have the same idea, and the same epoch: the next one is surely new.
                 Err(CallError::Refused(stands)) => {
@@ -175,6 +176,10 @@ impl Logs {
 
     /// The last batch below an offset that has records. `end` must be decided, as what a [`Writer`] begins with.
     pub async fn last(&self, log: &str, end: u64) -> Result<Option<Batch>, LogError> {
+        Ok(if let Last::Batch(batch) = self.search(log, end).await? { Some(batch) } else { None })
+    }
+
+    pub(crate) async fn search(&self, log: &str, end: u64) -> Result<Last, LogError> {
         let (mut high, mut step) = (end, 1);
         while high > 0 {
             let low = high.saturating_sub(step);
@@ -188,12 +193,20 @@ impl Logs {
                 found = below.next_back().or(found);
             }
             if found.is_some() || trimmed {
-                return Ok(found);
+                return Ok(found.map_or(Last::Trimmed, Last::Batch));
             }
             (high, step) = (low, 2 * step);
         }
-        Ok(None)
+        Ok(Last::Nothing)
     }
+}
+
+/// What a search for the last batch with records finds.
+pub(crate) enum Last {
+    Batch(Batch),
+    /// None is kept, and there may have been one.
+    Trimmed,
+    Nothing,
 }
 
 /// A reader that goes on for ever.
@@ -225,6 +238,8 @@ pub struct Writer {
     log: String,
     epoch: u64,
     next: u64,
+    /// Batches that were sent for the next offset, and may be there.
+    in_doubt: Vec<Vec<Bytes>>,
 }
 
 impl Writer {
@@ -241,31 +256,29 @@ impl Writer {
     /// Appends a batch exactly once, however often leaders die meanwhile, and gives its offset.
     ///
     /// [`LogError::Sealed`] says that the batch is not in the log and never will be. After any other error, or if the future
-    /// was dropped, nobody knows. Called again with the same batch, it sees to it that the batch is there once; another batch
-    /// comes behind it, if it is there.
+    /// was dropped, nobody knows. If the *next* call has the same batch, it sees to it that the batch is there once; or, if its
+    /// offset was trimmed meanwhile, says that nobody knows. Another batch comes behind it, if it is there, and after that the
+    /// first counts as a new one.
     pub async fn append(&mut self, records: Vec<Bytes>) -> Result<u64, LogError> {
         // An empty batch could not be told from a hole that somebody filled, and says nothing.
         if records.is_empty() {
             return Err(LogError::NotDone("a batch has at least one record".into()));
         }
         let until = Instant::now() + PATIENCE;
-        let mut sent = false;
         loop {
-            let at = self.next;
+            let (at, sent) = (self.next, self.in_doubt.contains(&records));
+            // Before the wait, which may be dropped.
+            self.in_doubt.extend((!sent).then(|| records.clone()));
             let asked =
                 self.logs.client.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
+            if !sent && matches!(asked, Err(CallError::Refused(_) | CallError::NotSent(_))) {
+                self.in_doubt.pop();
+            }
             let stands = match asked {
-                Ok(Some(offset)) => {
-                    self.next = offset + 1;
-                    return Ok(offset);
-                }
+                Ok(Some(offset)) => return Ok(self.pass(offset)),
                 // It can be at this offset only. So to ask for the same once more does no harm.
-                Ok(None) => {
-                    sent = true;
-                    continue;
-                }
+                Ok(None) => continue,
                 Err(CallError::Unknown(_)) if Instant::now() < until => {
-                    sent = true;
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
@@ -275,9 +288,18 @@ impl Writer {
             };
             if stands.end > at {
                 // Taken: by an earlier attempt, or by nothing.
-                let there = self.decided(at).await?;
-                self.next = at + 1;
-                if there.is_some_and(|batch| batch.epoch == self.epoch && *batch.records == records) {
+                let page = self.decided(at).await.map_err(|error| match error {
+                    LogError::NotDone(why) if sent => LogError::Unknown(why),
+                    LogError::Unknown(why) if !sent => LogError::NotDone(why),
+                    error => error,
+                })?;
+                if sent && page.first > at {
+                    let why = format!("offset {at}, where an earlier attempt may have put it, was trimmed");
+                    return Err(LogError::Unknown(why));
+                }
+                self.pass(at);
+                let is_it = |b: &Batch| (b.offset, b.epoch) == (at, self.epoch) && *b.records == records;
+                if page.batches.iter().any(is_it) {
                     return Ok(at);
                 }
             }
@@ -290,12 +312,19 @@ impl Writer {
         }
     }
 
-    /// What lies at an offset that was given out.
-    async fn decided(&self, at: u64) -> Result<Option<Batch>, LogError> {
+    /// Goes on behind an offset, and gives it.
+    fn pass(&mut self, offset: u64) -> u64 {
+        self.next = offset + 1;
+        self.in_doubt.clear();
+        offset
+    }
+
+    /// A page from an offset on that was given out, once that is decided.
+    async fn decided(&self, at: u64) -> Result<Page, LogError> {
         loop {
             let page = self.logs.read(&self.log, at, true).await?;
             if page.next > at {
-                return Ok(page.batches.into_iter().find(|batch| batch.offset == at));
+                return Ok(page);
             }
         }
     }

@@ -9,5 +9,6 @@ pub mod rules;
 pub mod steps;
 
 pub use client::{Batch, LogError, Logs, Page, Tail, Writer};
+pub use groups::Consumer;
 pub use rules::log;
 pub use steps::Stands;

@@ -110,3 +110,68 @@ fn a_group_goes_on_where_its_last_consumer_was_done() {
     cluster.stop();
     let _ = std::fs::remove_dir_all(&folder);
 }
+
+/// Begins a call, and drops it.
+async fn dropped<T>(call: impl Future<Output = T>) {
+    tokio::select! {
+        biased;
+        _ = call => panic!("it takes a round trip"),
+        () = std::future::ready(()) => {}
+    }
+}
+
+async fn trim(logs: &Logs, log: &str, below: u64) {
+    while logs.trim(log, below).await.expect("stores are there") < below {}
+    // Reads go round the stores, of which one may not have heard.
+    for _ in 0..6 {
+        while logs.read(log, 0, false).await.expect("stores are there").first < below {}
+    }
+}
+
+#[test]
+fn a_batch_in_doubt_is_not_appended_again_after_a_trim() {
+    let (cluster, folder) = cluster("doubt");
+    runtime().block_on(async {
+        let logs = Logs::connect(cluster.deployment()).await.expect("connect");
+        let mut writer = logs.writer("w").await.expect("an epoch");
+        dropped(writer.append(record(1))).await;
+        let there = logs.tail("w", 0).next().await.expect("it was sent");
+        trim(&logs, "w", there.offset + 1).await;
+        for _ in 0..2 {
+            assert!(matches!(writer.append(record(1)).await, Err(LogError::Unknown(_))));
+        }
+        assert_eq!(writer.append(record(2)).await, Ok(there.offset + 1));
+    });
+    cluster.stop();
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
+#[test]
+fn a_group_is_done_with_each_batch_once() {
+    let (cluster, folder) = cluster("once");
+    runtime().block_on(async {
+        let logs = Logs::connect(cluster.deployment()).await.expect("connect");
+        for n in 0..3 {
+            logs.append("t", 0, record(n)).await.expect("append");
+        }
+        assert!(Consumer::join(&logs, "t", "g/h").await.is_err(), "that is the log of `h` on `t/g`");
+        let mut consumer = Consumer::join(&logs, "t", "g").await.expect("join");
+        let (one, two) = (consumer.next().await.expect("events"), consumer.next().await.expect("events"));
+        dropped(consumer.done(&one, record(10))).await;
+        let mut last = 0;
+        for (events, n) in [(&one, 11), (&two, 20), (&two, 21), (&one, 12)] {
+            last = consumer.done(events, record(n)).await.expect("done");
+        }
+        let mut written = logs.tail("t/g", 0);
+        assert_eq!(results(&written.next().await.expect("results")), record(10));
+        let second = written.next().await.expect("results");
+        assert_eq!((results(&second), second.offset), (&record(20)[..], last));
+
+        trim(&logs, "t/g", last + 1).await;
+        assert!(Consumer::join(&logs, "t", "g").await.is_err(), "it would take all again");
+        let mut consumer = Consumer::join_at(&logs, "t", "g", 2).await.expect("join");
+        assert_eq!(*consumer.next().await.expect("events").records, record(2));
+    });
+    cluster.stop();
+    let _ = std::fs::remove_dir_all(&folder);
+}
