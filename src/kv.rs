@@ -91,6 +91,10 @@ pub fn run(args: &Kv) -> Result {
         keep_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
+    // Last: from now on a group without its folder is missed.
+    let file = dir.join(CLUSTER);
+    keep(dir, &file, format!("{} --spare {}\n", options(args), args.spare))
+        .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     let (mut crew, mut nodes) = (Crew { args, groups, who: Vec::new() }, Vec::new());
     crew.muster(&mut nodes)?;
     let (mut edge, mut opened, mut mustered) = (Some(edge), Ok(()), Instant::now());
@@ -311,7 +315,7 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let failed = |why: String| CommandError::failure(format!("{}: {why}", file.display()));
     let options = match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let has_run = [dir.to_path_buf(), dir.join("0")].iter().any(|dir| dir.join(DEPLOYMENT).exists());
+            let has_run = has_nodes(dir) || has_nodes(&dir.join("0"));
             let help =
                 "write the options into it that the store was begun with, such as `--nodes 3 --spare 0`";
             return if has_run { Err(failed(format!("{error}\n  help: {help}"))) } else { Ok(None) };
@@ -323,14 +327,22 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     found.and_then(|found| Kv::from_arg_matches(&found)).map(Some).map_err(|error| failed(error.to_string()))
 }
 
+/// Whether a group's folder has that of some node.
+fn has_nodes(group: &Path) -> bool {
+    let entries = std::fs::read_dir(group).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).any(|path| path.extension().is_some() && path.is_dir())
+}
+
+/// Those that must stay as they are.
+fn options(args: &Kv) -> String {
+    let scaled = if args.scaled { " --scaled" } else { "" };
+    let shards = if args.shards == 1 { String::new() } else { format!(" --shards {}", args.shards) };
+    format!("--nodes {}{scaled}{shards}", args.nodes)
+}
+
 /// A folder is of one cluster. With another number of nodes two majorities could have nobody in common. Nor do nodes start with
-/// other seats than they had. Gives the options that count.
+/// other seats than they had, nor does a group begin anew by itself. Gives the options that count.
 fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
-    let options = |args: &Kv| {
-        let scaled = if args.scaled { " --scaled" } else { "" };
-        let shards = if args.shards == 1 { String::new() } else { format!(" --shards {}", args.shards) };
-        format!("--nodes {}{scaled}{shards}", args.nodes)
-    };
     let mut args = args.clone();
     if let Some(known) = begun_with(dir)? {
         if options(&known) != options(&args) {
@@ -348,10 +360,15 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
             )));
         }
         args.spare = known.spare;
+        let mut groups = deployments(&args).into_iter().map(|group| group.data_dir);
+        if let Some(gone) = groups.find(|group| !group.join(DEPLOYMENT).exists() && !has_nodes(group)) {
+            return Err(CommandError::failure(format!(
+                "{0} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
+                 `mkdir -p {0}/proposer.0` lets the group begin without keys",
+                gone.display()
+            )));
+        }
     }
-    let file = dir.join(CLUSTER);
-    keep(dir, &file, format!("{} --spare {}\n", options(&args), args.spare))
-        .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     Ok(args)
 }
 

@@ -170,6 +170,25 @@ fn what_was_backed_up_comes_back() {
 }
 
 #[test]
+fn a_group_whose_folder_is_gone_does_not_begin_anew_by_itself() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-shards");
+    let _ = std::fs::remove_dir_all(&dir);
+    let options = ["--nodes", "1", "--shards", "2"];
+    let (mut running, ..) = start_with(&dir, &options);
+    kill("-TERM", &running.0.id().to_string());
+    running.0.wait().expect("it ends");
+    std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
+    let refused = Command::new(BIN).args(["kv", "--port", "0", "--dir"]).arg(&dir).args(options).output();
+    assert!(
+        String::from_utf8_lossy(&refused.expect("the command starts").stderr)
+            .contains("their keys would be gone")
+    );
+    std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
+    let (_running, port, _) = start_with(&dir, &options);
+    ask(&mut connect(port), "SHARD 1\r\nDBSIZE\r\n", "+OK\r\n:0\r\n");
+}
+
+#[test]
 fn nodes_join_and_leave_while_it_serves() {
     join_and_leave(&[], 9);
 }

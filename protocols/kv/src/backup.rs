@@ -1,5 +1,6 @@
 //! Backups: all keys, taken while the store serves, and put back by ordinary commands. Those of one group of nodes are as of one moment.
 
+use crate::commands::Op;
 use crate::kv::{Row, Saved, rows};
 use anabranch::Data;
 use anabranch::core::wire::Reader;
@@ -7,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// What a backup begins with. It ends with the CRC-32 of what is between.
 const MARK: &[u8] = b"anabranch kv 2\n";
@@ -69,7 +71,8 @@ impl Store {
         line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(&line))
     }
 
-    /// Puts the keys of a backup back, each in the place of what is there under its name. Gives how many there were.
+    /// Puts the keys of a backup back, each in the place of what is there under its name. Gives how many there were that
+    /// have not expired since.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
         let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or a damaged one");
         let image = fs::read(file)?;
@@ -77,7 +80,7 @@ impl Store {
         let sound = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
         let mut rest =
             sound.map(|(rest, _)| rest).or(image.strip_prefix(FIRST_MARK)).ok_or_else(malformed)?;
-        let mut keys = 0;
+        let mut groups = Vec::new();
         while !rest.is_empty() {
             let (length, behind) = rest.split_first_chunk::<8>().ok_or_else(malformed)?;
             let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| malformed())?;
@@ -87,44 +90,30 @@ impl Store {
             for _ in 0..2 {
                 u64::decode(&mut input).map_err(|_| malformed())?;
             }
-            for row in rows(input) {
-                self.put(&row.map_err(|_| malformed())?)?;
-                keys += 1;
-            }
+            groups.push(input);
             rest = others;
+        }
+        let all = || groups.iter().cloned().flat_map(rows).map(|row| row.map_err(|_| malformed()));
+        // Nothing is written unless all can be.
+        for row in all() {
+            let row = row?;
+            let refused = |why| {
+                Error::other(format!(
+                    "the key {:.100} cannot be written: {why}",
+                    row.key.escape_ascii().to_string()
+                ))
+            };
+            commands(&row, |op, args| op.has_room(args).map_err(refused))?;
+        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let mut keys = 0;
+        for row in all() {
+            let row = row?;
+            commands(&row, |op, args| self.ask(&[&[op.name().as_bytes()], args].concat()))?;
+            keys += u64::from(row.due == 0 || row.due > now);
         }
         self.settle()?;
         Ok(keys)
-    }
-
-    fn put(&mut self, row: &Row) -> io::Result<()> {
-        let key: &[u8] = &row.key;
-        match &row.value {
-            Saved::Text(text) => {
-                // It may have grown beyond what a request takes.
-                let (first, rest) = text.split_at(text.len().min(AT_ONCE));
-                self.ask(&[b"SET", key, first])?;
-                for more in rest.chunks(AT_ONCE) {
-                    self.ask(&[b"APPEND", key, more])?;
-                }
-            }
-            Saved::Hash(fields) => {
-                self.ask(&[b"DEL", key])?;
-                for (field, value) in fields {
-                    self.ask(&[b"HSET", key, field, value])?;
-                }
-            }
-            Saved::Set(members) => {
-                self.ask(&[b"DEL", key])?;
-                for member in members {
-                    self.ask(&[b"SADD", key, member])?;
-                }
-            }
-        }
-        if row.due != 0 {
-            self.ask(&[b"PEXPIREAT", key, row.due.to_string().as_bytes()])?;
-        }
-        Ok(())
     }
 
     fn ask(&mut self, words: &[&[u8]]) -> io::Result<()> {
@@ -162,6 +151,31 @@ impl Store {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(line.trim_end().to_string()),
         }
+    }
+}
+
+/// Gives the commands that write a key.
+fn commands(row: &Row, mut give: impl FnMut(Op, &[&[u8]]) -> io::Result<()>) -> io::Result<()> {
+    let key: &[u8] = &row.key;
+    match &row.value {
+        Saved::Text(text) => {
+            // It may have grown beyond what a request takes.
+            let (first, rest) = text.split_at(text.len().min(AT_ONCE));
+            give(Op::Set, &[key, first])?;
+            rest.chunks(AT_ONCE).try_for_each(|more| give(Op::Append, &[key, more]))?;
+        }
+        Saved::Hash(fields) => {
+            give(Op::Del, &[key])?;
+            fields.iter().try_for_each(|(field, value)| give(Op::HSet, &[key, field, value]))?;
+        }
+        Saved::Set(members) => {
+            give(Op::Del, &[key])?;
+            members.iter().try_for_each(|member| give(Op::SAdd, &[key, member]))?;
+        }
+    }
+    match row.due {
+        0 => Ok(()),
+        due => give(Op::PExpireAt, &[key, due.to_string().as_bytes()]),
     }
 }
 

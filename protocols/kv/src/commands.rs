@@ -1,6 +1,6 @@
 //! Commands that go through the log, by name and as bytes.
 
-use crate::resp::{Replies, integer};
+use crate::resp::{KEY_BYTES, REQUEST_BYTES, Replies, integer};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::wire::{Reader, WireError, put_varint};
@@ -118,6 +118,19 @@ impl Op {
             _ => (0, self.key_places()),
         };
         args.iter().skip(first).take(most).step_by(step).copied()
+    }
+    /// Whether its keys, and the rest, are as short as they must be.
+    pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
+        let all: usize = args.iter().map(|arg| arg.len()).sum();
+        if all <= KEY_BYTES {
+            Ok(())
+        } else if self.keys(args).any(|key| key.len() > KEY_BYTES) {
+            Err("ERR a key takes at most 64 KiB here")
+        } else if all - self.keys(args).next().map_or(0, <[u8]>::len) > REQUEST_BYTES {
+            Err("ERR a request takes at most 8 MiB here")
+        } else {
+            Ok(())
+        }
     }
     /// Among how many of its first arguments keys are, and how far apart, where that does not depend on the arguments.
     fn key_places(self) -> (usize, usize) {

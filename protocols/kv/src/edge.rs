@@ -50,8 +50,8 @@ const CLIENTS: usize = 10_000;
 
 /// Where batches are put in order and carried out: one at a time.
 pub trait Lane: Send + 'static {
-    /// Has a batch carried out.
-    fn submit(&mut self, command: Command) -> impl Future<Output = Result<Outcome, CallError<Bytes>>> + Send;
+    /// Has an encoded [`Command`] carried out.
+    fn submit(&mut self, command: Bytes) -> impl Future<Output = Result<Outcome, CallError<Bytes>>> + Send;
 }
 
 /// All lanes.
@@ -69,10 +69,8 @@ pub struct Remote {
 }
 
 impl Lane for Remote {
-    async fn submit(&mut self, command: Command) -> Result<Outcome, CallError<Bytes>> {
-        let mut args = Vec::with_capacity(command.batch.len() + 16);
-        command.encode(&mut args);
-        let answer = self.client.call_raw(self.request, args.into(), None).await?;
+    async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        let answer = self.client.call_raw(self.request, command, None).await?;
         Outcome::decode(&mut Reader::shared(&answer))
             .map_err(|error| CallError::Unknown(format!("the answer is malformed: {error}")))
     }
@@ -222,7 +220,11 @@ impl Store {
                 // Something is due, and goes in the order of commands.
                 Err(CallError::Refused(_)) => {}
                 // What changes nothing may be asked once more, whatever became of it.
-                Err(CallError::Unknown(why)) => return Err(CallError::NotSent(why)),
+                Err(CallError::Unknown(why)) => {
+                    let needs =
+                        "a read needs a leader and a majority of acceptors, too: see `anabranch status`";
+                    return Err(CallError::NotSent(format!("{why}; {needs}")));
+                }
                 answered => return answered,
             }
         }
@@ -323,10 +325,8 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
     loop {
         let jobs = queue.next(taken).await;
         taken = jobs.len();
-        let mut batch = Vec::with_capacity(jobs.iter().map(|job| job.unit.commands.len() + 16).sum());
-        jobs.iter().for_each(|job| job.unit.write(&mut batch));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let outcome = lane.submit(Command { now, batch: batch.into() }).await;
+        let outcome = lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await;
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {
             let answer = match &outcome {

@@ -39,6 +39,16 @@ impl Hash for Command {
 }
 
 impl Command {
+    /// The batch of these units as it travels, without another copy of them.
+    pub fn encoded<'a>(now: u64, units: impl Iterator<Item = &'a Unit> + Clone) -> Bytes {
+        let length: usize = units.clone().map(Unit::length).sum();
+        // Two numbers, and what `put_varint` writes beyond its end.
+        let mut out = Vec::with_capacity(length + 32);
+        put_varint(now, &mut out);
+        put_varint(length as u64, &mut out);
+        units.for_each(|unit| unit.write(&mut out));
+        out.into()
+    }
     /// How many bytes of memory it takes, more or less.
     pub fn weight(&self) -> u64 {
         (size_of::<Command>() + self.batch.len()) as u64
@@ -75,6 +85,10 @@ impl Unit {
         self.count += 1;
         self.writes |= !op.reads();
         commands::write(op, args, &mut self.commands);
+    }
+    /// How many bytes it takes in a batch.
+    fn length(&self) -> usize {
+        1 + varint_len(self.count) + self.commands.len()
     }
     /// Appends it to a batch.
     pub fn write(&self, batch: &mut Vec<u8>) {

@@ -34,6 +34,9 @@ use std::path::Path;
 /// gigabyte. Whoever is further behind gets an image.
 const KEPT: i128 = 100_000;
 
+/// The same where no node ever starts again, so that none misses any.
+const KEPT_IN_MEMORY: i128 = 64;
+
 /// Batches that a replica executes in one tick. Each may have 64 MiB of replies.
 const AT_ONCE: i128 = 4;
 
@@ -49,7 +52,7 @@ pub fn deployment(
 ) -> Deployment {
     let first = Value::Int(nodes.into());
     let mut deployment = Deployment::local(protocol, &[nodes + spare; 3])
-        .with_param("keep", Value::Int(KEPT))
+        .with_param("keep", Value::Int(if dir.is_some() { KEPT } else { KEPT_IN_MEMORY }))
         .with_param("at_once", Value::Int(AT_ONCE))
         .with_param("acceptors", first.clone())
         .with_param("replicas", first);

@@ -8,8 +8,12 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::ops::Range;
 
-/// The most that one request may take: with what is around it, it must fit into a frame.
+/// The most that a command may take beside its key. So whatever is stored can be written again under any name, as `restore` does.
 pub const REQUEST_BYTES: usize = 8 << 20;
+/// The longest key.
+pub const KEY_BYTES: usize = 64 << 10;
+/// The most that is read of one request. With what is around it, it must fit into a frame.
+pub(crate) const WHOLE_BYTES: usize = REQUEST_BYTES + 2 * KEY_BYTES;
 /// Replies to one batch that are longer get no others that only repeat what is stored.
 pub(crate) const REPLIES_BYTES: usize = 64 << 20;
 /// The longest line.
@@ -71,7 +75,7 @@ impl Parser {
             let end = at.saturating_add(len);
             if end > most {
                 let why = match most {
-                    REQUEST_BYTES => "invalid bulk length: a request takes at most 8 MiB here",
+                    WHOLE_BYTES => "invalid bulk length: a request takes at most 8 MiB here",
                     _ => "unauthenticated bulk length",
                 };
                 return Err(why.into());
@@ -113,7 +117,29 @@ fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'stat
 }
 
 /// The number of the line at `at`, which begins with `mark`; `at` is behind it then.
+#[inline]
 fn number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow<'static, str>> {
+    // Nearly all have few digits, and something behind them.
+    if let Some([first, b'1'..=b'9', ..]) = input[*at..].first_chunk::<8>()
+        && *first == mark
+    {
+        let mut number = 0;
+        for (digits, byte) in input[*at + 1..*at + 7].iter().enumerate() {
+            match byte {
+                b'0'..=b'9' => number = 10 * number + i64::from(byte - b'0'),
+                b'\r' => {
+                    *at += digits + 3;
+                    return Ok(Some(number));
+                }
+                _ => break,
+            }
+        }
+    }
+    any_number(input, at, mark)
+}
+
+#[cold]
+fn any_number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow<'static, str>> {
     let Some((first, rest)) = input[*at..].split_first() else { return Ok(None) };
     if *first != mark {
         return Err(format!("expected '$', got '{}'", char::from(*first).escape_default()).into());
@@ -134,10 +160,6 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
         [b'0', ..] if text.len() > 1 => None,
-        // Most are the lengths of words.
-        [b'0'..=b'9', ..] if text.len() < 10 && text.iter().all(u8::is_ascii_digit) => {
-            Some(text.iter().fold(0, |n, digit| 10 * n + i64::from(digit - b'0')))
-        }
         [b'0'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
     }
@@ -157,8 +179,20 @@ impl Replies {
     pub fn is_long(&self) -> bool {
         self.bytes.len() > REPLIES_BYTES
     }
-    fn head(&mut self, mark: char, n: impl std::fmt::Display) {
-        write!(self.bytes, "{mark}{n}\r\n").expect("memory takes everything");
+    fn line(&mut self, mark: char, text: impl std::fmt::Display) {
+        write!(self.bytes, "{mark}{text}\r\n").expect("memory takes everything");
+    }
+    /// A line with a length, without the machinery of formatting: every value has one.
+    fn head(&mut self, mark: char, mut n: usize) {
+        let (mut line, mut at) = ([b'\n'; 23], 21);
+        line[at] = b'\r';
+        while at == 21 || n > 0 {
+            at -= 1;
+            line[at] = b'0' + (n % 10) as u8;
+            n /= 10;
+        }
+        line[at - 1] = mark as u8;
+        self.bytes.extend_from_slice(&line[at - 1..]);
     }
     /// `OK`
     pub fn ok(&mut self) {
@@ -166,15 +200,15 @@ impl Replies {
     }
     /// A word.
     pub fn simple(&mut self, word: &str) {
-        self.head('+', word);
+        self.line('+', word);
     }
     /// An error: a code in capitals, and why. It is a line, whatever clients wrote into it.
     pub fn error(&mut self, why: &str) {
-        self.head('-', why.replace(['\r', '\n'], " "));
+        self.line('-', why.replace(['\r', '\n'], " "));
     }
     /// An integer.
     pub fn int(&mut self, n: i64) {
-        self.head(':', n);
+        self.line(':', n);
     }
     /// How many.
     pub fn count(&mut self, n: usize) {

@@ -6,7 +6,7 @@
 use crate::commands::{self, Op};
 use crate::glob::fits;
 use crate::kv::{Unit, wrong_number};
-use crate::resp::{Parser, REQUEST_BYTES, Replies, integer};
+use crate::resp::{Parser, REQUEST_BYTES, Replies, WHOLE_BYTES, integer};
 use crate::slot::{shard, slot};
 use anabranch::Bytes;
 use anabranch::Data;
@@ -23,6 +23,8 @@ const REPLY_BYTES: usize = 1 << 20;
 const STRANGER_BYTES: usize = 16 << 10;
 /// What a key or command that is kept takes beside its own bytes.
 const KEPT_BYTES: usize = 40;
+/// No key ever has this version.
+const NO_VERSION: u64 = u64::MAX;
 /// What is answered without the store, each with its number of words as Redis counts them.
 #[rustfmt::skip]
 const OWN: [(&str, i8); 17] = [
@@ -98,17 +100,22 @@ impl Session {
         Session { shards, ..self }
     }
 
-    /// The group that a command is for. Its keys must have one slot, also if one group has them all now: so another number of groups
+    /// The group that a command is for, or why none takes it. Its keys must have one slot, also if one group has them all now: so another number of groups
     /// changes no program. Within a transaction it is the slot of the others, too.
     fn shard(&mut self, op: Op, args: &[&[u8]], within: bool) -> Result<usize, &'static str> {
+        op.has_room(args)?;
         // Each knows what time it is.
         if self.shards <= 1 || op == Op::Time {
             return Ok(0);
         }
         let mut slots = op.keys(args).map(slot);
         let Some(first) = slots.next() else {
-            let chosen = self.chosen.filter(|_| !within);
-            return chosen.ok_or("ERR this is about all keys, which several groups of nodes share: choose one by SHARD 0 and so on");
+            if within {
+                return Err(
+                    "ERR this is about all keys, which several groups of nodes share: it cannot stand in a transaction",
+                );
+            }
+            return self.chosen.ok_or("ERR this is about all keys, which several groups of nodes share: choose one by SHARD 0 and so on");
         };
         let own = self.slot.filter(|_| within).unwrap_or(first);
         if first != own || slots.any(|slot| slot != own) {
@@ -144,7 +151,7 @@ impl Session {
             if self.out.bytes.len() > REPLY_BYTES {
                 return (at, Next::Send);
             }
-            let most = if self.is_stranger() { STRANGER_BYTES } else { REQUEST_BYTES };
+            let most = if self.is_stranger() { STRANGER_BYTES } else { WHOLE_BYTES };
             let length = match self.parser.request(&input[at..], most, &mut words) {
                 Ok(Some(length)) => length,
                 // What came before is answered first.
@@ -213,16 +220,25 @@ impl Session {
         }
         let mut versions = Reader::new(replies);
         for key in std::mem::take(&mut self.watching) {
-            // No key ever has the greatest version.
-            self.watched.push((key, versions.varint().unwrap_or(u64::MAX)));
+            self.watched.push((key, versions.varint().unwrap_or(NO_VERSION)));
         }
         self.out.ok();
     }
 
     /// The unit was not carried out, and will not be.
     pub fn not_done(&mut self, why: &str) {
-        self.watching.clear();
+        if !std::mem::take(&mut self.watching).is_empty() {
+            self.watch_failed();
+        }
         (0..self.owed).for_each(|_| self.out.error(&format!("TRYAGAIN not done: {why}")));
+    }
+
+    /// The transaction may have been sent already, and must not be carried out without its guard.
+    fn watch_failed(&mut self) {
+        let failed = (Bytes::new(), NO_VERSION);
+        if self.watched.last() != Some(&failed) {
+            self.watched.push(failed);
+        }
     }
 
     /// What concerns the connection, transactions, and mistakes.
@@ -245,14 +261,15 @@ impl Session {
                 self.out.simple("RESET");
             }
             (b"EXEC", []) => self.exec(),
-            (b"DISCARD", []) => match self.transaction.take() {
-                Some(_) => {
-                    self.watched.clear();
-                    self.slot = None;
-                    self.out.ok();
-                }
-                None => self.out.error("ERR DISCARD without MULTI"),
-            },
+            (b"EXEC", _) if self.transaction.is_some() => {
+                self.discard();
+                self.out.error("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command");
+            }
+            (b"DISCARD", []) if self.transaction.is_some() => {
+                self.discard();
+                self.out.ok();
+            }
+            (b"DISCARD", []) => self.out.error("ERR DISCARD without MULTI"),
             (b"MULTI", []) if self.transaction.is_some() => {
                 self.out.error("ERR MULTI calls can not be nested")
             }
@@ -268,14 +285,15 @@ impl Session {
                     self.watched_bytes = 0;
                 }
                 self.watched_bytes += keys.iter().map(|key| key.len() + KEPT_BYTES).sum::<usize>();
-                if self.watched_bytes > REQUEST_BYTES {
-                    self.out.error("ERR the keys under WATCH take at most 8 MiB here");
-                    return None;
-                }
-                match self.shard(Op::Versions, keys, true) {
+                let shard = match self.watched_bytes > REQUEST_BYTES {
+                    true => Err("ERR the keys under WATCH take at most 8 MiB here"),
+                    false => self.shard(Op::Versions, keys, true),
+                };
+                match shard {
                     Ok(shard) => self.unit.shard = shard,
                     Err(why) => {
                         self.out.error(why);
+                        self.watch_failed();
                         return None;
                     }
                 }
@@ -288,6 +306,14 @@ impl Session {
                 let shard = op.map_or(Ok(0), |op| self.shard(op, args, true));
                 let reply = if op.is_none() { self.aside(name, args) } else { None };
                 let (op, args) = match &reply {
+                    // What is wrong with these two, Redis finds only when it carries them out.
+                    Some(error)
+                        if error.starts_with(b"-") && !matches!(own(name), Some(("ping" | "select", _))) =>
+                    {
+                        self.transaction.as_mut()?.broken = true;
+                        self.out.bytes.extend_from_slice(error);
+                        return None;
+                    }
                     Some(reply) => (Some(Op::Say), &[reply.as_slice()][..]),
                     None => (op, args),
                 };
@@ -330,19 +356,28 @@ impl Session {
         None
     }
 
-    /// The reply to a command of the connection that stands within a transaction; `None` if it cannot.
+    /// The reply to a command of the connection that stands within a transaction; `None` if it cannot. It is made before
+    /// anybody knows whether the transaction is carried out: so the command must change nothing.
     fn aside(&mut self, name: &[u8], args: &[&[u8]]) -> Option<Vec<u8>> {
         let upper = name.to_ascii_uppercase();
         let before = self.out.bytes.len();
         match upper.as_slice() {
             // The keys are watched until then.
             b"UNWATCH" if args.is_empty() => self.out.ok(),
+            b"CLIENT" if args.first().is_some_and(|what| what.eq_ignore_ascii_case(b"SETNAME")) => {
+                return None;
+            }
             b"PING" | b"ECHO" | b"SELECT" | b"CLIENT" | b"COMMAND" | b"CONFIG" | b"INFO" => {
                 self.alone(&upper, name, args);
             }
             _ => return None,
         }
         Some(self.out.bytes.split_off(before))
+    }
+
+    fn discard(&mut self) {
+        (self.transaction, self.slot) = (None, None);
+        self.watched.clear();
     }
 
     fn exec(&mut self) {

@@ -1,10 +1,10 @@
 //! Redis' protocol over sockets: a cluster in this process, and what the edge does with clients and outcomes of all kinds.
 
-use anabranch::Bytes;
 use anabranch::client::CallError;
 use anabranch::core::machine::Machine;
 use anabranch::core::node::NodeIndex;
 use anabranch::embed::LocalCluster;
+use anabranch::{Bytes, Data};
 use anabranch_kv::edge::{self, Lane, Lanes};
 use anabranch_kv::kv::{Command, KvStore, Outcome};
 use std::io::{Read, Write};
@@ -99,7 +99,8 @@ fn data_outlives_the_cluster() {
 struct Lossy(KvStore);
 
 impl Lane for Lossy {
-    async fn submit(&mut self, command: Command) -> Result<Outcome, CallError<Bytes>> {
+    async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        let command = Command::decode_all(&command).expect("a batch");
         let outcome = self.0.apply(0, &command);
         let has = |word: &[u8]| command.batch.windows(word.len()).any(|part| part == word);
         match (has(b"lose"), has(b"refuse")) {
@@ -136,7 +137,8 @@ fn an_unknown_outcome_closes_the_connection_without_a_word() {
 struct Hanging(KvStore, std::sync::mpsc::Sender<()>);
 
 impl Lane for Hanging {
-    async fn submit(&mut self, command: Command) -> Result<Outcome, CallError<Bytes>> {
+    async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        let command = Command::decode_all(&command).expect("a batch");
         if command.batch.windows(4).any(|part| part == b"hang") {
             self.1.send(()).expect("the test waits");
             std::future::pending::<()>().await;

@@ -2,6 +2,7 @@
 
 use anabranch::core::machine::Machine;
 use anabranch_kv::kv::{Command, KvStore};
+use anabranch_kv::resp::{KEY_BYTES, REQUEST_BYTES};
 use anabranch_kv::session::{Next, Session};
 
 /// A client and a store, without sockets or a log between them.
@@ -128,10 +129,43 @@ fn what_is_no_request_ends_the_connection_with_a_reason() {
 fn a_transaction_is_no_longer_than_a_request() {
     let long = vec![b'x'; 5 << 20];
     let (set, multi) = (request(&[b"SET", b"a", &long]), request(&[b"MULTI"]));
-    for before in [[multi.clone(), set.clone()], [request(&[b"WATCH", &long]), multi.clone()]] {
+    let watch = request(&[b"WATCH".as_slice()].into_iter().chain(long.chunks(1 << 16)).collect::<Vec<_>>());
+    for before in [[multi.clone(), set.clone()], [watch, multi.clone()]] {
         let replies = Talk::new().say(&[before.concat(), set.clone()].concat()).0;
         assert!(replies.ends_with(b"-ERR a transaction takes at most 8 MiB here\r\n"));
     }
+}
+
+/// So `restore` can write whatever is stored, however it was renamed.
+#[test]
+fn the_longest_value_may_have_the_longest_key() {
+    let bytes = vec![b'x'; REQUEST_BYTES + 1];
+    let set =
+        |key: usize, value: usize| Talk::new().say(&request(&[b"SET", &bytes[..key], &bytes[..value]])).0;
+    assert_eq!(set(KEY_BYTES, REQUEST_BYTES), b"+OK\r\n");
+    assert_eq!(set(KEY_BYTES + 1, 1), b"-ERR a key takes at most 64 KiB here\r\n");
+    assert_eq!(set(0, REQUEST_BYTES + 1), b"-ERR a request takes at most 8 MiB here\r\n");
+}
+
+#[test]
+fn a_transaction_that_is_not_carried_out_leaves_nothing() {
+    for (within, end) in [("CLIENT SETNAME n", "EXEC"), ("CLIENT FOO", "EXEC"), ("PING", "EXEC x")] {
+        let mut talk = Talk::new();
+        let replies = talk.say(format!("MULTI\r\nSET a 1\r\n{within}\r\n{end}\r\n").as_bytes()).0;
+        assert!(String::from_utf8_lossy(&replies).contains("-EXECABORT"), "{within}");
+        assert_eq!(talk.say(b"GET a\r\nCLIENT GETNAME\r\n").0, b"$-1\r\n$-1\r\n", "{within}");
+    }
+}
+
+#[test]
+fn a_transaction_behind_a_watch_that_failed_is_not_carried_out() {
+    let mut talk = Talk::new();
+    assert_eq!(talk.session.take(b"WATCH a\r\n").1, Next::Submit);
+    talk.session.unit();
+    talk.session.not_done("nobody leads");
+    let transaction = b"MULTI\r\nSET a 1\r\nEXEC\r\n";
+    assert!(talk.say(transaction).0.ends_with(b"+QUEUED\r\n*-1\r\n"));
+    assert!(talk.say(transaction).0.ends_with(b"*1\r\n+OK\r\n"), "the next one is");
 }
 
 #[test]
