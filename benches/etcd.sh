@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # `anabranch kv --dir`, three nodes of each role, against three nodes of etcd: 256 clients, each of which writes one value of 256 bytes
 # after the other. All writes are on the disks of a majority before they are acknowledged. Both serve in turn; what counts are medians.
+# One program is the clients of both: they share 8 connections, as those of a service do, and then have one each.
 #
 # Usage: benches/etcd.sh
-# ROUNDS (3) and ANABRANCH (the command) may be set. Wants etcd, redis-cli, redis-benchmark and protoc (Debian's packages etcd-server,
+# ROUNDS (3) and ANABRANCH (the command) may be set. Wants etcd, redis-cli and protoc (Debian's packages etcd-server,
 # redis-tools and protobuf-compiler).
 set -eu
 cd "$(dirname "$0")/.."
@@ -22,6 +23,13 @@ stop() {
 }
 trap 'stop; rm -rf "$out"' EXIT
 
+measure() { # WHO ENDPOINT…
+  for connections in 8 256; do
+    "$puts" 256 $connections 5 "${@:2}" >> "$out/$1-$connections"
+  done
+  stop
+}
+
 for round in $(seq "${ROUNDS:-3}"); do
   echo "round $round" >&2
   members=n1=http://127.0.0.1:12380,n2=http://127.0.0.1:22380,n3=http://127.0.0.1:32380
@@ -35,21 +43,20 @@ for round in $(seq "${ROUNDS:-3}"); do
     endpoints+=($clients)
   done
   # It retries until they lead.
-  until "$puts" 1 1 "${endpoints[@]}" > /dev/null 2>&1; do sleep 0.5; done
-  "$puts" 256 5 "${endpoints[@]}" >> "$out/etcd"
-  stop
+  until "$puts" 1 1 1 "${endpoints[@]}" > /dev/null 2>&1; do sleep 0.5; done
+  measure etcd "${endpoints[@]}"
 
   "$ANABRANCH" kv --port 7391 --dir "$out/data" > "$out/log" 2>&1 &
   servers+=($!)
   until redis-cli -p 7391 ping 2> /dev/null | grep -q PONG; do sleep 0.1; done
-  # A line: "SET", how many a second, then latencies: average, least, median, 95th, 99th, greatest.
-  redis-benchmark -p 7391 -t set -d 256 -c 256 -r 100000 -n 150000 --csv |
-    awk -F '"' '$2 == "SET" { print $4, $10, $14 }' >> "$out/kv"
-  stop
+  measure kv redis://127.0.0.1:7391
 done
 
-echo "| store | writes a second | median, ms | 99th percentile, ms |"
-echo "|---|---|---|---|"
-for who in etcd kv; do
-  sort -n "$out/$who" | awk -v who=$who '{ all[NR] = $0 } END { split(all[int((NR + 1) / 2)], m); print "| " who " | " m[1] " | " m[2] " | " m[3] " |" }'
+echo "| connections | store | writes a second | median, ms | 99th percentile, ms |"
+echo "|---|---|---|---|---|"
+median() { cut -d ' ' -f "$2" "$out/$1" | sort -n | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; }
+for connections in 8 256; do
+  for who in etcd kv; do
+    echo "| $connections | $who | $(median $who-$connections 1) | $(median $who-$connections 2) | $(median $who-$connections 3) |"
+  done
 done

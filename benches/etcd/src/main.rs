@@ -1,41 +1,65 @@
 //! Clients that put one value of 256 bytes after the other, into 100,000 keys at random. Prints puts a second, and the median and the 99th
 //! percentile of their latency in milliseconds. `benches/etcd.sh` runs it.
 //!
-//! `etcd-puts CLIENTS SECONDS ENDPOINT…`
+//! `etcd-puts CLIENTS CONNECTIONS SECONDS ENDPOINT…`; an endpoint is `http://…` for etcd, or `redis://…`.
 
-use etcd_client::{Client, Error};
+use std::error::Error;
 use std::time::{Duration, Instant};
 
-/// Clients share connections, as those of a service do.
-const CONNECTIONS: usize = 8;
 const KEYS: u64 = 100_000;
 
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Of either library, as it comes. Clients that share one do not wait for each other.
+#[derive(Clone)]
+enum Connection {
+    Etcd(Box<etcd_client::KvClient>),
+    Redis(redis::aio::MultiplexedConnection),
+}
+
+impl Connection {
+    async fn to(endpoint: &str) -> Result<Connection, Failure> {
+        Ok(match endpoint.starts_with("redis:") {
+            true => Connection::Redis(redis::Client::open(endpoint)?.get_multiplexed_async_connection().await?),
+            false => Connection::Etcd(etcd_client::Client::connect([endpoint], None).await?.kv_client().into()),
+        })
+    }
+
+    async fn put(&mut self, key: String, value: Vec<u8>) -> Result<(), Failure> {
+        match self {
+            Connection::Etcd(etcd) => drop(etcd.put(key, value, None).await?),
+            Connection::Redis(redis) => redis::cmd("SET").arg(key).arg(value).exec_async(redis).await?,
+        }
+        Ok(())
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Error> {
+async fn main() -> Result<(), Failure> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let usage = "usage: etcd-puts CLIENTS SECONDS ENDPOINT…";
-    let [clients, seconds, endpoints @ ..] = &args[..] else { panic!("{usage}") };
-    let (clients, seconds): (usize, u64) = (clients.parse().expect(usage), seconds.parse().expect(usage));
+    let [clients, count, seconds, endpoints @ ..] = &args[..] else {
+        return Err("usage: etcd-puts CLIENTS CONNECTIONS SECONDS ENDPOINT…".into());
+    };
+    let (clients, count, seconds): (usize, usize, u64) = (clients.parse()?, count.parse()?, seconds.parse()?);
     let mut connections = Vec::new();
-    for endpoint in endpoints.iter().cycle().take(CONNECTIONS) {
-        connections.push(Client::connect([endpoint], None).await?);
+    for endpoint in endpoints.iter().cycle().take(count) {
+        connections.push(Connection::to(endpoint).await?);
     }
     // The first second is not counted.
     let begin = Instant::now() + Duration::from_secs(1);
     let end = begin + Duration::from_secs(seconds);
     let mut tasks = Vec::new();
-    for client in 0..clients {
-        let mut kv = connections[client % CONNECTIONS].kv_client();
+    for (client, mut connection) in connections.into_iter().cycle().take(clients).enumerate() {
         tasks.push(tokio::spawn(async move {
             let (mut took, mut random) = (Vec::new(), client as u64);
             loop {
                 let start = Instant::now();
                 if start >= end {
-                    return Ok::<_, Error>(took);
+                    return Ok::<_, Failure>(took);
                 }
                 random =
                     random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                kv.put(format!("key:{:012}", (random >> 33) % KEYS), vec![b'x'; 256], None).await?;
+                connection.put(format!("key:{:012}", (random >> 33) % KEYS), vec![b'x'; 256]).await?;
                 if start >= begin {
                     took.push(start.elapsed());
                 }
@@ -44,7 +68,7 @@ async fn main() -> Result<(), Error> {
     }
     let mut all = Vec::new();
     for task in tasks {
-        all.extend(task.await.expect("it does not panic")?);
+        all.extend(task.await??);
     }
     all.sort_unstable();
     let ms = |share: usize| all[all.len() * share / 100].as_secs_f64() * 1e3;
