@@ -270,7 +270,10 @@ impl Worlds {
     fn bare(&self) -> Result<Tester, Vec<String>> {
         let pauses = [("first_pause", 20), ("longest_pause", 500)];
         let pauses = pauses.map(|(name, ms)| (name.to_string(), Value::Int(ms)));
-        Tester::new(self.protocol, layout(), pauses.into())
+        let mut tester = Tester::new(self.protocol, layout(), pauses.into())?;
+        // What the rules' own properties find stays so, and each look lists all locks and runs.
+        tester.every = 64;
+        Ok(tester)
     }
 
     fn tester(&self) -> Result<Tester, Vec<String>> {
