@@ -349,7 +349,7 @@ pub struct Kv {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     pub spare: u32,
     /// Start no nodes, and serve clients of those that run by this deployment file, perhaps on other machines. Once for each
-    /// group of nodes
+    /// group of nodes, always in the same order
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "spare", "dir", "scaled", "shards"])]
     pub deployment: Vec<PathBuf>,
     /// Where nodes keep their data. If absent, it is in memory only, and ends with the command

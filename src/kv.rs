@@ -7,6 +7,7 @@ use crate::deployment::{running, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::node;
 use anabranch::client::ConnectError;
+use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of};
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
@@ -60,6 +61,7 @@ pub fn run(args: &Kv) -> Result {
         if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
             return Err(CommandError::usage("all groups of nodes must have the same protocol"));
         }
+        are_all_in_order(&args.deployment, &groups)?;
         edge.open(groups)?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         return Ok(Exit::Ok);
@@ -91,9 +93,12 @@ pub fn run(args: &Kv) -> Result {
         keep_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
+    groups.iter().try_for_each(|group| runs_nowhere(protocol, group))?;
     // Last: from now on a group without its folder is missed.
     let file = dir.join(CLUSTER);
-    keep(dir, &file, format!("{} --spare {}\n", options(args), args.spare))
+    let mut new = groups.iter().map(|group| &group.data_dir).filter(|group| !has_nodes(group));
+    new.try_for_each(|group| std::fs::create_dir(group.join(FIRST_NODE)))
+        .and_then(|()| keep(dir, &file, format!("{} --spare {}\n", options(args), args.spare)))
         .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     let (mut crew, mut nodes) = (Crew { args, groups, who: Vec::new() }, Vec::new());
     crew.muster(&mut nodes)?;
@@ -112,6 +117,48 @@ pub fn run(args: &Kv) -> Result {
         }
     });
     opened.and(ended)
+}
+
+/// Keys are dealt out by the places of the groups. Of those that `--shards` made, names and folder say which these are.
+fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
+    let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
+    let store =
+        std::path::absolute(&files[0]).ok().and_then(|file| Some(file.parent()?.parent()?.to_owned()));
+    let store = store.and_then(|dir| begun_with(&dir).ok()?).map(|store| deployments(&store));
+    let wanted = store.iter().flatten().map(|group| group.name.as_str()).collect::<Vec<_>>();
+    let why = if wanted.contains(&names[0]) && wanted != names {
+        format!("the store has the groups {}", wanted.join(", "))
+    } else if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
+        "each group needs a `name` of its own".to_string()
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::usage(format!(
+        "{why}, and the files are of {}\n  help: say `--deployment` once for each group, in their order",
+        names.join(", ")
+    )))
+}
+
+/// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients.
+fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
+    let mut group = group.clone();
+    group.follow(&group.directory().unwrap_or_default());
+    // Nodes of a launcher that was killed take a moment to end.
+    let until = Instant::now() + Duration::from_secs(10);
+    for (node, address) in (0..).map(NodeIndex).zip(group.addresses().unwrap_or_default()) {
+        while Control::connect(protocol, &group, node).is_ok() {
+            if Instant::now() > until {
+                return Err(CommandError::failure(format!(
+                    "{} of such a store runs at {address} already: is {} a copy?\n  help: stop the other one, or remove \
+                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own",
+                    group.node_name(node),
+                    group.data_dir.display()
+                )));
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+    Ok(())
 }
 
 /// The nodes that this process keeps running: each by itself, since they come and go.
@@ -327,6 +374,9 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     found.and_then(|found| Kv::from_arg_matches(&found)).map(Some).map_err(|error| failed(error.to_string()))
 }
 
+/// A node that every group begins with.
+const FIRST_NODE: &str = "proposer.0";
+
 /// Whether a group's folder has that of some node.
 fn has_nodes(group: &Path) -> bool {
     let entries = std::fs::read_dir(group).into_iter().flatten().flatten();
@@ -361,10 +411,10 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
         }
         args.spare = known.spare;
         let mut groups = deployments(&args).into_iter().map(|group| group.data_dir);
-        if let Some(gone) = groups.find(|group| !group.join(DEPLOYMENT).exists() && !has_nodes(group)) {
+        if let Some(gone) = groups.find(|group| !has_nodes(group)) {
             return Err(CommandError::failure(format!(
                 "{0} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
-                 `mkdir -p {0}/proposer.0` lets the group begin without keys",
+                 `rm -rf {0}; mkdir -p {0}/{FIRST_NODE}` lets the group begin without keys",
                 gone.display()
             )));
         }

@@ -170,19 +170,32 @@ fn what_was_backed_up_comes_back() {
 }
 
 #[test]
-fn a_group_whose_folder_is_gone_does_not_begin_anew_by_itself() {
+fn other_groups_than_those_of_the_store_are_refused() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-shards");
     let _ = std::fs::remove_dir_all(&dir);
     let options = ["--nodes", "1", "--shards", "2"];
     let (mut running, ..) = start_with(&dir, &options);
+    let refused =
+        |command: &mut Command| String::from_utf8(command.output().expect("it starts").stderr).expect("text");
+    let kv = || {
+        let mut command = Command::new(BIN);
+        command.args(["kv", "--port", "0"]);
+        command
+    };
+    for groups in [&["1", "0"][..], &["0", "0"], &["0"]] {
+        let files = groups.iter().flat_map(|group| ["--deployment".into(), dir.join(group).join("kv.toml")]);
+        assert!(refused(kv().args(files)).contains("the store has the groups kv-0, kv-1"), "{groups:?}");
+    }
+    let copy = dir.with_file_name("kv-shards-copy");
+    let _ = std::fs::remove_dir_all(&copy);
+    // Files come and go meanwhile.
+    Command::new("cp").arg("-r").args([&dir, &copy]).output().expect("there is a `cp`");
+    assert!(refused(kv().arg("--dir").arg(&copy).args(options)).contains("a copy?"));
+
     kill("-TERM", &running.0.id().to_string());
     running.0.wait().expect("it ends");
     std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
-    let refused = Command::new(BIN).args(["kv", "--port", "0", "--dir"]).arg(&dir).args(options).output();
-    assert!(
-        String::from_utf8_lossy(&refused.expect("the command starts").stderr)
-            .contains("their keys would be gone")
-    );
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
     std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
     let (_running, port, _) = start_with(&dir, &options);
     ask(&mut connect(port), "SHARD 1\r\nDBSIZE\r\n", "+OK\r\n:0\r\n");
