@@ -150,7 +150,8 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
             if Instant::now() > until {
                 return Err(CommandError::failure(format!(
                     "{} of such a store runs at {address} already: is {} a copy?\n  help: stop the other one, or remove \
-                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own",
+                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own for all nodes that have not \
+                     joined or moved",
                     group.node_name(node),
                     group.data_dir.display()
                 )));
@@ -363,8 +364,7 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let options = match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let has_run = has_nodes(dir) || has_nodes(&dir.join("0"));
-            let help =
-                "write the options into it that the store was begun with, such as `--nodes 3 --spare 0`";
+            let help = "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`";
             return if has_run { Err(failed(format!("{error}\n  help: {help}"))) } else { Ok(None) };
         }
         options => options.map_err(|error| failed(error.to_string()))?,
@@ -380,7 +380,33 @@ const FIRST_NODE: &str = "proposer.0";
 /// Whether a group's folder has that of some node.
 fn has_nodes(group: &Path) -> bool {
     let entries = std::fs::read_dir(group).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).any(|path| path.extension().is_some() && path.is_dir())
+    let is_numbered =
+        |path: &Path| path.extension().is_some_and(|end| end.to_string_lossy().parse::<u32>().is_ok());
+    entries.map(|entry| entry.path()).any(|path| is_numbered(&path) && path.is_dir())
+}
+
+/// The folders that have nodes are those of the groups: all of them, and no others.
+fn are_there(dir: &Path, args: &Kv) -> Result<()> {
+    let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
+    let numbered = (0..).map(|number: u32| dir.join(number.to_string())).take_while(|group| group.is_dir());
+    let mut folders = [dir.to_owned()].into_iter().chain(numbered);
+    let why = if let Some(other) = folders.find(|folder| has_nodes(folder) && !groups.contains(folder)) {
+        format!(
+            "{} has the nodes of a group that `{}` does not have\n  help: write the `--shards` into {} that the store was begun with",
+            other.display(),
+            options(args),
+            dir.join(CLUSTER).display()
+        )
+    } else if let Some(gone) = groups.iter().find(|group| !has_nodes(group)) {
+        format!(
+            "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
+             the group begins without keys once its folder has nothing but an empty one named `{FIRST_NODE}`",
+            gone.display()
+        )
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::failure(why))
 }
 
 /// Those that must stay as they are.
@@ -410,14 +436,7 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
             )));
         }
         args.spare = known.spare;
-        let mut groups = deployments(&args).into_iter().map(|group| group.data_dir);
-        if let Some(gone) = groups.find(|group| !has_nodes(group)) {
-            return Err(CommandError::failure(format!(
-                "{0} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
-                 `rm -rf {0}; mkdir -p {0}/{FIRST_NODE}` lets the group begin without keys",
-                gone.display()
-            )));
-        }
+        are_there(dir, &args)?;
     }
     Ok(args)
 }

@@ -194,6 +194,11 @@ fn other_groups_than_those_of_the_store_are_refused() {
 
     kill("-TERM", &running.0.id().to_string());
     running.0.wait().expect("it ends");
+    let cluster = std::fs::read(dir.join("cluster")).expect("it was written");
+    std::fs::write(dir.join("cluster"), "--nodes 1").expect("written");
+    assert!(refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"])).contains("write the `--shards`"));
+    std::fs::write(dir.join("cluster"), cluster).expect("written");
+
     std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
     std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");

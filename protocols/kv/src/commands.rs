@@ -119,10 +119,11 @@ impl Op {
         };
         args.iter().skip(first).take(most).step_by(step).copied()
     }
-    /// Whether its keys, and the rest, are as short as they must be.
+    /// Whether the keys that it may write, and the rest, are as short as they must be.
     pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
         let all: usize = args.iter().map(|arg| arg.len()).sum();
-        if all <= KEY_BYTES {
+        // Earlier versions have stored longer keys.
+        if all <= KEY_BYTES || self.reads() || matches!(self, Op::Del | Op::Unlink) {
             Ok(())
         } else if self.keys(args).any(|key| key.len() > KEY_BYTES) {
             Err("ERR a key takes at most 64 KiB here")
