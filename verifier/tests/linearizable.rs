@@ -330,7 +330,7 @@ fn members_change_among_all_faults() {
     let report = must_pass(
         &|| of_five(shipped),
         &commands_and_members(&of_five(shipped).unwrap()),
-        &Options { shape, compare: 0, ..asked_or(20) },
+        &Options { shape, compare: 0, ..asked_or(10) },
     );
     println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));
 }

@@ -35,6 +35,8 @@ pub struct Shape {
     pub speculates: bool,
     /// Whether clients ask again until they know ([`Vary::insists`]).
     pub insists: bool,
+    /// Whether half of the runs repeat what may repeat ([`Vary::repeats`]). Nodes tell all their rows at each tick for that.
+    pub repeats: bool,
     /// Deliberate faults of the runtime: for tests of the verifier itself.
     pub runtime: Runtime,
 }
@@ -50,6 +52,7 @@ impl Default for Shape {
             faults: Faults::all(),
             speculates: false,
             insists: false,
+            repeats: true,
             runtime: Runtime::default(),
         }
     }
@@ -237,7 +240,7 @@ impl Plan {
             vary: Vary {
                 forgets: Dice::part(seed, 3).percent(50),
                 uneven: Dice::part(seed, 6).percent(40),
-                repeats: Dice::part(seed, 7).percent(50) && !shape.speculates,
+                repeats: Dice::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
                 speculates: shape.speculates,
                 committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
                 insists: shape.insists,

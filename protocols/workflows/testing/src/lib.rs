@@ -262,8 +262,8 @@ impl Worlds {
 
     fn options(&self, seeds: u64) -> Options {
         // So do `Workflows::start` and the like.
-        let shape = Shape { requests: self.requests, insists: true, ..Shape::default() };
-        // The rules are compared with what was compiled of them in their own tests.
+        let shape = Shape { requests: self.requests, insists: true, repeats: false, ..Shape::default() };
+        // In their own tests the rules are compared with what was compiled of them, and their messages repeat.
         Options { seeds, shape, compare: 0, shrink: 100_000, ..Options::default() }
     }
 
