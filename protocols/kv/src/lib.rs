@@ -34,7 +34,7 @@ use std::path::Path;
 /// gigabyte. Whoever is further behind gets an image.
 const KEPT: i128 = 100_000;
 
-/// The same where no node ever starts again, so that none misses any.
+/// The same where no node ever starts again. One that stands still for a while may then be sent an image.
 const KEPT_IN_MEMORY: i128 = 64;
 
 /// Batches that a replica executes in one tick. Each may have 64 MiB of replies.

@@ -18,6 +18,8 @@ pub struct Consumer {
     done: Writer,
     /// The first offset of the topic that the group is not done with.
     position: u64,
+    /// Where the group's log says so.
+    noted_at: u64,
     /// A later position and its batch, which may or may not have been appended.
     in_doubt: Option<(u64, Vec<Bytes>)>,
 }
@@ -46,7 +48,9 @@ impl Consumer {
         }
         let log = log_of(topic, group);
         let done = logs.writer(&log).await?;
-        let position = match (logs.search(&log, done.next()).await?, first) {
+        let last = logs.search(&log, done.next()).await?;
+        let noted_at = if let Last::Batch(batch) = &last { batch.offset } else { 0 };
+        let position = match (last, first) {
             (Last::Batch(batch), _) => position(&batch)
                 .ok_or_else(|| LogError::NotDone(format!("`{log}` has batches that no consumer wrote")))?,
             (_, Some(first)) => first,
@@ -57,7 +61,7 @@ impl Consumer {
                 )));
             }
         };
-        Ok(Consumer { events: logs.tail(topic, position), done, position, in_doubt: None })
+        Ok(Consumer { events: logs.tail(topic, position), done, position, noted_at, in_doubt: None })
     }
 
     /// The next events. Whoever does not come to [`Consumer::done`] gets them again when he joins.
@@ -66,8 +70,8 @@ impl Consumer {
     }
 
     /// Notes that a batch of [`Consumer::next`], and all before it, is done, together with results: they can be read by
-    /// [`results`]. Gives the last offset of the group's log. [`LogError::Sealed`] says that another consumer has
-    /// joined, and that nothing was noted.
+    /// [`results`]. Gives the offset at which the group's log has its position. [`LogError::Sealed`] says that another
+    /// consumer has joined, and that nothing was noted.
     ///
     /// It may be called again, also after an error or if the future was dropped: the results that were given first count.
     pub async fn done(&mut self, events: &Batch, results: Vec<Bytes>) -> Result<u64, LogError> {
@@ -78,7 +82,7 @@ impl Consumer {
             self.in_doubt = Some((position, std::iter::once(first).chain(results).collect()));
             self.settle().await?;
         }
-        Ok(self.done.next() - 1)
+        Ok(self.noted_at)
     }
 
     /// Sees to it that the batch in doubt is there once.
@@ -89,7 +93,7 @@ impl Consumer {
         if !matches!(appended, Err(LogError::Unknown(_))) {
             self.in_doubt = None;
         }
-        appended.map(|_| self.position = position)
+        appended.map(|offset| (self.position, self.noted_at) = (position, offset))
     }
 }
 

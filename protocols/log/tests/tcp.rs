@@ -167,6 +167,9 @@ fn a_group_is_done_with_each_batch_once() {
         let second = written.next().await.expect("results");
         assert_eq!((results(&second), second.offset), (&record(20)[..], last));
 
+        let mut next = Consumer::join(&logs, "t", "g").await.expect("join");
+        assert_eq!(next.done(&two, record(22)).await, Ok(last));
+
         trim(&logs, "t/g", last + 1).await;
         assert!(Consumer::join(&logs, "t", "g").await.is_err(), "it would take all again");
         let mut consumer = Consumer::join_at(&logs, "t", "g", 2).await.expect("join");
