@@ -379,16 +379,22 @@ const FIRST_NODE: &str = "proposer.0";
 
 /// Whether a group's folder has that of some node.
 fn has_nodes(group: &Path) -> bool {
-    let entries = std::fs::read_dir(group).into_iter().flatten().flatten();
-    let is_numbered =
-        |path: &Path| path.extension().is_some_and(|end| end.to_string_lossy().parse::<u32>().is_ok());
-    entries.map(|entry| entry.path()).any(|path| is_numbered(&path) && path.is_dir())
+    let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
+    let is_node = |name: &str| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role));
+    folders(group).any(|(name, _)| is_node(&name))
+}
+
+/// The folders in one, with their names.
+fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+    let entries =
+        std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
+    entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
 }
 
 /// The folders that have nodes are those of the groups: all of them, and no others.
 fn are_there(dir: &Path, args: &Kv) -> Result<()> {
     let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
-    let numbered = (0..).map(|number: u32| dir.join(number.to_string())).take_while(|group| group.is_dir());
+    let numbered = folders(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
     let mut folders = [dir.to_owned()].into_iter().chain(numbered);
     let why = if let Some(other) = folders.find(|folder| has_nodes(folder) && !groups.contains(folder)) {
         format!(
