@@ -181,8 +181,9 @@ pub fn rescale(
         let sent: Vec<Outbox<'_>> = outboxes(&tables).filter(concerns).collect();
         if !sent.is_empty() {
             let node = node(protocol, deployment, seat, Some(&recovered))?;
+            let has_rows = |table: &str| node.rows(table).is_some_and(|rows| !rows.is_empty());
             let keeps =
-                |(_, kept, _): &&Outbox<'_>| node.rows(kept.name).is_some_and(|rows| !rows.is_empty());
+                |(_, kept, _): &&Outbox<'_>| has_rows(kept.name) || has_rows(&beside(kept, "self_own"));
             if let Some((message, ..)) = sent.iter().find(keeps) {
                 return Err(RescaleError::UnderWay {
                     message: message.to_string(),
@@ -278,6 +279,11 @@ fn outboxes(tables: &[TableInfo]) -> impl Iterator<Item = Outbox<'_>> {
         let kept = tables.iter().find(|kept| kept.name.strip_suffix("_kept") == Some(outbox))?;
         Some((outbox.rsplit_once("_log")?.0, kept, have))
     })
+}
+
+/// The name of another table of the outbox that has this one.
+fn beside(kept: &TableInfo, table: &str) -> String {
+    format!("{}_{table}", kept.name.trim_end_matches("_kept"))
 }
 
 fn sync(folder: &Path) -> std::io::Result<()> {
@@ -379,7 +385,8 @@ fn distribute(
     let (mut counts, mut moved) = (BTreeMap::new(), 0);
     let tables = protocol.tables();
     let of_outbox = |table: &TableInfo| {
-        outboxes(&tables).any(|(_, kept, have)| [kept.name, have.name].contains(&table.name))
+        outboxes(&tables)
+            .any(|(_, kept, have)| [kept.name, have.name, &beside(kept, "below")].contains(&table.name))
     };
     for table in tables.iter().filter(|t| t.role == role && t.durable && !of_outbox(t)) {
         let mut count = vec![0; records.len()];

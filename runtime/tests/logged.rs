@@ -59,7 +59,7 @@ fn main() {
         }));
     }
     let filter = std::env::args().nth(1).filter(|arg| !arg.starts_with('-'));
-    let tests: [(&str, fn()); 3] = [
+    let tests: [(&str, fn()); 4] = [
         ("both_ends_die_and_the_fact_arrives", || assert_eq!(both_ends_die(true), [0, 1, 2])),
         ("without_the_word_it_is_lost", || {
             // Even what the worker had taken may be, if it was killed before that was on disk.
@@ -67,6 +67,7 @@ fn main() {
             assert!(!all.contains(&1) && all.contains(&2), "{all:?}");
         }),
         ("under_load_nothing_is_lost_or_repeated", under_load),
+        ("a_receiver_keeps_little_of_what_has_come", little_is_kept),
     ];
     for (name, test) in tests {
         if filter.as_ref().is_none_or(|f| name.contains(f.as_str())) {
@@ -158,6 +159,20 @@ fn both_ends_die(logged: bool) -> Vec<u64> {
     let all = worked(protocol.as_ref(), &cluster);
     end(cluster, &folder);
     all
+}
+
+fn little_is_kept() {
+    let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
+    let (cluster, folder) = launch(&protocol, "little");
+    runtime().block_on(async {
+        let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
+        for x in 0..50 {
+            client.put(x).await.expect("it is taken");
+        }
+    });
+    wait_for(|| worked(protocol.as_ref(), &cluster).len() == 50);
+    assert_eq!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len(), 50 % 16 - 1);
+    end(cluster, &folder);
 }
 
 fn under_load() {

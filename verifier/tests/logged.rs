@@ -111,6 +111,27 @@ anabranch::protocol! {
     }
 }
 
+anabranch::protocol! {
+    /// Each number goes round one node for longer than a round of its host lasts, and then to any partition.
+    protocol looping;
+    role node, partitioned;
+    request put(x: u64) -> () at node routed by x;
+    message work(x: u64, left: u64) to node routed by x + u64::from(left == 0), logged;
+    at node {
+        durable event took(x: u64);
+        durable event worked(x: u64);
+        durable table times(x: u64 => n: u64);
+        on put(req, x) { took(x) <=; work(x, 40) @ me <~; reply put(req) <~; }
+        work(x, left - 1) @ me <~ work(x, left), if left > 0;
+        on work(x, 0) {
+            worked(x) <=;
+            times(x, 1) <= !old times(x, _);
+            times(x, n + 1) <+ old times(x, n);
+        }
+    }
+    never twice(x) <= times(x, n) at _, if n > 1;
+}
+
 /// What was taken is worked on, and nothing else is.
 #[derive(Default)]
 struct AllWorked {
@@ -142,9 +163,8 @@ impl Check for AllWorked {
 }
 
 fn run(protocol: &'static dyn anabranch_core::node::Protocol, faults: Faults, seeds: u64) -> Report {
-    let mut layout = Layout::of(&[1, 1]);
-    layout.roles[0].partitions = 2;
-    layout.roles[1].partitions = 3;
+    let mut layout = Layout::of(&vec![1; protocol.roles().len()]);
+    layout.roles.iter_mut().zip(2..).for_each(|(role, partitions)| role.partitions = partitions);
     let tester = || -> Result<Tester, Vec<String>> {
         let tester = Tester::new(protocol, layout.clone(), Default::default())?;
         Ok(tester.with_check(Arc::new(|| Box::new(AllWorked::default()))))
@@ -160,11 +180,13 @@ fn run(protocol: &'static dyn anabranch_core::node::Protocol, faults: Faults, se
 
 #[test]
 fn crashes_lose_nothing_and_repeat_nothing() {
-    let report = run(crossing::protocol(), Faults::all(), 150);
-    if let Some(failure) = &report.failure {
-        panic!("{failure}");
+    for (protocol, seeds) in [(crossing::protocol(), 150), (looping::protocol(), 15)] {
+        let report = run(protocol, Faults::all(), seeds);
+        if let Some(failure) = &report.failure {
+            panic!("{failure}");
+        }
+        assert_eq!(report.vacuous, [""; 0]);
     }
-    assert_eq!(report.vacuous, [""; 0]);
 }
 
 #[test]

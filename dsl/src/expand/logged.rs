@@ -3,8 +3,8 @@
 //! For every logged message and every role that sends it:
 //! - All that a tick sends to one node is one *unit*, kept in a durable table and numbered within the sender's
 //!   incarnation. Whoever survives a crash as of that tick finds the unit again.
-//! - The receiver remembers the units that it took in a durable table (numbers run without gaps, so it is a range for each
-//!   incarnation of each sender), and answers each copy. The answer leaves when the tick that took the unit is stable,
+//! - The receiver remembers the units that it took in a durable table (numbers run without gaps, so little more than the
+//!   last one is kept for each incarnation of a sender), and answers each copy. The answer leaves when the tick that took the unit is stable,
 //!   as everything does; then the sender forgets the unit.
 //! - Nothing is sent again by a clock. Between two live incarnations a message arrives exactly once, so only a crash can
 //!   lose one: a sender that comes back sends all units that it still has, and a receiver that comes back asks for them.
@@ -14,7 +14,9 @@
 //! one entry in a range for each tick and receiver, whatever the number of facts; the facts of a unit are taken in one
 //! tick, which the network would have allowed.
 //!
-//! Omitted: `ordered` messages that are logged. Rescaling ([`crate::ir::Routing`] of the outbox is not said) needs
+//! What a node sends to itself waits in one durable table, until a plain message to the node has it taken out.
+//!
+//! Omitted: `ordered` messages that are logged. Rescaling ([`Routing`] of the outbox is not said) needs
 //! outboxes that are empty: stop the nodes when they are at rest.
 
 // A diagnostic is large and made once per mistake.
@@ -23,7 +25,7 @@
 use super::{Carried, ROUTED, divert};
 use crate::diag::Diagnostic;
 use crate::fresh::{Names, numbered};
-use crate::ir::{Constant, Protocol, Tokens};
+use crate::ir::{Constant, Protocol, Routing, Tokens};
 use std::collections::BTreeSet;
 
 /// Puts all logged messages into plain rules.
@@ -50,8 +52,9 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
         let receiver = m.role.expect("a message is sent to a role");
         let [source, target, from, to] =
             [sender, receiver, p.family(sender), p.family(receiver)].map(|role| &p.role(role).name);
-        let (sent, arrived) = (&out.relation(sent).name, &m.name);
-        let carried = Carried::of(p, m, [source, sent], &mut names, &mut uses).arguments;
+        let (mut sent, arrived) = (out.relation(sent).name.clone(), &m.name);
+        let Carried { arguments: carried, typed, .. } =
+            Carried::of(p, m, [source, &sent], &mut names, &mut uses);
         let lane = names.clone().variable("p");
         let lane =
             if p.role(receiver).partitioned { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
@@ -59,6 +62,12 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
         let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
         taken.insert(called.clone());
         lanes.extend(p.role(receiver).partitioned.then(|| format!("{called}_kept")));
+        if sender == receiver && m.routing != Some(Routing::All) {
+            let all = std::mem::replace(&mut sent, names.declare(&format!("{arrived}_away")));
+            uses.push(format!(
+                "loopback({source}, {to}, {all}, {sent}, {arrived}, {typed}) as {called}_self"
+            ));
+        }
         uses.push(format!(
             "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
         ));
@@ -91,7 +100,7 @@ mod tests {
         let text = crate::print::print(&p).split_whitespace().collect::<Vec<_>>().join(" ");
         for rule in [
             "tell_log_bundle(to, collect((c0, c1))) <= tell_out(to, c0, c1)",
-            "tell(c0, c1) <= tell_log_carry(e, s, r, u, f), !old tell_log_have(s, r, e, u), for (c0, c1) in f;",
+            "tell(c0, c1) <= !old tell_log_have(s, r, e, u), for (c0, c1) in f;",
             // Folders know them by these names.
             "durable table tell_log_kept(to: a, era: u64, unit: u64 => facts: Vec<(a, u64)>);",
             "durable table tell_log_have(sender: a, part: u64, era: u64, unit: u64);",
@@ -130,6 +139,18 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}\nis not in\n{text}");
         }
+    }
+
+    #[test]
+    fn what_stays_in_its_node_needs_no_unit() {
+        let p = plain(
+            "protocol p; role a, partitioned; message go(x: u64) to a routed by x; message on_key(x: u64) to a routed by x / 2, logged; \
+             message bare() to a routed to 0, logged; message all() to a routed to all, logged; \
+             at a { on go(x) { on_key(x) @ me <~; bare() @ me <~; all() @ me <~; } on on_key(x) {} on bare() {} on all() {} }",
+        );
+        let own = p.relations.iter().filter(|r| r.durable && r.name.ends_with("_own"));
+        // `rescale` knows them by these names.
+        assert_eq!(own.map(|r| &*r.name).collect::<Vec<_>>(), ["on_key_log_self_own", "bare_log_self_own"]);
     }
 
     #[test]

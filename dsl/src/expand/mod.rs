@@ -50,6 +50,8 @@ const ROUTED: &str = "
 struct Carried {
     /// `row`, `fact`, `Facts` and `partitions`.
     arguments: String,
+    /// The same with the types of `row`, and that of one fact.
+    typed: String,
     /// The type of a list of its facts.
     ty: String,
 }
@@ -66,6 +68,8 @@ impl Carried {
         let mut local = names.clone();
         let vars: Vec<String> = (0..m.columns.len()).map(|i| local.fresh(&format!("c{i}"))).collect();
         let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
+        let row =
+            vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {ty}")).collect::<Vec<_>>().join(", ");
         let role = m.role.map_or("", |r| &p.role(r).name);
         let mut one = |e: &Expr, partition: &dyn Fn(&str) -> String| {
             let there = partition(&columns_in(e, &m.columns, &vars));
@@ -74,8 +78,7 @@ impl Carried {
             }
             // What has no value counts as 0, and would derive nothing.
             let known = names.declare(&format!("{sent}_there"));
-            let row: Vec<String> = vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {ty}")).collect();
-            uses.push(format!("routed({source}, {sent}, ({}), {there}, {known}) as {known}", row.join(", ")));
+            uses.push(format!("routed({source}, {sent}, ({row}), {there}, {known}) as {known}"));
             format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
         };
         let partitions = match &m.routing {
@@ -84,10 +87,11 @@ impl Carried {
             Some(Routing::To(e)) => one(e, &|number| format!("({number}) % {role}.partitions()")),
             Some(Routing::All) => format!("0..{role}.partitions()"),
         };
-        let ty = format!("Vec<{}>", nested(&types, "bool"));
+        let (fact, one) = (nested(&vars, "true"), nested(&types, "bool"));
         Carried {
-            arguments: format!("({}), {}, {ty}, {partitions}", vars.join(", "), nested(&vars, "true")),
-            ty,
+            arguments: format!("({}), {fact}, Vec<{one}>, {partitions}", vars.join(", ")),
+            typed: format!("({row}), {fact}, {one}, {partitions}"),
+            ty: format!("Vec<{one}>"),
         }
     }
 }

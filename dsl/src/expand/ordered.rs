@@ -54,7 +54,7 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
         let (mut gathered, mut types) = (Vec::new(), Vec::new());
         for (i, (message, sent)) in kinds.iter().enumerate() {
             let (sent, arrived) = (&out.relation(*sent).name, &p.relation(*message).name);
-            let Carried { arguments, ty } =
+            let Carried { arguments, ty, .. } =
                 Carried::of(p, p.relation(*message), [source, sent], &mut names, &mut uses);
             let bundle = names.fresh(&format!("{called}_all{i}"));
             let mut content = vec!["_".to_owned(); kinds.len()];
