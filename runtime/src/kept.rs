@@ -34,7 +34,8 @@ fn unmarked(bytes: &[u8], mark: Mark, schema: impl Fn() -> Schema) -> Result<&[u
 
 /// A value as it is kept.
 pub fn encode<T: Data>(value: &T) -> Bytes {
-    let mut out = mark_of::<T>().to_vec();
+    let mut out = Vec::with_capacity(32);
+    out.extend(mark_of::<T>());
     value.encode(&mut out);
     out.into()
 }

@@ -268,6 +268,11 @@ impl Wal {
         !self.snapshotting && self.since_snapshot > self.snapshot_bytes.max(self.last_image)
     }
 
+    /// What a start would read: the last image, and the log since. The next image is no longer than that.
+    pub fn replayed_bytes(&self) -> u64 {
+        self.last_image + self.since_snapshot
+    }
+
     /// Why the last snapshot was not written, if it was not.
     pub fn no_snapshot(&self) -> Option<&DiskError> {
         self.no_snapshot.as_ref()

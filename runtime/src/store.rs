@@ -510,6 +510,9 @@ impl Nodes {
     }
 }
 
+/// Rows are short if image and log have fewer bytes than this for each.
+const SHORT_ROW: u64 = 256;
+
 pub(crate) struct Store {
     wal: Wal,
     recovered: Option<Recovered>,
@@ -692,10 +695,18 @@ impl Store {
         self.wal.wants_snapshot()
     }
 
-    /// Replaces the records up to this one by an image of the node, made on a thread of its own.
-    pub fn snapshot(&mut self, fork: Box<dyn Node>, record: u64) {
+    /// Replaces the records up to this one by an image of the node. Short rows are written down at once, which takes less time and memory
+    /// than copying them. A fork shares long values, so their image is made of one, on a thread of its own.
+    pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
         let round = self.rounds - (self.wal.last() - record);
-        self.wal.snapshot(record, round, Box::new(move |put| fork.snapshot(put)));
+        if self.wal.replayed_bytes() < SHORT_ROW * node.durable_rows() as u64 {
+            let mut pieces = Vec::new();
+            node.snapshot(&mut |piece| pieces.push(piece.to_vec()));
+            self.wal.snapshot(record, round, Box::new(move |put| pieces.iter().for_each(|piece| put(piece))));
+        } else {
+            let fork = node.fork();
+            self.wal.snapshot(record, round, Box::new(move |put| fork.snapshot(put)));
+        }
     }
 
     pub fn writes_and_syncs(&self) -> (u64, u64) {

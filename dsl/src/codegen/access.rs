@@ -192,6 +192,28 @@ impl Cx<'_> {
                 };
                 Candidates { kind, columns, covered }
             }
+            Door::Under(p, length) => {
+                let (head, tail) = p.prefix.split_at(length);
+                let (key, storage) = (key_of(known, head), name(p));
+                let column = |c: usize| {
+                    let within = |(columns, name): (&[usize], &Ident)| {
+                        Some(field_ref(name, columns.iter().position(|&x| x == c)?))
+                    };
+                    [(head, &k), (tail, &t), (&p.rest, &s)]
+                        .into_iter()
+                        .find_map(within)
+                        .expect("every column")
+                };
+                Candidates {
+                    kind: Loop::Around {
+                        prelude: quote!(let #k = #key;),
+                        item: quote!((#t, #s)),
+                        rows: quote!(#storage.under(&#k)),
+                    },
+                    columns: (0..arity).map(column).collect(),
+                    covered: head.to_vec(),
+                }
+            }
             Door::Scan(p) => {
                 let storage = name(p);
                 Candidates {

@@ -4,7 +4,7 @@
 //! tables the key suffices). A snapshot is a record too: all rows, the images of machines, and the commands that came early.
 
 use super::context::{Cx, blamed, name_of};
-use super::storage::{Kind, Shape, tuple};
+use super::storage::{Kind, Place, Shape, tuple};
 use crate::ir;
 use crate::plan::{Class, RelIx};
 use proc_macro2::TokenStream;
@@ -145,6 +145,7 @@ impl Cx<'_> {
     pub fn durability(&self) -> TokenStream {
         let mut save = quote!();
         let mut entries = quote!();
+        let mut counts = Vec::new();
         for rel in self.durable() {
             let relation = self.rel(rel);
             let columns = relation.columns.len();
@@ -166,6 +167,12 @@ impl Cx<'_> {
                 })
                 .expect("tables have storage");
             save.extend(rows);
+            let whole = indexes[0].whole();
+            match (&indexes[0].place, indexes[0].kind) {
+                (_, Kind::One | Kind::Ranges) => {}
+                (Some(Place { part, .. }), _) => counts.push(quote!(self.#whole.keys::<#part>())),
+                (None, _) => counts.push(quote!(self.#whole.len())),
+            }
             let (row, put) = (self.decode_columns(rel, columns), self.restore_row(rel));
             let key = relation.key.unwrap_or(columns);
             let (part, del) = (self.decode_columns(rel, key), format_ident!("__del{}", rel.0));
@@ -235,6 +242,7 @@ impl Cx<'_> {
                 #save
                 __put(__out);
             }
+            fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn replay(&mut self, __input: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
                 while !__input.is_empty() {
                     match __core::code::read_log(__input)? {

@@ -137,8 +137,7 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
             let Some(slots) = key(*a, by, n) else { continue };
             for (b, other) in &reached {
                 let p = first(*b);
-                let splits = matches!(p.kind, Kind::Set | Kind::Map) && p.prefix.len() <= LONGEST;
-                let fits = p.prefix.len() == n || p.prefix.len() > n && splits;
+                let fits = p.prefix.len() == n || p.prefix.len() > n && splits(p);
                 if a == b || !fits || key(*b, other, n).as_ref() != Some(&slots) {
                     continue;
                 }
@@ -149,22 +148,33 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
             }
         }
     }
-    let families: Vec<Vec<RelIx>> = families.into_iter().map(|f| f.into_keys().collect()).collect();
-    // The key's length is that of the shortest.
-    for (joint, members) in families.iter().enumerate() {
-        let lengths = members.iter().map(|&rel| match &stored[rel.index()].shape {
-            Shape::State { indexes, .. } => indexes[0].prefix.len(),
-            _ => usize::MAX,
-        });
-        let n = lengths.min().unwrap_or(0);
-        for (part, rel) in members.iter().enumerate() {
-            let Shape::State { indexes, .. } = &mut stored[rel.index()].shape else { continue };
-            let key = n;
-            let split = indexes[0].prefix.len() > n;
-            indexes[0].place = Some(Place { joint, part, key, split });
+    // A table that is also reached by the beginning of its key has a map of its own by that.
+    for &rel in &candidates {
+        let Shape::State { indexes, .. } = &stored[rel.index()].shape else { continue };
+        let begins = |p: &&Physical| p.kind == Kind::Multi && indexes[0].prefix.starts_with(&p.prefix);
+        if let Some(shorter) = indexes.iter().filter(begins).find(|p| !p.prefix.is_empty())
+            && splits(&indexes[0])
+            && !families.iter().any(|family| family.contains_key(&rel))
+        {
+            families.push(Family::from([(rel, shorter.prefix.len())]));
         }
     }
-    families
+    for (joint, members) in families.iter().enumerate() {
+        for (part, (rel, &key)) in members.iter().enumerate() {
+            let Shape::State { indexes, .. } = &mut stored[rel.index()].shape else { continue };
+            let split = indexes[0].prefix.len() > key;
+            indexes[0].place = Some(Place { joint, part, key, split });
+            // The map has the rows by its key already.
+            let by_key = indexes[0].prefix[..key].to_vec();
+            indexes.retain(|index| !split || index.kind != Kind::Multi || index.prefix != by_key);
+        }
+    }
+    families.into_iter().map(|family| family.into_keys().collect()).collect()
+}
+
+/// Whether the rows of an index can lie under the beginning of its key.
+fn splits(p: &Physical) -> bool {
+    matches!(p.kind, Kind::Set | Kind::Map) && p.prefix.len() <= LONGEST
 }
 
 /// Puts two tables into one family by the first `n` columns of their keys, unless they are in families by other ones.
@@ -308,6 +318,13 @@ mod tests {
         let kept = "table k(x: u64 => y: u64); k(x, y) <= m(x, y);
             table s(x: u64, y: u64); s(x, y) <- d(x, y); s(x, y) <= d(x, y), k(x, _);";
         assert!(joint(kept).is_empty());
+    }
+
+    #[test]
+    fn a_table_is_kept_once_for_its_key_and_the_beginning_of_that() {
+        let table = "table t(x: u64, b: bool => y: u64); t(x, true, y) <= m(x, y);";
+        assert_eq!(joint(&format!("{table} out(y) @ me <~ d(x, _), t(x, _, y);")), [["t"]]);
+        assert!(joint(&format!("{table} out(y) @ me <~ d(x, _), t(x, true, y);")).is_empty());
     }
 
     #[test]

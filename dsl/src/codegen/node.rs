@@ -7,7 +7,7 @@ use super::storage::{
 };
 use crate::check::walk::idents;
 use crate::ir::{self, Delay, RelationKind, Schedule};
-use crate::plan::{Class, Emit, InputKind, RelIx, Step};
+use crate::plan::{Class, Emit, InputKind, Pipeline, RelIx, Source, Start, Step};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
@@ -48,6 +48,7 @@ impl Cx<'_> {
         let rows = self.rows_method();
         let clears = self.clears();
         let keys = self.check_keys();
+        let idle = self.idle(&keys);
         let scheduled = self.all().filter(|rel| self.scheduled(*rel) && !self.is_table(*rel));
         let scheduled = scheduled.map(|rel| self.keyed_next(rel));
         let new = self.construct();
@@ -148,6 +149,7 @@ impl Cx<'_> {
                     __out: &mut __core::node::Outbox,
                 ) -> ::core::result::Result<(), __core::node::Broken> {
                     if !self.__begun { __core::node::Node::begin(self); }
+                    #idle
                     self.__clear();
                     self.__open(__args);
                     self.__minter.begin(__args.seed);
@@ -497,7 +499,7 @@ impl Cx<'_> {
 
     /// `__begin`: what was restored becomes visible and counts as carried over.
     fn begin(&self) -> TokenStream {
-        let (resume, release) = (self.resume_machines(), self.release_all());
+        let resume = self.resume_machines();
         let nets = self.all().flat_map(|rel| {
             let track = self.rel(rel).track;
             [(track.new, "n"), (track.old, "o")]
@@ -509,10 +511,36 @@ impl Cx<'_> {
         quote! {
             fn __begin(&mut self) {
                 let __args = &__core::node::TickArgs { now_ms: 0, seed: 0 };
-                let _ = __args;
                 #resume
-                #release
+                self.__release(__args);
                 #(self.#nets.clear();)*
+            }
+        }
+    }
+
+    /// Ends a tick at once in which no rule has anything to start from. Every change is followed by a tick, and most of those are such.
+    fn idle(&self, check_keys: &TokenStream) -> TokenStream {
+        let is_driven = |p: &&Pipeline| {
+            self.has_rows(p).is_some() || matches!(p.start, Start::Rows { source: Source::Change, .. })
+        };
+        if !self.pipelines().iter().all(is_driven) {
+            return quote!();
+        }
+        let next =
+            self.all().filter(|&rel| self.scheduled(rel) && !self.is_table(rel)).map(|rel| field("x", rel));
+        let waiting = next.chain((0..self.plan.standing.len()).map(|i| format_ident!("__stand{i}")));
+        let news: Vec<_> = self.all().filter(|&r| self.rel(r).track.new).map(|r| field("n", r)).collect();
+        quote! {
+            if self.__input == 0 #(&& self.#waiting.is_empty())* #(&& self.#news.appeared().next().is_none())* {
+                #check_keys
+                if self.__trace {
+                    self.__clear();
+                    self.__collect();
+                }
+                #(self.#news.clear();)*
+                self.__deferred = false;
+                self.__minter.end();
+                return Ok(());
             }
         }
     }
@@ -521,9 +549,12 @@ impl Cx<'_> {
     fn clears(&self) -> TokenStream {
         let mut out = quote!();
         for rel in self.all() {
-            if let Shape::Event { .. } = self.store(rel).shape {
+            if let Shape::Event { set } = self.store(rel).shape {
                 let list = event_field(rel);
-                out.extend(quote!(self.#list.clear();));
+                out.extend(match set {
+                    true => quote!(self.#list.clear();),
+                    false => quote!(__core::store::clear(&mut self.#list);),
+                });
                 for (i, index) in self.rel(rel).indexes.iter().enumerate() {
                     if !index.columns.is_empty() {
                         let chain = chain_field(rel, crate::plan::IndexIx(i as u32));
@@ -560,7 +591,7 @@ impl Cx<'_> {
             if let Class::Input(_) = self.rel(rel).class {
                 let inbox = inbox_field(rel);
                 out.extend(match set {
-                    true => quote!(for __row in self.#inbox.drain(..) { self.#list.insert(__row); }),
+                    true => quote!(if !self.#inbox.is_empty() { self.#list.take(&mut self.#inbox); }),
                     false => quote!(::core::mem::swap(&mut self.#list, &mut self.#inbox);),
                 });
             }
@@ -599,6 +630,9 @@ impl Cx<'_> {
         let mut insert = quote!();
         let mut events = quote!(false);
         let late = self.late_deletions();
+        let mut methods = quote!();
+        let mut unless_empty =
+            |list: &Ident, body| self.when(quote!(!self.#list.is_empty()), body, false, &mut methods);
         for rel in self.all() {
             let next = field("x", rel);
             if self.scheduled(rel) && !self.is_table(rel) {
@@ -639,15 +673,18 @@ impl Cx<'_> {
                         quote!(__old.#a == __row.#b)
                     });
                     listed = true;
-                    collect.extend(quote! {
-                        for (__row, _) in &self.#next {
-                            if let Some(__old) = #storage.get(&#key)
-                                && !(true #(&& #same)*)
-                            {
-                                self.#gone.push(#old);
+                    collect.extend(unless_empty(
+                        &next,
+                        quote! {
+                            for (__row, _) in &self.#next {
+                                if let Some(__old) = #storage.get(&#key)
+                                    && !(true #(&& #same)*)
+                                {
+                                    self.#gone.push(#old);
+                                }
                             }
-                        }
-                    });
+                        },
+                    ));
                 }
             }
             for (index, columns) in &deleted {
@@ -663,31 +700,39 @@ impl Cx<'_> {
                     // Whole rows: nothing to look for.
                     let del = format_ident!("__del{}", rel.0);
                     for l in &events {
-                        let each = quote!(if self.#del(&__row) { __changed = true; });
-                        remove.extend(self.for_late(l, &quote!(__row), &each));
+                        let each = quote!(if self.#del(&__row) { self.__deferred = true; });
+                        remove.extend(unless_empty(
+                            &event_field(l.event),
+                            self.for_late(l, &quote!(__row), &each),
+                        ));
                     }
-                    remove.extend(quote! {
-                        if !self.#list.is_empty() {
+                    remove.extend(unless_empty(
+                        &list,
+                        quote! {
                             let mut __rows = ::core::mem::take(&mut self.#list);
                             for __row in __rows.drain(..) {
-                                if self.#del(&__row) { __changed = true; }
+                                if self.#del(&__row) { self.__deferred = true; }
                             }
                             self.#list = __rows;
-                        }
-                    });
+                        },
+                    ));
                     continue;
                 }
                 if let (false, Some(groups)) = (scheduled, self.delete_groups(rel, columns)) {
                     for l in &events {
-                        remove.extend(self.for_late(l, &quote!(__key), &groups));
+                        remove.extend(unless_empty(
+                            &event_field(l.event),
+                            self.for_late(l, &quote!(__key), &groups),
+                        ));
                     }
-                    remove.extend(quote! {
-                        if !self.#list.is_empty() {
+                    remove.extend(unless_empty(
+                        &list,
+                        quote! {
                             let mut __keys = ::core::mem::take(&mut self.#list);
                             for __key in __keys.drain(..) { #groups }
                             self.#list = __keys;
-                        }
-                    });
+                        },
+                    ));
                     continue;
                 }
                 let known: Vec<_> = columns
@@ -709,57 +754,63 @@ impl Cx<'_> {
                 let again = if scheduled { self.scheduled_rows(rel) } else { quote!() };
                 let looped = rows.open(rows.filtered(&known, keep));
                 // Each row of a group may have asked for the group's deletion: it is gone through once.
-                let one_row = relation.key.is_some_and(|n| (0..n).all(|c| columns.contains(&c)));
+                let one_row =
+                    (0..relation.key.unwrap_or(relation.columns.len())).all(|c| columns.contains(&c));
                 let distinct = (!one_row).then(|| quote!(self.#list.sort_unstable(); self.#list.dedup();));
                 listed = true;
-                collect.extend(quote! {
-                    if !self.#list.is_empty() {
+                collect.extend(unless_empty(
+                    &list,
+                    quote! {
                         #distinct
                         #again
                         for __key in self.#list.iter() { let _ = __key; #looped }
                         self.#list.clear();
-                    }
-                });
+                    },
+                ));
             }
             if listed {
                 let del = format_ident!("__del{}", rel.0);
-                remove.extend(quote! {
-                    if !self.#gone.is_empty() {
+                remove.extend(unless_empty(
+                    &gone,
+                    quote! {
                         let mut __rows = ::core::mem::take(&mut self.#gone);
                         for __row in __rows.drain(..) {
-                            if self.#del(&__row) { __changed = true; }
+                            if self.#del(&__row) { self.__deferred = true; }
                         }
                         self.#gone = __rows;
-                    }
-                });
+                    },
+                ));
             }
             if scheduled {
                 let put = format_ident!("__put{}", rel.0);
-                insert.extend(quote! {
-                    if !self.#next.is_empty() {
+                insert.extend(unless_empty(
+                    &next,
+                    quote! {
                         let mut __rows = ::core::mem::take(&mut self.#next);
                         for (__row, __rule) in __rows.drain(..) {
-                            if self.#put(__row, __rule)? { __changed = true; }
+                            if self.#put(__row, __rule)? { self.__deferred = true; }
                         }
                         self.#next = __rows;
-                    }
-                });
+                    },
+                ));
             }
         }
         quote! {
+            #methods
+            fn __release(&mut self, __args: &__core::node::TickArgs) { let _ = __args; #release }
             fn __after(&mut self, __args: &__core::node::TickArgs) -> ::core::result::Result<(), __core::node::Broken> {
                 #(self.#news.clear();)*
-                let mut __changed = false;
+                self.__deferred = false;
                 if #pending {
                     self.__phase_a = true;
                     #collect
                     #remove
-                    if __changed { #release }
+                    if self.__deferred { self.__release(__args); }
                     self.__phase_a = false;
                     #insert
-                    if __changed { #release }
+                    if self.__deferred { self.__release(__args); }
                 }
-                self.__deferred = __changed || #events;
+                self.__deferred |= #events;
                 Ok(())
             }
         }

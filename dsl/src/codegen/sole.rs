@@ -82,7 +82,7 @@ impl Cx<'_> {
                 __all.into_iter()
             });
         }
-        quote!(let __again: __core::store::Table<#row_ty> = __core::code::table(#rows);)
+        quote!(let mut __again: __core::store::EventSet<#row_ty> = #rows.collect();)
     }
     /// All such pipelines.
     pub fn late_deletions(&self) -> Vec<Late> {
@@ -105,14 +105,12 @@ impl Cx<'_> {
             quote!(::core::clone::Clone::clone(&__t.#c))
         }));
         quote! {
-            if !self.#events.is_empty() {
-                let __list = ::core::mem::take(&mut self.#events);
-                for __t in __list #slice.iter() {
-                    let #name: #ty = #values;
-                    #each
-                }
-                self.#events = __list;
+            let __list = ::core::mem::take(&mut self.#events);
+            for __t in __list #slice.iter() {
+                let #name: #ty = #values;
+                #each
             }
+            self.#events = __list;
         }
     }
 

@@ -534,7 +534,7 @@ impl Cx<'_> {
                         #handles
                         let __row: #row_ty = #row;
                         self.#dropped(&__row);
-                        __changed = true;
+                        self.__deferred = true;
                     }
                 }
             }
@@ -560,7 +560,7 @@ impl Cx<'_> {
                 quote! {
                     let __group = #storage.remove_group(&__key);
                     if !__group.is_empty() {
-                        __changed = true;
+                        self.__deferred = true;
                         #sizes
                         #each
                     }

@@ -5,10 +5,13 @@ use super::heads::Mode;
 use super::state::release_name;
 use super::storage::{Shape, chain_field, event_field, field, tuple};
 use crate::ir;
-use crate::plan::{Class, Emit, Fixpoint, PExpr, Pipeline, RelIx, Step, Unit};
+use crate::plan::{Class, Emit, Fixpoint, PExpr, Pipeline, RelIx, Source, Start, Step, Unit};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
+
+/// A role with so many pipelines at most is small.
+const SMALL: usize = 32;
 
 impl Cx<'_> {
     /// Whether a relation belongs to a recursive stratum.
@@ -20,11 +23,20 @@ impl Cx<'_> {
     pub fn step(&self, number: usize, step: &Step) -> (Ident, TokenStream) {
         let name = format_ident!("__step{number}");
         self.chains.borrow_mut().clear();
+        let mut methods = quote!();
         let body = match step {
             Step::Run(pipelines) => {
                 self.buffered.borrow_mut().clear();
                 let body = |p: &Pipeline| match self.deletes_late(p) {
-                    None => self.pipeline(p, Mode::Step),
+                    None => match self.has_rows(p) {
+                        Some(has_rows) => {
+                            self.when(has_rows, self.pipeline(p, Mode::Step), true, &mut methods)
+                        }
+                        None => {
+                            let (body, chains) = (self.pipeline(p, Mode::Step), self.fill_chains());
+                            quote!(#chains #body)
+                        }
+                    },
                     // Deletions that wait in their events need no step.
                     Some(late) => {
                         let (events, fired) = (event_field(late.event), super::pipeline::fired(&p.tails[0]));
@@ -55,9 +67,8 @@ impl Cx<'_> {
             Step::Answers(m) => self.answers(*m),
             Step::Fixpoint(f) => self.fixpoint(f),
         };
-        let chains = self.fill_chains();
-        let locals = self.locals(&body);
-        let method = quote! {
+        let (chains, locals) = (self.fill_chains(), self.locals(&body));
+        methods.extend(quote! {
             #[inline]
             fn #name(
                 &mut self,
@@ -70,8 +81,50 @@ impl Cx<'_> {
                 #body
                 Ok(())
             }
+        });
+        (name, methods)
+    }
+
+    /// Whether a pipeline has anything to start from, if that is an event or what is `new`.
+    pub fn has_rows(&self, p: &Pipeline) -> Option<TokenStream> {
+        let list = match p.start {
+            Start::Rows { rel, source: Source::New, .. } => field("n", rel),
+            Start::Rows { rel, source: Source::All, .. }
+                if matches!(self.store(rel).shape, Shape::Event { .. }) =>
+            {
+                event_field(rel)
+            }
+            _ => return None,
         };
-        (name, method)
+        Some(quote!(!self.#list.is_empty()))
+    }
+
+    /// Code that runs on a condition. In a large role it is added to `methods`: little of it has work in a tick, and the conditions then lie
+    /// close together. Code `of_step` has the tick's arguments and its outbox.
+    pub fn when(
+        &self,
+        condition: TokenStream,
+        body: TokenStream,
+        of_step: bool,
+        methods: &mut TokenStream,
+    ) -> TokenStream {
+        if self.pipelines().len() <= SMALL {
+            return quote!(if #condition { #body });
+        }
+        let (name, chains, locals) = (self.fresh("part"), self.fill_chains(), self.locals(&body));
+        let takes =
+            of_step.then(|| quote!(__args: &__core::node::TickArgs, __out: &mut __core::node::Outbox));
+        let given = of_step.then(|| quote!(__args, __out));
+        methods.extend(quote! {
+            #[inline(never)]
+            fn #name(&mut self, #takes) -> ::core::result::Result<(), __core::node::Broken> {
+                #locals
+                #chains
+                #body
+                Ok(())
+            }
+        });
+        quote!(if #condition { self.#name(#given)?; })
     }
 
     /// Completes the chains over events which the code since the last call probes.

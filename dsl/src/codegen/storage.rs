@@ -115,6 +115,8 @@ pub enum Accumulator {
 pub enum Door<'a> {
     /// An index.
     Index(&'a Physical),
+    /// The rows that a table has under the key of the map that it shares, which is shorter than its own.
+    Under(&'a Physical, usize),
     /// All rows of an index.
     Scan(&'a Physical),
     /// Membership in the counts.
@@ -285,10 +287,15 @@ impl Stored {
             }
         }
         // An index whose prefix is part of what is known; the rest is compared, or looked up if all is known.
-        if let Some(part) = indexes
-            .iter()
-            .filter(|p| p.prefix.iter().all(|c| columns.contains(c)))
-            .max_by_key(|p| p.prefix.len())
+        let known = |prefix: &[usize]| prefix.iter().all(|c| columns.contains(c));
+        let part = indexes.iter().filter(|p| known(&p.prefix)).max_by_key(|p| p.prefix.len());
+        if let Some(first @ Physical { place: Some(Place { key, split: true, .. }), .. }) = indexes.first()
+            && known(&first.prefix[..*key])
+            && part.is_none_or(|part| part.prefix.len() < *key)
+        {
+            return Door::Under(first, *key);
+        }
+        if let Some(part) = part
             && (!part.prefix.is_empty() || part.kind == Kind::One || member)
         {
             return Door::Index(part);

@@ -7,7 +7,7 @@ use crate::data::{Address, Data, StableHasher};
 use crate::id::{Id, Req};
 use crate::node::{Answer, Batch, Broken, Ids, Layout, NodeIndex, Outbox, Protocol, Reply, Setup};
 use crate::node::{instance_of, partition_of};
-use crate::store::map::{Table, hash_of};
+use crate::store::map::hash_of;
 use crate::value::Value;
 use crate::wire::{Reader, WireError, put_varint};
 use hashbrown::HashTable;
@@ -412,15 +412,6 @@ pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(rows: &'a [R], key: impl Fn(&'a R)
         }
     }
     None
-}
-
-/// A set of rows.
-pub fn table<R: Hash + Eq + Clone>(rows: impl Iterator<Item = R>) -> Table<R> {
-    let mut table = Table::default();
-    rows.for_each(|row| {
-        table.insert(row, ());
-    });
-    table
 }
 
 /// The numbers of rules that have fired; from now on none has.

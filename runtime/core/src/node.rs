@@ -254,7 +254,11 @@ pub trait Node: Send {
 
     /// Gives the durable state, piece by piece: a log record that makes it from nothing.
     fn snapshot(&self, put: &mut dyn FnMut(&[u8]));
-    /// The same, whole.
+    /// About how many durable rows lie in memory one by one, which those of ranges and machines do not: what a fork has to copy.
+    fn durable_rows(&self) -> usize {
+        0
+    }
+    /// The durable state, whole.
     fn image(&self) -> Vec<u8> {
         let mut image = Vec::new();
         self.snapshot(&mut |piece| image.extend_from_slice(piece));
@@ -548,7 +552,7 @@ impl CallInfo {
 
     /// The message that answers a call: with the encoded columns of the result, or why there is none.
     pub fn answer(&self, key: &[u8], result: Result<&[u8], &str>) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(8 + key.len() + result.map_or(0, <[u8]>::len));
         let tag = if result.is_ok() { self.done } else { self.failed };
         crate::wire::put_varint(tag.into(), &mut out);
         out.extend_from_slice(key);

@@ -237,6 +237,10 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn snapshot(&self, put: &mut dyn FnMut(&[u8])) {
         put(&self.behaviour.snapshot());
     }
+    /// None or many, so that images are made in both ways.
+    fn durable_rows(&self) -> usize {
+        self.behaviour.snapshot().len() % 16 * 1000
+    }
     fn restore(&mut self, snapshot: &mut Reader<'_>) -> Result<(), WireError> {
         let all = snapshot.take(snapshot.rest().len())?;
         self.behaviour.restore(all);

@@ -31,8 +31,8 @@ const LEFT_OUT: &str = "if ! PLANTED { $0 }";
 pub const ALL: &[Misprint] = &[
     one(
         "a deferred tick is forgotten",
-        "self . __deferred = __changed ||",
-        "self . __deferred = ! PLANTED && __changed ||",
+        "self . __deferred |=",
+        "self . __deferred &= ! PLANTED ; self . __deferred |=",
     ),
     one("`new` rows stay new", "^ self . __n# . clear ( ) ;", LEFT_OUT),
     one("`new` rows go unnoticed", "^ self . __n# . plus ( __r ) ;", LEFT_OUT),
@@ -123,7 +123,7 @@ pub const ALL: &[Misprint] = &[
         "if self . __sent# . insert (",
         "if PLANTED || self . __sent$1 . insert (",
     ),
-    one("events stay", "^ self . __e# . clear ( ) ;", LEFT_OUT),
+    one("events stay", "^ __core :: store :: clear ( & mut self . __e# ) ;", LEFT_OUT),
     one("groups of events stay", "^ self . __g# . clear ( ) ;", LEFT_OUT),
     one("a row is missing in an index", "^ self . __t# . insert ( $$ ) ;", LEFT_OUT),
     one("a row stays in an index", "^ self . __t# . remove ( $$ ) ;", LEFT_OUT),

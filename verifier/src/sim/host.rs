@@ -88,8 +88,8 @@ impl Outside for Shell {
         self.log.since_snapshot() > self.snapshot_bytes
             && !self.waiting.iter().chain(&self.flushing).any(image)
     }
-    fn snapshot(&mut self, fork: Box<dyn Node>, record: u64) {
-        let image = fork.image();
+    fn snapshot(&mut self, node: &dyn Node, record: u64) {
+        let image = node.image();
         let round = self.rounds - (self.records.next() - 1 - record);
         let image = Some((record, round, image));
         self.waiting.push_back(Group { records: self.records.take(None), image });

@@ -24,6 +24,15 @@ enum Repr {
 #[repr(align(8))]
 struct Short([u8; Bytes::IN_PLACE + 1]);
 
+impl Short {
+    /// Numbers in the order of the strings: zeros fill the room, and the length comes last.
+    #[inline]
+    fn words(&self) -> (u64, u64, u64) {
+        let word = |at: usize| u64::from_be_bytes(self.0.as_chunks::<8>().0[at]);
+        (word(0), word(1), word(2))
+    }
+}
+
 impl Clone for Bytes {
     #[inline(always)]
     fn clone(&self) -> Bytes {
@@ -67,6 +76,12 @@ impl Bytes {
             (None, Repr::Long(whole)) => Bytes(Repr::Long(whole.slice_ref(part))),
             (None, Repr::Short(..)) => panic!("a part is not longer than the whole"),
         }
+    }
+
+    /// All of its place, if it is kept in place: the string, zeros, and the length. It is hashed faster than the string.
+    #[inline]
+    pub fn in_place(&self) -> Option<&[u8; Bytes::IN_PLACE + 1]> {
+        if let Repr::Short(Short(place)) = &self.0 { Some(place) } else { None }
     }
 
     /// Whether one is a copy of the other. Rows are compared whenever they are written over, and a column may hold a gigabyte.
@@ -132,7 +147,10 @@ impl Borrow<[u8]> for Bytes {
 impl PartialEq for Bytes {
     #[inline]
     fn eq(&self, other: &Bytes) -> bool {
-        self.shares(other) || **self == **other
+        match (&self.0, &other.0) {
+            (Repr::Short(a), Repr::Short(b)) => a.0 == b.0,
+            _ => self.shares(other) || **self == **other,
+        }
     }
 }
 impl Eq for Bytes {}
@@ -145,7 +163,11 @@ impl PartialOrd for Bytes {
 impl Ord for Bytes {
     #[inline]
     fn cmp(&self, other: &Bytes) -> Ordering {
-        if self.shares(other) { Ordering::Equal } else { (**self).cmp(&**other) }
+        match (&self.0, &other.0) {
+            (Repr::Short(a), Repr::Short(b)) => a.words().cmp(&b.words()),
+            _ if self.shares(other) => Ordering::Equal,
+            _ => (**self).cmp(&**other),
+        }
     }
 }
 impl Hash for Bytes {
@@ -261,6 +283,16 @@ mod tests {
             }
         }
         assert!(Bytes::from("ab") < Bytes::from("b"));
+    }
+
+    #[test]
+    fn the_order_is_that_of_slices() {
+        let ends = [&[][..], &[0], &[0, 0], &[1], &[0, 255], &[255]];
+        let all: Vec<Vec<u8>> = (0..26).flat_map(|n| ends.map(|end| [&vec![1; n], end].concat())).collect();
+        for (a, b) in all.iter().flat_map(|a| all.iter().map(move |b| (a, b))) {
+            let (x, y) = (Bytes::copy_from_slice(a), Bytes::copy_from_slice(b));
+            assert_eq!((x.cmp(&y), x == y), (a.cmp(b), a == b), "{a:?} {b:?}");
+        }
     }
 
     #[test]

@@ -488,9 +488,10 @@ impl<S: Sock> Client<S> {
         let role = kind.role;
         let (resend, watched) = (kind.resend, kind.watched);
         let instances = self.layout.roles[usize::from(role)].instances;
-        if args.len() + 64 > self.frame_bytes {
+        let room = self.frame_bytes.saturating_sub(64);
+        if args.len() > room {
             let why =
-                format!("{} bytes of arguments exceed the frame limit of {}", args.len(), self.frame_bytes);
+                format!("{} bytes of arguments exceed the frame limit, which leaves {room}", args.len());
             self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
             return;
         }

@@ -399,7 +399,7 @@ impl<O: Outside> Host<O> {
         let untold = |events: &Batch| !events.ends.is_empty();
         self.telling = untold(&self.events) || self.held.iter().any(|held| untold(&held.events));
         if !self.telling {
-            self.outside.snapshot(self.node.fork(), self.appended);
+            self.outside.snapshot(&*self.node, self.appended);
             self.counters.snapshots += 1;
         }
     }

@@ -124,8 +124,8 @@ pub trait Outside {
     fn unstable_bytes(&self) -> usize;
     /// Whether the log has grown enough to be replaced by an image of the node.
     fn wants_snapshot(&self) -> bool;
-    /// Replaces all records up to this one by an image of the node as it was then, made from a fork of it when there is time.
-    fn snapshot(&mut self, fork: Box<dyn Node>, record: u64);
+    /// Replaces all records up to this one by an image of the node as it was then, which is this one.
+    fn snapshot(&mut self, node: &dyn Node, record: u64);
 
     /// Whether anybody wants to hear of durable events.
     fn listens(&self) -> bool;

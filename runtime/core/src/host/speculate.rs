@@ -646,7 +646,7 @@ impl<O: Outside> Host<O> {
             if let Some(base) = speculation.journal.advance()
                 && wanted
             {
-                self.outside.snapshot(base.node.fork(), base.record);
+                self.outside.snapshot(&*base.node, base.record);
                 self.counters.snapshots += 1;
             }
         } else if wanted || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4) {

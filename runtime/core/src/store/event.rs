@@ -70,6 +70,21 @@ impl<R: Hash + Ord> EventSet<R> {
         self.indexed += 1;
         true
     }
+    /// Moves all rows of a list here.
+    #[inline(never)]
+    pub fn take(&mut self, rows: &mut Vec<R>) {
+        rows.drain(..).for_each(|row| _ = self.insert(row));
+    }
+    /// Whether a row is there.
+    pub fn contains(&mut self, row: &R) -> bool {
+        if self.rows.len() <= FEW {
+            return self.rows.contains(row);
+        }
+        if self.indexed < self.rows.len() {
+            self.catch_up();
+        }
+        self.index.find(hash_of(row), |&at| self.rows[at as usize] == *row).is_some()
+    }
     /// Adds an event of a rule that gives none twice; false if it was there.
     #[inline]
     pub fn insert_distinct(&mut self, rule: u32, row: R) -> bool {
@@ -108,8 +123,16 @@ impl<R: Hash + Ord> EventSet<R> {
             self.index.clear();
             self.indexed = 0;
         }
-        self.rows.clear();
+        super::clear(&mut self.rows);
         (self.only, self.ascending) = (None, 0);
+    }
+}
+
+impl<R: Hash + Ord> FromIterator<R> for EventSet<R> {
+    fn from_iter<I: IntoIterator<Item = R>>(rows: I) -> Self {
+        let mut set = EventSet::default();
+        rows.into_iter().for_each(|row| _ = set.insert(row));
+        set
     }
 }
 

@@ -53,7 +53,7 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
     /// Forgets all, keeping memory.
     #[inline]
     pub fn clear(&mut self) {
-        self.groups.clear();
+        super::clear(&mut self.groups);
         self.index.clear();
     }
 }

@@ -93,6 +93,7 @@ macro_rules! parts {
 #[allow(non_snake_case)]
 mod tuples {
     use super::*;
+    parts!(A: 0 A);
     parts!(A B: 0 A 1 B);
     parts!(A B C: 0 A 1 B 2 C);
     parts!(A B C D: 0 A 1 B 2 C 3 D);
@@ -107,11 +108,13 @@ pub const MOST: usize = 6;
 #[derive(Clone, Debug)]
 pub struct Joint<K, E> {
     slots: Slots<K, E>,
+    /// By table, under how many keys it has something. Tables for rare cases are empty, and asked all the time.
+    keys: [u32; MOST],
 }
 
 impl<K, E> Default for Joint<K, E> {
     fn default() -> Self {
-        Joint { slots: Slots::default() }
+        Joint { slots: Slots::default(), keys: [0; MOST] }
     }
 }
 
@@ -121,15 +124,22 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     where
         E: Has<N>,
     {
-        Some(Has::<N>::part(self.slots.entry(self.slots.spot(key)?)))
+        Some(Has::<N>::part(self.slots.entry(self.spot::<N>(key)?)))
     }
+    #[inline(always)]
+    fn spot<const N: usize>(&self, key: &K) -> Option<usize> {
+        if self.keys[N] == 0 { None } else { self.slots.spot(key) }
+    }
+    /// A part into which something is about to be put.
     #[inline(always)]
     fn make<const N: usize>(&mut self, key: K) -> &mut E::Part
     where
         E: Has<N>,
     {
         let at = self.slots.make(key);
-        Has::<N>::part_mut(self.slots.entry_mut(at))
+        let part = Has::<N>::part_mut(self.slots.entry_mut(at));
+        self.keys[N] += u32::from(part.is_nothing());
+        part
     }
     /// Takes something out of a part; an entry of which nothing is left goes.
     #[inline(always)]
@@ -137,11 +147,15 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     where
         E: Has<N>,
     {
-        let at = self.slots.spot(key)?;
+        let at = self.spot::<N>(key)?;
         let entry = self.slots.entry_mut(at);
-        let taken = take(Has::<N>::part_mut(entry));
-        if entry.is_nothing() {
-            self.slots.close(key, at);
+        let part = Some(Has::<N>::part_mut(entry)).filter(|part| !part.is_nothing())?;
+        let taken = take(part);
+        if part.is_nothing() {
+            self.keys[N] -= 1;
+            if entry.is_nothing() {
+                self.slots.close(key, at);
+            }
         }
         Some(taken)
     }
@@ -153,6 +167,10 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     #[inline(always)]
     fn warm(&self, key: &K) -> usize {
         self.slots.warm(key).map_or(0, |entry| usize::from(entry.is_nothing()))
+    }
+    /// Under how many keys a table has rows.
+    pub fn keys<const N: usize>(&self) -> usize {
+        self.keys[N] as usize
     }
     /// A table with at most one row under a key.
     #[inline(always)]
@@ -480,6 +498,11 @@ impl<
     #[inline(always)]
     pub fn contains<P: Splits<K, S>>(self, key: &P) -> bool {
         self.get(key).is_some()
+    }
+    /// The rows under a joint key: the rest of the key of each, and its value.
+    #[inline(always)]
+    pub fn under(self, key: &K) -> impl Iterator<Item = (&'a S, &'a V)> + use<'a, K, S, V, E, N> {
+        self.0.find::<N>(key).into_iter().flat_map(Pairs::iter)
     }
     /// See [`Map::iter`].
     pub fn iter<P: Splits<K, S>>(self) -> impl Iterator<Item = (P, &'a V)> + use<'a, K, S, V, E, N, P> {

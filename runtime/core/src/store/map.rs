@@ -177,6 +177,9 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// The value under a key.
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
+        if self.is_empty() {
+            return None;
+        }
         let hash = hash_of(key);
         self.segments[self.place(hash)].read().find(hash, |row| row.0 == *key).map(|row| &row.1)
     }
@@ -277,6 +280,9 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// Takes a row out.
     #[inline]
     pub fn remove(&mut self, key: &K) -> Option<V> {
+        if self.is_empty() {
+            return None;
+        }
         let hash = hash_of(key);
         let place = self.place(hash);
         let rows = self.segments[place].write();

@@ -38,6 +38,20 @@ pub use words::keep_secret;
 /// A few rows, without an allocation up to two.
 pub type Few<R> = smallvec::SmallVec<[R; 2]>;
 
+/// Empties a list of a tick. Most are empty already: the code that drops rows is kept out of the way.
+#[inline(always)]
+pub fn clear<R>(rows: &mut Vec<R>) {
+    #[inline(never)]
+    fn drop_all<R>(rows: &mut Vec<R>) {
+        rows.clear();
+    }
+    if !std::mem::needs_drop::<R>() {
+        rows.clear();
+    } else if !rows.is_empty() {
+        drop_all(rows);
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     /// Random numbers for property tests (SplitMix64).

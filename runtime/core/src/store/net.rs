@@ -93,7 +93,9 @@ impl<R: Hash + Eq + Clone> Net<R> {
     /// Rows that disappeared.
     #[inline]
     pub fn disappeared(&self) -> impl Iterator<Item = &R> {
-        self.rows.iter().filter(|r| r.1 < 0).map(|r| &r.0)
+        // `old` asks at every look-up, and mostly rows have only appeared.
+        let rows = if self.lost { &self.rows[..] } else { &[] };
+        rows.iter().filter(|r| r.1 < 0).map(|r| &r.0)
     }
     /// Forgets the rows that disappeared: from here on they were not there.
     pub fn forget_disappeared(&mut self) {
@@ -114,7 +116,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
             self.index.clear();
             self.indexed = 0;
         }
-        self.rows.clear();
+        super::clear(&mut self.rows);
         self.lost = false;
     }
 }

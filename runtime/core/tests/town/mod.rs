@@ -127,7 +127,7 @@ impl Outside for Desk {
     fn wants_snapshot(&self) -> bool {
         false
     }
-    fn snapshot(&mut self, _: Box<dyn Node>, _: u64) {}
+    fn snapshot(&mut self, _: &dyn Node, _: u64) {}
     fn listens(&self) -> bool {
         false
     }

@@ -79,6 +79,11 @@ fn each_table_behaves_as_one_of_its_own() {
                 assert_eq!(all, split.iter().map(|(k, _)| *k).collect());
                 assert_eq!((joint.single::<0>().len(), joint.several::<1>().len()), (map.len(), multi.len()));
                 assert_eq!((joint.spans::<2>().len(), joint.split::<3>().len()), (ranges.len(), split.len()));
+                let under =
+                    |(k, _): (&(u64, u32), _)| joint.split::<3>().under(&(k.0,)).any(|(row, _)| row.0 == k.1);
+                assert!(split.iter().all(under));
+                let heads: BTreeSet<u64> = split.iter().map(|(k, _)| k.0).collect();
+                assert_eq!((joint.keys::<0>(), joint.keys::<3>()), (map.len(), heads.len()));
                 // Entries without anything are gone.
                 let keys: BTreeSet<_> = (map.iter().map(|r| *r.0))
                     .chain(multi.iter().map(|r| *r.0))
