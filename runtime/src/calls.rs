@@ -35,6 +35,7 @@
 //! does not wait for them when it ends, and a crash forgets them: whoever must have something done keeps it in a durable
 //! table and calls again. Then the [`CallId`] is the same.
 
+use crate::linger::Linger;
 use crate::metrics::CallStats;
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::node::{Batch, CallBounds, CallInfo, Called, Equipped, Functions, Protocol, Seat};
@@ -46,8 +47,9 @@ use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, Semaphore};
@@ -255,7 +257,7 @@ fn given<R: Data>(result: &R) -> Vec<u8> {
 }
 
 fn encoded(value: &impl Data) -> Vec<u8> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(128);
     value.encode(&mut out);
     out
 }
@@ -270,16 +272,19 @@ struct Failing {
 /// What has not been called for so long is forgotten when another call does as it should: it may well do so, too.
 const FORGOTTEN: Duration = Duration::from_secs(15);
 
-/// A node and functions that stay within its process take turns within microseconds. Each looks for so long whether the other has more, before it
-/// sleeps: waking a thread takes a good part of that.
-const LINGER: Duration = Duration::from_micros(150);
+/// How often a node looks whether the thread of its calls takes any, and after how many looks in vain it says so.
+const WATCH: Duration = Duration::from_secs(1);
+const BLOCKED: u32 = 3;
 
 /// The calls of a running node. Dropping this gives them up.
 pub(crate) struct Calling {
     made: UnboundedSender<Batch>,
     shared: Arc<Shared>,
-    /// Calls have begun since it last lingered.
+    /// Calls have begun since it was last asked.
     begun: bool,
+    /// When it next looks whether the thread takes calls, and how often in a row it has not.
+    watch_at: Duration,
+    missed: u32,
 }
 
 /// What a node has in common with the tasks of its calls.
@@ -289,8 +294,10 @@ struct Shared {
     calls: Vec<CallInfo>,
     /// By tag: what bounds the calls, and room for so many.
     room: BTreeMap<u16, (CallBounds, Semaphore)>,
-    /// [`LINGER`], or no time.
-    linger: Duration,
+    /// Some functions stay within the process: they and the node take turns within microseconds.
+    lingers: bool,
+    /// The thread has taken calls since the node last looked.
+    takes: AtomicBool,
     answers: Mutex<Vec<(u64, Vec<u8>)>>,
     answered: Notify,
     /// What fails, by name.
@@ -322,9 +329,10 @@ impl Calling {
         let shared = Arc::new(Shared {
             protocol: protocol.clone(),
             deployment,
-            linger: if room.values().any(|(bounds, _)| bounds.early) { LINGER } else { Duration::ZERO },
+            lingers: room.values().any(|(bounds, _)| bounds.early),
             room,
             calls,
+            takes: AtomicBool::new(true),
             answers: Mutex::default(),
             answered: Notify::new(),
             fails: Mutex::default(),
@@ -337,7 +345,7 @@ impl Calling {
             // Whoever blocks a thread keeps it, and nobody waits.
             runtime.shutdown_background();
         })?;
-        Ok(Some(Calling { made, shared, begun: false }))
+        Ok(Some(Calling { made, shared, begun: false, watch_at: WATCH, missed: 0 }))
     }
 
     /// Begins calls.
@@ -347,14 +355,34 @@ impl Calling {
         let _ = self.made.send(calls.clone());
     }
 
-    /// For a node that has nothing to do: if it has just begun calls, waits a moment for an answer.
-    pub fn linger(&mut self) {
-        if std::mem::take(&mut self.begun) {
-            let begun = Instant::now();
-            while locked(&self.shared.answers).is_empty() && begun.elapsed() < self.shared.linger {
-                std::thread::yield_now();
-            }
+    /// Looks whether the thread goes on, if that is due. Time limits are kept by that thread, so they do not end what blocks it.
+    pub fn watch(&mut self, now: Duration, node: &str) {
+        if now < self.watch_at {
+            return;
         }
+        self.watch_at = now + WATCH;
+        self.missed = if self.shared.takes.swap(false, Relaxed) { 0 } else { self.missed.saturating_add(1) };
+        match self.missed {
+            0 => _ = self.made.send(Batch::default()),
+            BLOCKED => self.warning().iter().for_each(|why| tracing::warn!(%node, "{why}")),
+            _ => {}
+        }
+    }
+
+    /// What there is to say if it does not.
+    pub fn warning(&self) -> Option<String> {
+        let why = "a function blocks the thread that all calls of this node share, so none goes on: it should use `spawn_blocking`";
+        (self.missed >= BLOCKED).then(|| why.into())
+    }
+
+    /// Whether the node should [linger](Linger) before it sleeps.
+    pub fn lingers(&self) -> bool {
+        self.shared.lingers
+    }
+
+    /// Whether calls have begun since this was last asked.
+    pub fn has_begun(&mut self) -> bool {
+        std::mem::take(&mut self.begun)
     }
 
     /// The answers that have come since, as messages to the node, with the numbers of the calls in the order in which they began.
@@ -379,33 +407,64 @@ async fn carry_out(
     mut batches: UnboundedReceiver<Batch>,
     wake: impl Fn() + Send + 'static,
 ) {
-    let (mut number, mut answered) = (0, None::<Instant>);
+    let (mut number, mut found, mut linger) = (0, None, Linger::default());
     loop {
-        let lingers = answered.is_some_and(|at| at.elapsed() < shared.linger);
-        let batch = tokio::select! {
-            biased;
-            () = shared.answered.notified() => {
-                // Behind the calls that can go on now: those wake the node once, together.
-                tokio::task::yield_now().await;
-                wake();
-                answered = Some(Instant::now());
-                continue;
-            }
-            batch = batches.recv() => match batch {
-                Some(batch) => batch,
-                None => return,
+        let batch = match found.take() {
+            Some(batch) => batch,
+            None => tokio::select! {
+                biased;
+                () = shared.answered.notified() => {
+                    // Behind the calls that can go on now: those wake the node once, together.
+                    tokio::task::yield_now().await;
+                    wake();
+                    continue;
+                }
+                batch = batches.recv() => match batch {
+                    Some(batch) => batch,
+                    None => return,
+                },
             },
-            () = tokio::task::yield_now(), if lingers => {
-                std::thread::yield_now();
-                continue;
-            }
         };
-        answered = None;
-        let mut start = 0;
-        for end in batch.ends {
-            tokio::spawn(shared.clone().answer(number, batch.bytes[start..end as usize].to_vec()));
-            (number, start) = (number + 1, end as usize);
+        if batches.is_closed() {
+            return;
         }
+        shared.takes.store(true, Relaxed);
+        let (mut start, mut answered) = (0, false);
+        for end in batch.ends {
+            let call = shared.clone().answer(number, batch.bytes[start..end as usize].to_vec());
+            (number, start) = (number + 1, end as usize);
+            // Most are over at once, and need no task.
+            let mut call = Box::pin(call);
+            match catch_unwind(AssertUnwindSafe(|| {
+                call.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            })) {
+                Ok(Poll::Pending) => {
+                    let shared = shared.clone();
+                    tokio::spawn(async move {
+                        let _tells = Tells(&shared.answered);
+                        call.await;
+                    });
+                }
+                _ => answered = true,
+            }
+        }
+        if answered {
+            wake();
+        }
+        // Calls that wait, and whatever functions have begun beside them, have their turn.
+        tokio::task::yield_now().await;
+        if answered && shared.lingers {
+            found = linger.until(|| batches.try_recv().ok());
+        }
+    }
+}
+
+/// Says that a call is over, also if it panics as it is dropped.
+struct Tells<'a>(&'a Notify);
+
+impl Drop for Tells<'_> {
+    fn drop(&mut self) {
+        self.0.notify_one();
     }
 }
 
@@ -436,11 +495,7 @@ impl Shared {
         }
         self.note(call.name, begun, &result);
         let answer = call.answer(key, result.as_deref().map_err(String::as_str));
-        let mut answers = locked(&self.answers);
-        if answers.is_empty() {
-            self.answered.notify_one();
-        }
-        answers.push((number, answer));
+        locked(&self.answers).push((number, answer));
     }
 
     /// One that does as it should is the end of those that failed before.

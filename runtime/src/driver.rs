@@ -9,6 +9,7 @@ mod tools;
 
 use crate::calls::Calling;
 use crate::deploy::directory::{DirectoryFile, move_to};
+use crate::linger::Linger;
 use crate::monitor::Board;
 use crate::observe::Telling;
 use crate::store::{Store, StoreError};
@@ -198,9 +199,9 @@ impl Outside for World {
     fn wants_snapshot(&self) -> bool {
         self.store.as_ref().is_some_and(Store::wants_snapshot)
     }
-    fn snapshot(&mut self, fork: Box<dyn Node>, record: u64) {
+    fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if let Some(store) = &mut self.store {
-            store.snapshot(fork, record);
+            store.snapshot(node, record);
         }
     }
     fn listens(&self) -> bool {
@@ -250,6 +251,9 @@ pub(crate) struct Setting {
 pub(crate) struct Driver {
     host: Host<World>,
     poll: Poll,
+    /// Its waits for the answers of calls, and for the disk.
+    for_calls: Linger,
+    for_disk: Linger,
     listener: TcpListener,
     /// When to accept again, after that failed.
     accept_at: Option<Duration>,
@@ -312,6 +316,8 @@ impl Driver {
         Ok(Driver {
             host,
             poll,
+            for_calls: Linger::default(),
+            for_disk: Linger::default(),
             listener,
             accept_at: None,
             shared: Arc::new(shared),
@@ -379,15 +385,27 @@ impl Driver {
         (now, self.base_ms + now.as_millis() as u64)
     }
 
+    /// Polls for a moment without sleeping, if the node takes turns with functions and waits for those or for its disk.
+    fn linger(&mut self, events: &mut Events) -> Option<io::Result<()>> {
+        let calling = self.host.outside.calling.as_mut().filter(|calling| calling.lingers())?;
+        let linger = match calling.has_begun() {
+            true => &mut self.for_calls,
+            false if self.host.held() > 0 => &mut self.for_disk,
+            false => return None,
+        };
+        linger.until(|| {
+            let polled = self.poll.poll(events, Some(Duration::ZERO));
+            (polled.is_err() || !events.is_empty()).then_some(polled)
+        })
+    }
+
     /// Whether it was the last round.
     fn round(&mut self, events: &mut Events) -> Result<bool, Exit> {
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
         let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
-        if let Some(calling) = self.host.outside.calling.as_mut().filter(|_| !wait.is_zero()) {
-            calling.linger();
-        }
-        match self.poll.poll(events, Some(wait)) {
+        let lingered = if wait.is_zero() { None } else { self.linger(events) };
+        match lingered.unwrap_or_else(|| self.poll.poll(events, Some(wait))) {
             // As after SIGCONT: much may have arrived.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
             other => other?,
@@ -415,6 +433,7 @@ impl Driver {
             }
         }
         self.host.round(now, clock_ms, &mut ())?;
+        self.host.outside.calling.iter_mut().for_each(|calling| calling.watch(now, &self.name));
         for (link, question) in self.host.questions() {
             let answer = self.answer(&question, now);
             self.host.answer(link, &[answer], now);

@@ -292,7 +292,8 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         }
         for node in ended {
             if let Some(Restart { after, .. }) = supervisor.ended(node, given_up.contains(&node), now) {
-                tracing::warn!(node = %cluster.deployment.node_name(node), "is started again in {after:?}");
+                let when = if after.is_zero() { "at once".into() } else { format!("in {after:?}") };
+                tracing::warn!(node = %cluster.deployment.node_name(node), "is started again {when}");
             }
         }
     }

@@ -14,6 +14,7 @@ pub mod embed;
 pub mod json;
 pub mod kept;
 pub mod launch;
+mod linger;
 pub mod logs;
 pub mod members;
 pub mod metrics;

@@ -3,12 +3,13 @@
 use anabranch::StartError;
 use anabranch::calls::{Function, equip};
 use anabranch::client::Client;
-use anabranch::core::node::Protocol;
+use anabranch::control::Control;
+use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 anabranch::protocol! {
@@ -115,6 +116,37 @@ fn no_more_run_at_once_than_may() {
     assert_eq!(said, (0..40).map(|job| (2 * job).to_string()).collect::<Vec<_>>());
     let most = seen.load(Ordering::SeqCst);
     assert!((1..=3).contains(&most), "{most} at once");
+    cluster.stop();
+}
+
+#[test]
+fn a_function_that_blocks_its_thread_is_told_of() {
+    let blocks = Arc::new(Barrier::new(2));
+    let blocked = blocks.clone();
+    let work = Function::new("work", move |_, (_, twice): (u64, u64)| {
+        blocked.wait();
+        async move { Ok::<u64, String>(twice) }
+    });
+    let (protocol, cluster) = start(1, [work]).expect("start");
+    let mut control =
+        Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0)).expect("it runs");
+    let mut until_it_warns = |warns: bool| {
+        while control.stats().expect("stats").warnings.iter().any(|why| why.contains("spawn_blocking"))
+            != warns
+        {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    };
+    let deployment = cluster.deployment().clone();
+    let asks = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+        runtime.block_on(async { jobs::Client::connect(&deployment).await.expect("connect").ask(1).await })
+    });
+    until_it_warns(true);
+    blocks.wait();
+    until_it_warns(false);
+    // On a slow machine it may have lost patience.
+    let _ = asks.join().expect("it does not panic");
     cluster.stop();
 }
 

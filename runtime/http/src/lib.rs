@@ -76,10 +76,14 @@ pub async fn serve<R>(
                     Err(why) => return Ok(answer(StatusCode::BAD_REQUEST, why)),
                 };
                 if let Err(site) = ours(&parts.headers, here, &hosts) {
-                    let why = format!(
-                        "pages of other sites may not ask, and this request names {site:?}\n  help: if that is your proxy's name, start the service \
-                         with {HOSTS}={site}\n"
-                    );
+                    let mut why =
+                        format!("pages of other sites may not ask, and this request names {site:?}\n");
+                    // Any site can have its pages say that.
+                    if site != "null" {
+                        why += &format!(
+                            "  help: if that is your proxy's name, start the service with {HOSTS}={site}\n"
+                        );
+                    }
                     return Ok(answer(StatusCode::FORBIDDEN, why));
                 }
                 Ok::<_, Infallible>(respond(Request::from_parts(parts, body)).await)

@@ -98,6 +98,7 @@ impl Driver {
             alarms: self.said("alarm"),
             warnings: (self.said("warning").into_iter())
                 .chain(self.host.outside.security.warning())
+                .chain(self.host.outside.calling.as_ref().and_then(Calling::warning))
                 .chain(self.host.outside.store.as_ref().and_then(Store::warning))
                 .collect(),
             counters,
