@@ -4,7 +4,7 @@ use crate::Protocols;
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{DeployErrors, Deployment};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,6 +36,12 @@ pub fn file_of(path: &Path) -> PathBuf {
     if path.is_dir() { path.join("workflows.toml") } else { path.to_path_buf() }
 }
 
+/// Whether a program runs that has opened this folder, or that of this file. It locks the file; that of a copied folder names the node of the first one.
+pub fn has_program(path: &Path) -> bool {
+    File::open(file_of(path))
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 /// Reads a deployment file, and which of this program's protocols it is of.
 pub fn load(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
     let path = &file_of(path);
@@ -46,8 +52,7 @@ pub fn load(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol
 /// The same for a deployment that runs, with the addresses that it runs at.
 pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
     let (folder, path) = (path, &file_of(path));
-    // The program locks the file. That of a copied folder names the node of the first one.
-    if folder.is_dir() && File::open(path).is_ok_and(|file| file.try_lock_shared().is_ok()) {
+    if folder.is_dir() && path.is_file() && !has_program(folder) {
         let help = "start it, and name the folder that it uses, not a copy";
         let message = format!("no program runs that uses the folder {}\n  help: {help}", folder.display());
         return Err(CommandError::failure(message));

@@ -70,6 +70,12 @@ fn hindrance(
         );
         return Some((why, "start that"));
     }
+    if survey.deployment().roles[usize::from(seat.role)].instances == 1
+        && has_state(survey.deployment(), seat)
+    {
+        let why = "its folder is not empty, and its role has no other instance that could have the same";
+        return Some((why.into(), "see why it does not start,"));
+    }
     // Who runs need not count, and who counts need not have a seat.
     let members = members(protocol, survey.deployment(), node, None);
     if let Some(why) = survey.sick_fellow(node, members.as_ref().ok().and_then(Option::as_deref)) {

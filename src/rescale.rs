@@ -2,7 +2,7 @@
 
 use crate::Protocols;
 use crate::args::{Format, Rescale};
-use crate::deployment::load;
+use crate::deployment::{file_of, load};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::deploy::Deployment;
 use anabranch::rescale::{RescaleError, rescale};
@@ -21,11 +21,11 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
             CommandError::usage(message)
         })?;
     // The file must say so before anything starts again: whether it can is known before rows move.
-    let path = &args.deployment;
+    let path = &file_of(&args.deployment);
     let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
     let edited = crate::deployment::read(path).ok().and_then(|text| edit(&text, role, n));
     let edited = edited.filter(|text| Deployment::parse(path, text, protocol).is_ok_and(|d| says(&d)));
-    if edited.is_none() && !says(&deployment) && protocol.roles().contains(&role) {
+    if n > 0 && edited.is_none() && !says(&deployment) && protocol.roles().contains(&role) {
         return Err(CommandError::usage(format!(
             "{} cannot be changed, since addresses or the like depend on it; no row was moved\n  help: set `partitions = {n}` under `[roles.{role}]`, \
              with an address for each, and run this again",
@@ -68,6 +68,10 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
 /// Sets `partitions` of a role in the text of a deployment file; `None` if it is not written as usual.
 fn edit(text: &str, role: &str, partitions: u32) -> Option<String> {
     let mut lines: Vec<String> = text.lines().map(str::to_string).collect();
+    // Such a program chooses them itself.
+    if text.starts_with("# Written by the program") {
+        lines.retain(|line| !line.starts_with("addresses"));
+    }
     let header = |line: &str| {
         let line = line.split('#').next().unwrap_or("").trim();
         line.strip_prefix("[roles.").and_then(|l| l.strip_suffix(']')).map(|l| l.trim().to_string())

@@ -2,7 +2,7 @@
 
 use crate::Protocols;
 use crate::args::{Format, Status};
-use crate::deployment::{file_of, nodes, running};
+use crate::deployment::{file_of, has_program, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::inspect::columns;
 use anabranch::client::ConnectError;
@@ -90,8 +90,11 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             launchers.filter(Running::is_live).flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
         // A launcher learns of an end, and writes it down, a moment later.
-        if let Some(launcher) = Running::read(&args.deployment).filter(Running::is_live) {
-            let how = format!("its launcher (process {}) has not said how yet", launcher.launcher_pid);
+        let launcher = Running::read(&args.deployment).filter(Running::is_live);
+        let how =
+            launcher.map(|it| format!("its launcher (process {}) has not said how yet", it.launcher_pid));
+        let program = || has_program(&args.deployment).then(|| "the log of its program says why".to_string());
+        if let Some(how) = how.or_else(program) {
             let gone = |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(NOTHING));
             rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
         }

@@ -16,7 +16,7 @@ use anabranch::deploy::Deployment;
 use anabranch::json::{Json, parse};
 use anabranch::kept;
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::path::Path;
 
 /// The rows of a node, by table.
@@ -217,7 +217,10 @@ impl Asked {
             encoded.map_err(|_| CommandError::failure("the nodes are of another version"))?;
         }
         // One that panics says nothing of the others.
+        let hook = take_hook();
+        set_hook(Box::new(|_| {}));
         let next = catch_unwind(AssertUnwindSafe(|| functions.model(call.name, &input)));
+        set_hook(hook);
         let next = next.unwrap_or_else(|panic| Some(Err(anabranch::calls::panicked(&*panic))));
         let next = next.unwrap_or(Err("there is no such call".into()));
         Ok(next.and_then(|next| {
@@ -258,6 +261,7 @@ impl Asked {
             Value::Variant(_, word, _) if **word == *"Late" => {
                 if step == "sleep" { "" } else { "time ran out" }.into()
             }
+            Value::Variant(_, word, _) if **word == *"Nothing" && step == "commit" => String::new(),
             other => format!("{other:?}").to_lowercase(),
         }
     }
@@ -301,9 +305,9 @@ fn without(silent: &[String], otherwise: Exit) -> Exit {
 }
 
 fn list(runs: &Asked) -> Result {
-    let (rows, silent) =
-        runs.rows(&["running", "step", "trouble", "stopping", "done"], Control::rows_in_brief)?;
-    let lines: Vec<_> = rows.iter().flat_map(lines_of).collect();
+    let (rows, silent) = runs
+        .rows(&["running", "step", "trouble", "stopping", "done", "wants", "lock"], Control::rows_in_brief)?;
+    let lines = lines_of(&rows);
     match lines.is_empty() {
         true if silent.is_empty() => println!("no runs"),
         _ => print!("{}", columns(&lines)),
@@ -360,13 +364,19 @@ fn same_step(waits: Option<(&Value, &Value)>, next: &Value) -> std::result::Resu
     let Some((at, was)) = waits else { return Ok(()) };
     let does = match next {
         Value::Variant(_, word, of) if **word == *"Step" => match of.first() {
-            Some(name) if name == was => return Ok(()),
-            name => format!("does `{}`", name.map(text).unwrap_or_default()),
+            Some(name) if name == was || shown(name) == text(was) => return Ok(()),
+            Some(name) if shown(name) == shown(was) => {
+                "does that with another row or run, or another kind of step of that name".to_string()
+            }
+            name => format!("does `{}`", name.map(shown).unwrap_or_default()),
         },
+        Value::Variant(_, word, of) if **word == *"Done" && **of == [Value::Option(None)] => {
+            "ends before it, where it is cancelled".to_string()
+        }
         Value::Variant(_, word, _) if **word == *"Done" => "is over there".to_string(),
         _ => "does something outside".to_string(),
     };
-    Err(format!("step {} is `{}`, and the function now {does}", text(at), text(was)))
+    Err(format!("step {} is `{}`, and the function now {does}", text(at), shown(was)))
 }
 
 /// What a run does, in words, and its result if it is over.
@@ -453,6 +463,12 @@ fn items(row: &Value) -> &[Value] {
     }
 }
 
+/// The name of a step as it is kept, without the mark of its kind, row or run.
+fn shown(name: &Value) -> String {
+    let name = text(name);
+    name.rsplit_once('\x1f').map_or(&*name, |(name, _)| name).into()
+}
+
 fn text(value: &Value) -> String {
     match value {
         Value::Str(text) => text.to_string(),
@@ -461,19 +477,26 @@ fn text(value: &Value) -> String {
 }
 
 /// A line for each run: key, function, and what it does.
-fn lines_of(rows: &Rows) -> Vec<Vec<String>> {
-    let all = |table: &str| rows.get(table).into_iter().flatten().map(items);
-    let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), text(&row[2]))).collect();
+fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
+    let all = |table: &'static str| nodes.iter().filter_map(move |rows| rows.get(table)).flatten().map(items);
+    let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), shown(&row[2]))).collect();
     let troubles: BTreeMap<String, String> =
         all("trouble").map(|row| (text(&row[0]), text(&row[1]))).collect();
     let stopping: BTreeSet<String> = all("stopping").map(|row| text(&row[0])).collect();
-    let doing = |key: &String| match (steps.get(key), troubles.get(key)) {
-        (_, why) if stopping.contains(key) => {
-            format!("is being cancelled{}", why.map_or(String::new(), |why| format!(", but {why}")))
-        }
-        (Some(step), _) => format!("waits for `{step}`"),
-        (None, Some(why)) => format!("is tried again: {why}"),
-        (None, None) => "runs".to_string(),
+    let holders: BTreeMap<&Value, &Value> = all("lock").map(|row| (&row[0], &row[1])).collect();
+    let holder = |row: &[Value]| Some((text(&row[0]), text(items(holders.get(&row[1])?).get(1)?)));
+    let behind: BTreeMap<String, String> = all("wants").filter_map(holder).collect();
+    let waits = |key: &String| match (steps.get(key)?, behind.get(key).filter(|holder| *holder != key)) {
+        (step, Some(holder)) => Some(format!("waits for `{step}`: {holder} holds the row")),
+        (step, None) => Some(format!("waits for `{step}`")),
+    };
+    let doing = |key: &String| match (waits(key), troubles.get(key), stopping.contains(key)) {
+        (Some(waits), _, true) => format!("is being cancelled, and {waits}"),
+        (None, Some(why), true) => format!("is being cancelled, but {why}"),
+        (None, None, true) => "is being cancelled".to_string(),
+        (Some(waits), ..) => waits,
+        (None, Some(why), _) => format!("is tried again: {why}"),
+        (None, None, _) => "runs".to_string(),
     };
     let open = all("running").map(|row| {
         let key = text(&row[0]);
@@ -482,7 +505,9 @@ fn lines_of(rows: &Rows) -> Vec<Vec<String>> {
     });
     let end = |result: &Value| if *result == Value::Option(None) { "cancelled" } else { "done" };
     let done = all("done").map(|row| vec![text(&row[0]), text(&row[1]), end(&row[4]).to_string()]);
-    open.chain(done).collect()
+    let mut lines: Vec<_> = open.chain(done).collect();
+    lines.sort_by_key(|line| !troubles.contains_key(&line[0]));
+    lines
 }
 
 #[cfg(test)]
@@ -494,7 +519,9 @@ mod tests {
         let row = |words: &[&str]| Value::tuple(words.iter().map(|word| Value::str(word)));
         let rows = Rows::from([
             ("running", vec![row(&["a", "order", ""]), row(&["b", "order", ""]), row(&["c", "order", ""])]),
-            ("step", vec![row(&["a", "3", "sleep"])]),
+            ("step", vec![row(&["a", "3", "get stock"])]),
+            ("wants", vec![row(&["a", "book"])]),
+            ("lock", vec![Value::tuple([Value::str("book"), row(&["7", "b", "0"])])]),
             ("trouble", vec![row(&["b", "no answer"])]),
             (
                 "done",
@@ -507,12 +534,12 @@ mod tests {
                 ])],
             ),
         ]);
-        let told: Vec<String> = lines_of(&rows).into_iter().map(|line| line.join(" ")).collect();
+        let told: Vec<String> = lines_of(&[rows]).into_iter().map(|line| line.join(" ")).collect();
         assert_eq!(
             told,
             [
-                "a order waits for `sleep`",
                 "b order is tried again: no answer",
+                "a order waits for `get stock`: b holds the row",
                 "c order runs",
                 "d order cancelled"
             ]

@@ -285,6 +285,11 @@ fn a_new_program_is_asked_whether_runs_can_go_on() {
         assert_ne!(check(ORDER.is(sleeps)), ExitCode::SUCCESS, "another step");
         assert_ne!(check(OTHER.is(other)), ExitCode::SUCCESS, "another type");
         workflows.close();
+        let rescaled = run(&["rescale", folder.to_str().unwrap(), "--partitions", "shard=2"]);
+        assert!(rescaled.status.success(), "{}", text(&rescaled.stderr));
+        let workflows = Workflows::open(&folder, [ORDER.is(order)]).await.unwrap();
+        assert!(workflows.show("order-1").await.is_some() && folder.join("shard.0.1").is_dir());
+        workflows.close();
     });
 }
 

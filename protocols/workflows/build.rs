@@ -20,7 +20,7 @@ const MORE: &str = "
     at shard {
         lock(place, _) <- start(_), lock(place, _), if loses_locks;
         table untold(key: Text => result: Option<Bytes>);
-        timer tell(key: Text) after 20ms while untold(key, _);
+        timer tell(key: Text) after 300ms while untold(key, _);
         on tell(key), untold(key, result) {
             post(whose, key, result) @ shard.of(whose) <~ let Some(whose) = parent(&key);
             untold(key, _) <-;

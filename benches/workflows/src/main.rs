@@ -9,11 +9,10 @@
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows};
 use std::error::Error;
 use std::fs::{self, File};
-use std::future::ready;
+use std::future::{pending, ready};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -51,16 +50,15 @@ async fn sleep(mut ctx: Ctx, _: u64) {
     ctx.sleep(Duration::from_secs(86_400)).await;
 }
 
-/// Whether what `gate` does outside comes to an end.
-static OPEN: AtomicBool = AtomicBool::new(false);
-/// When the first of them went on after that.
+/// When the first `gate` went on.
 static FIRST: OnceLock<Instant> = OnceLock::new();
 
-async fn gate(mut ctx: Ctx, n: u64) {
+/// What it does outside comes to an end if it `is_open`.
+async fn gate(mut ctx: Ctx, n: u64, is_open: bool) {
     ctx.add(COUNTS, n, 1).await;
-    ctx.run("gate", |_| async {
-        while !OPEN.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+    ctx.run("gate", |_| async move {
+        if !is_open {
+            pending::<()>().await;
         }
         FIRST.get_or_init(Instant::now);
         Ok::<(), String>(())
@@ -68,7 +66,8 @@ async fn gate(mut ctx: Ctx, n: u64) {
     .await;
 }
 
-async fn open(folder: &Path) -> Result<Arc<Workflows>, Box<dyn Error>> {
+async fn open(folder: &Path, gates: bool) -> Result<Arc<Workflows>, Box<dyn Error>> {
+    let gate = move |ctx, n| gate(ctx, n, gates);
     let functions = [STATE.is(state), OUTSIDE.is(outside), SLEEP.is(sleep), GATE.is(gate)];
     Ok(Arc::new(Workflows::open(folder, functions).await?))
 }
@@ -164,7 +163,7 @@ async fn compare(
     time: Duration,
     beside: &[String],
 ) -> Result<(), Box<dyn Error>> {
-    let workflows = open(&folder.join("anabranch")).await?;
+    let workflows = open(&folder.join("anabranch"), false).await?;
     let mut targets =
         vec![("state".to_string(), Target::Own(STATE)), ("outside".to_string(), Target::Own(OUTSIDE))];
     for command in beside {
@@ -227,33 +226,30 @@ async fn begin(
     Ok(())
 }
 
-/// What this process has in memory, in MiB.
-fn memory() -> f64 {
+/// What this process has in memory (`VmRSS`), or has had at most (`VmHWM`), in MiB.
+fn memory(what: &str) -> f64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+        status.lines().find_map(|line| line.strip_prefix(what)?.split_whitespace().nth(1)?.parse().ok());
     kib.unwrap_or(0.0) / 1024.0
 }
 
 async fn sleeping(folder: &Path, runs: u64) -> Result<(), Box<dyn Error>> {
-    let workflows = open(folder).await?;
-    let (before, start) = (memory(), Instant::now());
+    let workflows = open(folder, false).await?;
+    let (before, start) = (memory("VmRSS"), Instant::now());
     begin(&workflows, SLEEP, runs).await?;
     println!("{runs} begun in {:.1} s; memory {before:.0} MiB before", start.elapsed().as_secs_f64());
-    for _ in 0..5 {
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        println!("{:.0} MiB", memory());
-    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    println!("{:.0} MiB now, {:.0} MiB at most", memory("VmRSS"), memory("VmHWM"));
     Ok(())
 }
 
 async fn unfinished(folder: &Path, runs: u64) -> Result<(), Box<dyn Error>> {
-    let workflows = open(folder).await?;
+    let workflows = open(folder, false).await?;
     begin(&workflows, GATE, runs).await?;
     Arc::into_inner(workflows).expect("nobody else uses it").close();
-    OPEN.store(true, Ordering::Relaxed);
     let start = Instant::now();
-    let workflows = open(folder).await?;
+    let workflows = open(folder, true).await?;
     println!("open after {:.3} s", start.elapsed().as_secs_f64());
     let first = loop {
         match FIRST.get() {

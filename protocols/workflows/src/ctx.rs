@@ -1,7 +1,9 @@
 //! What a function does, step by step.
 
 use crate::replay::{PATIENCE, Past, Scope, Workflow, locked};
-use crate::step::{ABORT, BEGIN, CANCEL, Given, Job, Op, Owner, Place, Step, Text, child};
+use crate::step::{
+    ABORT, BEGIN, CANCEL, Given, Job, NOTED, Op, Owner, Place, READ, RUN, Step, Text, child, marked,
+};
 use crate::tx::Tx;
 use anabranch::calls::CallId;
 use anabranch::core::data::StableHasher;
@@ -188,7 +190,7 @@ impl Ctx {
         self.leave().await;
         let (at, given) = match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
             Ok(known) => known,
-            Err(id) => self.keep(name, || outside(id)).await,
+            Err(id) => self.keep(name, RUN, || outside(id)).await,
         };
         let unknown = (given == Given::Late).then(|| locked(&self.past).id(name));
         locked(&self.past).did(name);
@@ -202,16 +204,21 @@ impl Ctx {
         O: Future<Output = Result<T, E>>,
     {
         self.leave().await;
-        let (at, given) = match self.known(name) {
+        let (at, given) = match self.known(&marked(name, READ)) {
             Some(known) => known,
             None if locked(&self.past).is_stopped() => pending().await,
-            None => self.keep(name, outside).await,
+            None => self.keep(name, READ, outside).await,
         };
         self.result(at, name, given, None).await
     }
 
     /// What comes of this within the time limit is what the step gave.
-    async fn keep<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce() -> O) -> (u64, Given)
+    async fn keep<T: Data, E: Display, O>(
+        &mut self,
+        name: &str,
+        kind: [char; 1],
+        outside: impl FnOnce() -> O,
+    ) -> (u64, Given)
     where
         O: Future<Output = Result<T, E>>,
     {
@@ -232,7 +239,7 @@ impl Ctx {
             },
         };
         match step {
-            Ok(step) => self.step(name, step).await,
+            Ok(step) => self.step(&marked(name, kind), step).await,
             Err(why) => {
                 locked(&self.past).fail_outside(why);
                 pending().await
@@ -318,7 +325,7 @@ impl Ctx {
     async fn noted<T: Data>(&mut self, name: &str, value: T) -> T {
         let value = kept::encode(&value);
         self.leave().await;
-        let (at, given) = self.step(name, Step::Ran(value)).await;
+        let (at, given) = self.step(&marked(name, NOTED), Step::Ran(value)).await;
         self.value(at, name, given).await
     }
 
@@ -533,7 +540,7 @@ impl Ctx {
         let name = format!("{what} {}", table.name);
         let at = self.number();
         let job = Job { owner: self.owner(), at, op };
-        match self.step(&name, Step::Touch(table.place(&key), job)).await {
+        match self.step(&name, Step::Touch(table.place(&key), job.into())).await {
             (_, Given::Nothing) => None,
             (at, given) => Some(self.value(at, &name, given).await),
         }
@@ -587,6 +594,7 @@ impl Ctx {
     pub(crate) async fn value<T: Data>(&self, at: u64, name: &str, given: Given) -> T {
         let decoded = match &given {
             Given::Value(bytes) => kept::decode(bytes),
+            Given::Late => Err("its time ran out, and the function has no limit there now".into()),
             other => Err(format!("{other:?}")),
         };
         match decoded {

@@ -104,6 +104,9 @@ const ASK: &str = "ask";
 
 /// What a function elsewhere said in a step, for people: the name of what it did, and its value. `None`: this is none of its steps.
 pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
+    if let (true, Ok(Json(answer))) = (step.starts_with("signal "), kept::decode(value)) {
+        return Some((step.into(), answer));
+    }
     let said = kept::decode(value).ok().filter(|_| step == ASK)?;
     let next = |text: String| (ASK.to_string(), text);
     Some(match said {
@@ -188,7 +191,10 @@ fn understand(answer: &Value, result: &Schema) -> Result<Said, String> {
         if signal.is_empty() || !is_free(&signal) {
             return Err("a signal has a name without a `/`".into());
         }
-        let within = members.get("within").map_or(Ok(0), |time| ms(time).map(|ms| ms.max(1)))?;
+        let within = members
+            .get("within")
+            .filter(|time| !time.is_null())
+            .map_or(Ok(0), |time| ms(time).map(|ms| ms.max(1)))?;
         return Ok(Said::Signal(signal, within));
     }
     match members.get("cancelled") {

@@ -53,9 +53,7 @@ async fn soon<T>(workflows: &Workflows, answer: impl Future<Output = T>) -> Resu
         Ok(answer) => Ok(answer),
         Err(_) => {
             let why = workflows.silent().await.join("; ");
-            let text = format!(
-                "no answer within {SOON:?}: it may yet be done, and asking again does no harm\n{why}"
-            );
+            let text = format!("no answer so far: it may yet be done, and asking again does no harm\n{why}");
             Err((StatusCode::SERVICE_UNAVAILABLE, text.trim_end().into()))
         }
     }
@@ -116,6 +114,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                 ))
             })?;
             let args = write(&schema, &sent(&schema, &body)?)
+                .and_then(|args| workflows.readable(function, args))
                 .map_err(|why| wrong(format!("`{function}` takes `{schema}`: {why}")))?;
             if parts.method == Method::PUT {
                 let begun = soon(workflows, workflows.start_raw(run, function, args)).await?;
@@ -172,7 +171,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                     return (StatusCode::SERVICE_UNAVAILABLE, why);
                 }
                 wrong(format!(
-                    "nothing says that `{function}` waits for `{signal}`: register the function with `.hears(..)`"
+                    "nothing says that `{function}` waits for `{signal}`: if that is its name, register the function with `.hears(..)`"
                 ))
             })?;
             let value = write(&schema, &sent(&schema, &body)?)
@@ -191,7 +190,13 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                 Some(other) => Err(wrong(format!("`?force` is known here, and not `?{other}`"))),
             }
         }
-        _ => Err((StatusCode::NOT_FOUND, "there is no such request; write a `/` in a key as `%2F`".into())),
+        (_, ["runs", _, _, ..]) => {
+            Err((StatusCode::NOT_FOUND, "there is no such request; write a `/` in a key as `%2F`".into()))
+        }
+        _ => Err((
+            StatusCode::NOT_FOUND,
+            "there is no such request; `POST /call/FUNCTION/RUN` begins a run".into(),
+        )),
     }
 }
 

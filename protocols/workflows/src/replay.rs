@@ -6,17 +6,20 @@
 
 use crate::ctx::{Ctx, Signal, TimedOut};
 use crate::rules::workflows;
-use crate::step::{ABORT, Given, Next, Owner, Place, Report, Step, Text, Told, Turn, Write};
+use crate::step::{
+    ABORT, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write, marked, shown,
+};
 use crate::workers::Elsewhere;
-use anabranch::calls::{CallId, Function, equip};
+use anabranch::calls::{CallId, Function, equip, panicked};
 use anabranch::core::data::{Schema, StableHasher};
 use anabranch::core::id::Req;
 use anabranch::core::node::Protocol;
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, kept};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::{pending, poll_fn};
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -66,7 +69,12 @@ impl<A: Data, R: Data> Workflow<A, R> {
             Ok(Box::pin(async move { kept::encode(&result.await) }))
         };
         let shapes = vec![(args_of(self.name), A::schema()), (result_of(self.name), R::schema())];
-        Definition { name: self.name, shapes, begin: Box::new(begin) }
+        Definition {
+            name: self.name,
+            shapes,
+            begin: Box::new(begin),
+            reads: |args| kept::decode::<A>(args).map(drop),
+        }
     }
 }
 
@@ -76,9 +84,17 @@ pub struct Definition {
     /// The shapes of what it takes, gives and is told, for tools.
     shapes: Vec<(String, Schema)>,
     begin: Box<dyn Fn(Ctx, &Bytes) -> Result<Running, String> + Send + Sync>,
+    reads: Reads,
 }
 
+/// Whether a function can read these arguments. Their shape does not tell: that of a map is a list's.
+pub(crate) type Reads = fn(&[u8]) -> Result<(), String>;
+
 impl Definition {
+    pub(crate) fn reads(&self) -> (&'static str, Reads) {
+        (self.name, self.reads)
+    }
+
     /// Says that the function waits for this signal, so that people can answer it with `anabranch workflows signal` and over HTTP.
     pub fn hears<T: Data>(mut self, signal: Signal<T>) -> Definition {
         self.shapes.push((answer_to(signal.name(), self.name), T::schema()));
@@ -143,7 +159,10 @@ pub fn with_rules(
                     Told::All(function, ..) => here.all.contains_key(&**function),
                     _ => !elsewhere.keeps(&turn),
                 };
-                if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await }
+                let next =
+                    if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await };
+                // That a function fails says nothing of its node.
+                Ok::<_, String>(next.unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)))
             }
         });
         function.model(move |args| pure.model(turn(args))).within(PATIENCE).at_once(AT_ONCE)
@@ -216,7 +235,9 @@ impl Worker {
     /// What the function does next, and the function, unless it is over.
     async fn go_on(&self, kept: Option<Replay>, turn: Turn) -> Result<(Next, Option<Replay>), String> {
         let Some(mut replay) = self.resume(kept, turn)? else { return Ok((Next::Forgotten, None)) };
-        let next = poll_fn(|cx| replay.poll(cx)).await?;
+        let mut polled = |cx: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| replay.poll(cx)));
+        let next =
+            poll_fn(|cx| polled(cx).unwrap_or_else(|panic| Poll::Ready(Err(panicked(&*panic))))).await?;
         let over = replay.over || matches!(next, Next::Fails(..));
         Ok((next, (!over).then_some(replay)))
     }
@@ -269,7 +290,7 @@ impl Worker {
 #[derive(Default)]
 struct Kept {
     /// The number of the last call, and the function unless that call has it.
-    functions: BTreeMap<(Text, u64), (u64, Option<Replay>)>,
+    functions: HashMap<(Text, u64), (u64, Option<Replay>)>,
     by_age: BTreeMap<u64, (Text, u64)>,
     count: u64,
 }
@@ -345,7 +366,7 @@ impl Replay {
         self.over = true;
         // Its transaction, if it was in one, is left as it is dropped.
         self.running = Box::pin(pending());
-        Poll::Ready(locked(&self.past).end().unwrap_or(Ok(Next::Done(result))))
+        Poll::Ready(locked(&self.past).end(result.is_none()).unwrap_or(Ok(Next::Done(result))))
     }
 }
 
@@ -360,6 +381,9 @@ fn what_counts(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Given)> {
     }
     steps
 }
+
+/// What a function does whose step has its old name and another mark.
+const ANOTHER: &str = "that with another row or run, or another kind of step of that name";
 
 /// What holds for the steps within `uninterrupted` and `within`.
 #[derive(Clone, Copy, Default)]
@@ -422,20 +446,24 @@ impl Past {
             self.cancelled = true;
             return None;
         }
-        if was == name {
+        // Earlier versions kept no marks.
+        if was == name || was == shown(name) {
             return Some((at, given));
         }
-        self.fail(format!("step {at} was `{was}`, and the function now does `{name}`"));
+        let (was, name) = (shown(&was), shown(name));
+        let does = if was == name { ANOTHER.into() } else { format!("`{name}`") };
+        self.fail(format!("step {at} was `{was}`, and the function now does {does}"));
         None
     }
 
     /// What the next step gave, or what it is if that is not known.
     pub fn step(&mut self, name: &str, step: &Step, waker: &Waker) -> Poll<(u64, Given)> {
-        if let Some(known) = self.known(name) {
+        let name = step.named(name);
+        if let Some(known) = self.known(&name) {
             return Poll::Ready(known);
         }
         if !self.is_stopped() {
-            self.next = Some(Ok(Next::Step(name.into(), step.clone(), self.scope.sheltered)));
+            self.next = Some(Ok(Next::Step(name, step.clone(), self.scope.sheltered)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
@@ -443,7 +471,7 @@ impl Past {
 
     /// What a step outside gave, or the id with which it is to be done now.
     pub fn outside(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
-        if let Some(known) = self.known(name) {
+        if let Some(known) = self.known(&marked(name, RUN)) {
             return Poll::Ready(Ok(known));
         }
         if !self.is_stopped() {
@@ -503,17 +531,19 @@ impl Past {
         Some(Step::Release(owner, places.into_iter().map(|place| (place, Write::Keep)).collect()))
     }
 
-    /// The function has ended. Gives what there is still to do, or what is wrong with that.
-    fn end(&mut self) -> Option<Result<Next, String>> {
+    /// The function has ended, perhaps since it was `cancelled`. Gives what there is still to do, or what is wrong with that.
+    fn end(&mut self, cancelled: bool) -> Option<Result<Next, String>> {
         self.too_late();
         if let Some(step) = self.leave()
-            && self.known(ABORT).is_none()
+            && let name = step.named(ABORT)
+            && self.known(&name).is_none()
         {
-            return Some(self.next.take().unwrap_or_else(|| Ok(Next::Step(ABORT.into(), step, true))));
+            return Some(self.next.take().unwrap_or_else(|| Ok(Next::Step(name, step, true))));
         }
         self.too_late();
         let (at, name, _) = self.steps.front()?;
-        Some(Err(format!("step {at} was `{name}`, and the function now ends before it")))
+        let place = if cancelled { ", where it is cancelled" } else { "" };
+        Some(Err(format!("step {at} was `{}`, and the function now ends before it{place}", shown(name))))
     }
 
     /// Who has nothing left to do is not cancelled any more.
@@ -620,10 +650,10 @@ mod tests {
             all.push(next.clone());
             let Next::Step(name, step, sheltered) = next else { return all };
             // It is cancelled while it waits for the answer, and hears of it at the next step that can be.
-            let waited =
-                *name == *"signal answer" || log.iter().any(|(_, name, _)| **name == *"signal answer");
+            let waited = shown(&name) == "signal answer"
+                || log.iter().any(|(_, name, _)| shown(name) == "signal answer");
             let heard = log.iter().any(|(.., given)| *given == Given::Cancelled);
-            let given = match &*name {
+            let given = match shown(&name) {
                 _ if waited && !heard && !sheltered => Given::Cancelled,
                 "sleep" => Given::Late,
                 _ => step.at_once().unwrap_or_else(|| Given::Value(kept::encode(&5i64))),
@@ -637,7 +667,7 @@ mod tests {
         let all = steps(definition(), true);
         assert_eq!(all, steps(definition(), false));
         let name = |next: &Next| match next {
-            Next::Step(name, ..) => name.to_string(),
+            Next::Step(name, ..) => shown(name).to_string(),
             other => format!("{other:?}"),
         };
         let names: Vec<String> = all[..all.len() - 1].iter().map(name).collect();
@@ -650,6 +680,45 @@ mod tests {
         let expected = "put table, two, lock table, lock table, commit, sleep, lock table, abort, signal answer, lock table, abort";
         let last = does(|| FUNCTION.is(function), expected);
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&5i64)))));
+    }
+
+    #[test]
+    fn a_step_about_another_row_or_run_is_another_step() {
+        let next = |row: u64, run: usize, log: &[(u64, Text, Given)]| {
+            let function = move |mut ctx: Ctx, _: ()| async move {
+                let runs = [ctx.spawn(FUNCTION, ()).await, ctx.spawn(FUNCTION, ()).await];
+                ctx.begin().get(TABLE, row).await;
+                ctx.join(runs[run].clone()).await
+            };
+            let all = Told::All(FUNCTION.name().into(), kept::encode(&()), log.to_vec());
+            Worker::new([FUNCTION.is(function)]).model(turn(false, log.len() as u64, all))
+        };
+        let mut log = Vec::new();
+        while let Ok(Next::Step(name, step, _)) = next(0, 0, &log) {
+            log.push((log.len() as u64, name, step.at_once().unwrap_or(Given::Value(kept::encode(&5i64)))));
+        }
+        let differs = |at, name| format!("step {at} was `{name}`, and the function now does {ANOTHER}");
+        assert_eq!(next(1, 0, &log), Err(differs(2, "lock table")));
+        assert_eq!(next(0, 1, &log), Err(differs(4, "join")));
+        // Folders have such names.
+        assert_eq!(log[2].1, "lock table\x1f=_GLF");
+        log.iter_mut().for_each(|(_, name, _)| *name = shown(name).into());
+        assert_eq!(next(0, 0, &log), Ok(Next::Done(Some(kept::encode(&5i64)))));
+    }
+
+    #[test]
+    fn what_was_read_was_not_run() {
+        let reads =
+            FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.read("x", || ready(Ok::<_, String>(1))).await);
+        let runs = FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.run("x", |_| ready(Ok::<_, String>(1))).await);
+        let Next::Step(name, step, _) = steps(reads, true).remove(0) else { panic!("it reads") };
+        let log = vec![(0, name, step.at_once().expect("what it found"))];
+        let next = Worker::new([runs]).model(turn(
+            false,
+            1,
+            Told::All(FUNCTION.name().into(), kept::encode(&()), log),
+        ));
+        assert!(next.is_err_and(|why| why.contains(ANOTHER)));
     }
 
     /// A node went back while a call was at work, and has told the function something else since.

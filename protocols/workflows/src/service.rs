@@ -1,7 +1,7 @@
 //! Workflows in a program.
 
 use crate::ctx::Signal;
-use crate::replay::{Definition, Worker, Workflow, protocol};
+use crate::replay::{Definition, Reads, Worker, Workflow, protocol};
 use crate::rules::workflows::{self, Client};
 use crate::step::{Given, NoResult, Run, State, Text, Told};
 use anabranch::client::{CallError, ConnectError};
@@ -40,6 +40,15 @@ pub struct Workflows {
     deployment: Deployment,
     /// With the functions that this process knows.
     protocol: &'static dyn Protocol,
+    reads: BTreeMap<&'static str, Reads>,
+}
+
+/// The protocol with these functions, and what each of them reads.
+fn with(
+    definitions: impl IntoIterator<Item = Definition>,
+) -> (&'static dyn Protocol, BTreeMap<&'static str, Reads>) {
+    let mut reads = BTreeMap::new();
+    (protocol(definitions.into_iter().inspect(|definition| reads.extend([definition.reads()]))), reads)
 }
 
 impl fmt::Display for NoResult {
@@ -82,7 +91,7 @@ impl Workflows {
         folder: impl AsRef<Path>,
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
-        let protocol = protocol(definitions);
+        let (protocol, reads) = with(definitions);
         // It may have been rescaled, and workers look for it where it was.
         let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
         let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
@@ -107,7 +116,7 @@ impl Workflows {
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
         let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;
-        Ok(Workflows { node: Some((node.tended()?, told)), protocol, ..found })
+        Ok(Workflows { node: Some((node.tended()?, told)), protocol, reads, ..found })
     }
 
     /// Uses nodes that run elsewhere, and their functions.
@@ -117,12 +126,19 @@ impl Workflows {
     pub async fn connect(deployment: &Deployment) -> Result<Workflows, ConnectError> {
         let Client(client) = Client::connect(deployment).await?;
         let client = Client(client.with_timeout(PATIENCE));
-        Ok(Workflows { client, node: None, deployment: deployment.clone(), protocol: workflows::protocol() })
+        Ok(Workflows {
+            client,
+            node: None,
+            deployment: deployment.clone(),
+            protocol: workflows::protocol(),
+            reads: BTreeMap::new(),
+        })
     }
 
     /// Knows what functions that run elsewhere take and give, to speak of them [over HTTP](crate::http).
     pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
-        Workflows { protocol: protocol(definitions), ..self }
+        let (protocol, reads) = with(definitions);
+        Workflows { protocol, reads, ..self }
     }
 
     /// Runs functions for the nodes, in this process, until `stop` is over; then it ends the steps that it has begun, and comes back. Any number of
@@ -152,6 +168,11 @@ impl Workflows {
             .encode(&mut turn);
         let play = || self.protocol.functions()?.model("advance", &turn);
         let _ = catch_unwind(AssertUnwindSafe(play));
+    }
+
+    /// These arguments, unless this process knows that the function could not read them.
+    pub(crate) fn readable(&self, function: &str, args: Bytes) -> Result<Bytes, String> {
+        self.reads.get(function).map_or(Ok(()), |reads| reads(&args)).map(|()| args)
     }
 
     /// The shape of what a run takes, gives, or is told.
@@ -311,7 +332,8 @@ impl Workflows {
                     // Of its own node this process knows more.
                     let why = self.node.as_ref().and_then(|(own, _)| own.why_ended(node));
                     let why = why.unwrap_or_else(|| error.to_string());
-                    silent.push(format!("{}: {why}", deployment.node_name(node)));
+                    let name = format!("{}: ", deployment.node_name(node));
+                    silent.push(format!("{name}{}", why.trim_start_matches(&name)));
                 }
             }
         }

@@ -124,7 +124,7 @@ pub enum Step {
     /// Something outside was done, with this result.
     Ran(Bytes),
     /// Does something to a row.
-    Touch(Place, Job),
+    Touch(Place, Arc<Job>),
     /// Ends a transaction: its rows become this, all at once.
     Release(Owner, Vec<(Place, Write)>),
     /// Waits for mail of this name, for so many milliseconds at most; 0: for ever. Or until there is mail of one of these names: gives which.
@@ -197,7 +197,7 @@ impl State {
     /// Of a run that goes on, by the step that is not over and the reason why its function fails.
     pub fn of(step: Option<(u64, Text)>, trouble: Option<String>) -> State {
         match (step, trouble) {
-            (Some((_, name)), _) => State::Waits(name),
+            (Some((_, name)), _) => State::Waits(shown(&name).into()),
             (None, Some(why)) => State::Fails(why),
             (None, None) => State::Runs,
         }
@@ -207,7 +207,7 @@ impl State {
     pub fn stops(trouble: Option<String>) -> State {
         match trouble {
             Some(why) => State::Fails(format!("it is being cancelled, and {why}")),
-            None => State::Stops("is being cancelled, once its step has a result".into()),
+            None => State::Stops("is being cancelled, and waits for its step".into()),
         }
     }
 
@@ -226,7 +226,9 @@ impl Run {
         state: State,
         steps: Option<Vec<(u64, Text, Given, u64)>>,
     ) -> Run {
-        Run { function, args, born, state, steps: steps.unwrap_or_default() }
+        let mut steps = steps.unwrap_or_default();
+        steps.iter_mut().for_each(|(_, name, ..)| *name = shown(name).into());
+        Run { function, args, born, state, steps }
     }
 }
 
@@ -248,8 +250,14 @@ impl Next {
     }
 }
 
+/// When a function that fails is to be tried again at the latest, if it has no time limit.
+pub const NO_LIMIT: u64 = u64::MAX;
+
 /// What the reason begins with for which a run fails whose function nobody has.
 pub const NO_WORKER: &str = "neither the node's program nor a worker has a workflow";
+
+/// Why a run fails whose worker was given up.
+pub const WORKER_GONE: &str = "its worker is gone";
 
 /// What a step gives that has waited for the first of several things.
 pub fn which(number: u64) -> Given {
@@ -261,7 +269,7 @@ pub const CANCEL: &str = "cancel a run";
 
 /// What mail gives to a step. Runs that were cancelled send some without a value: who did not ask for that is cancelled, too.
 pub fn arrived(step: &str, value: Option<Bytes>) -> Given {
-    value.map_or(if step == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
+    value.map_or(if shown(step) == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
 }
 
 impl From<Option<Bytes>> for Given {
@@ -276,7 +284,45 @@ impl From<Option<Bytes>> for Write {
     }
 }
 
+/// In the name of a step as it is kept, before a mark of its kind and of the row or run that it is about. By that a function which has changed is not
+/// given the value of another step with the same name.
+const MARK: char = '\x1f';
+
+/// The marks of steps that the function does itself: `run`, `read`, and values that follow from the time.
+pub const RUN: [char; 1] = ['o'];
+/// See [`RUN`].
+pub const READ: [char; 1] = ['r'];
+/// See [`RUN`].
+pub const NOTED: [char; 1] = ['n'];
+
+/// The name of a step without its mark.
+pub fn shown(name: &str) -> &str {
+    name.rsplit_once(MARK).map_or(name, |(name, _)| name)
+}
+
+/// The same with one.
+pub fn marked(name: &str, mark: impl IntoIterator<Item = char>) -> Text {
+    let mut marked = String::with_capacity(name.len() + 6);
+    marked.push_str(name);
+    marked.extend([MARK].into_iter().chain(mark));
+    marked.into()
+}
+
 impl Step {
+    /// Its name as it is kept. Who has done something itself has marked what kind that was.
+    pub fn named(&self, name: &str) -> Text {
+        let mut hasher = StableHasher::new(0);
+        match self {
+            Step::Ran(_) | Step::Late => return name.into(),
+            Step::Touch(place, _) => hasher.bytes(&place.key),
+            Step::Wait(run, ..) if is_child(run) => hasher.bytes(run.as_bytes()),
+            _ => return marked(name, []),
+        }
+        // Five letters of six bits: most names stay short enough to be kept in place.
+        let hash = hasher.finish();
+        marked(name, (0..5).map(|at| char::from(b'0' + (hash >> (6 * at) & 63) as u8)))
+    }
+
     /// What it gives if it is over as soon as the node knows of it.
     pub fn at_once(&self) -> Option<Given> {
         match self {
@@ -391,8 +437,14 @@ pub fn bad_key(key: &str) -> String {
 pub fn differs(key: &str, asked: (&Text, &Bytes), begun: (&Text, &Bytes)) -> Option<String> {
     match asked {
         _ if asked == begun => None,
-        (function, _) if function == begun.0 => {
-            Some(format!("there is a run {key:?}, which was begun with other arguments"))
+        (function, args) if function == begun.0 => {
+            // They begin with the mark of their type.
+            let what = if args.get(..4) == begun.1.get(..4) {
+                "other arguments"
+            } else {
+                "arguments of another type"
+            };
+            Some(format!("there is a run {key:?}, which was begun with {what}"))
         }
         _ => Some(format!("the run {key:?} is one of `{}`", begun.0)),
     }

@@ -5,12 +5,24 @@ use anabranch::core::value::Value;
 use anabranch::core::wire::{Reader, WireError};
 use anabranch::{Bytes, Data};
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 /// An immutable text. Unlike a `String`, a copy costs no allocation: short ones are in place, as those of [`Bytes`] are, and copies of long ones share
 /// memory. So it is for what rules copy from row to row, such as keys. In messages and on disk both are alike.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
+
+impl Hash for Text {
+    // Of equal texts both are in place, or neither is.
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self.0.in_place() {
+            Some(place) => state.write(place),
+            None => self.0.hash(state),
+        }
+    }
+}
 
 impl Deref for Text {
     type Target = str;
@@ -66,10 +78,10 @@ impl Data for Text {
     }
     #[inline]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
-        let bytes = Bytes::decode(input)?;
-        match std::str::from_utf8(&bytes) {
-            Ok(_) => Ok(Text(bytes)),
-            Err(_) => Err(WireError::Invalid("Text: not UTF-8")),
+        let bytes = input.bytes()?;
+        match bytes.is_ascii() || std::str::from_utf8(bytes).is_ok() {
+            true => Ok(Text(Bytes::copy_from_slice(bytes))),
+            false => Err(WireError::Invalid("Text: not UTF-8")),
         }
     }
     fn schema() -> Schema {

@@ -112,7 +112,7 @@ impl<'c> Tx<'c> {
             None => self.owner.insert(self.ctx.owner()).clone(),
         };
         let job = Job { owner: owner.clone(), at, op: Op::Lock(first) };
-        match self.ctx.step(&format!("lock {}", place.table), Step::Touch(place.clone(), job)).await {
+        match self.ctx.step(&format!("lock {}", place.table), Step::Touch(place.clone(), job.into())).await {
             (_, Given::Value(value)) => Some(value),
             (_, Given::Died) => self.go_back(owner, place).await,
             _ => None,
@@ -125,7 +125,7 @@ impl<'c> Tx<'c> {
         let rows = self.rows.keys().map(|place| (place.clone(), Write::Keep)).collect();
         self.ctx.step(ABORT, Step::Release(owner, rows)).await;
         let job = Job { owner: self.ctx.owner(), at: self.ctx.number(), op: Op::GoBack(first) };
-        self.ctx.step("go back", Step::Touch(place.clone(), job)).await;
+        self.ctx.step("go back", Step::Touch(place.clone(), job.into())).await;
         pending().await
     }
 }

@@ -7,7 +7,7 @@
 use crate::replay::{KEPT, PATIENCE, Worker};
 use crate::rules::workflows::Client;
 use crate::service::PAUSE;
-use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn};
+use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn, WORKER_GONE, shown};
 use anabranch::calls::panicked;
 use anabranch::client::{CallError, ConnectError};
 use anabranch::core::node::{NodeIndex, instance_of, partition_of};
@@ -88,7 +88,10 @@ impl Known {
         self.workers.retain(|_, Remote { heard, load: (turns, _), functions, .. }| {
             let is_there = heard.elapsed() < SILENT;
             if !is_there && *turns > 0 {
-                tracing::warn!(?functions, "a worker is silent: its {turns} steps are given to others");
+                tracing::warn!(
+                    ?functions,
+                    "a worker is silent, or this node stood still: its {turns} steps are given out anew"
+                );
             }
             is_there
         });
@@ -166,7 +169,7 @@ impl Elsewhere {
         loop {
             match timeout(POLL / 4, &mut done).await {
                 Ok(Ok(next)) => return next,
-                Ok(Err(_)) => return Ok(Next::Fails("its worker is gone".into(), now)),
+                Ok(Err(_)) => return Ok(Next::Fails(WORKER_GONE.into(), now)),
                 Err(_) => self.known().expire(),
             }
         }
@@ -353,8 +356,16 @@ impl Lane {
             while Instant::now() < until {
                 match client.work(lane, Report::Did(number, next.clone().into())).await {
                     Ok(_) => return,
-                    Err(CallError::NotSent(why)) if kept::encode(&next).len() > most => {
-                        next = Err(format!("its worker cannot say what it did: {why}"))
+                    Err(CallError::NotSent(_)) if kept::encode(&next).len() > most => {
+                        let what = match &next {
+                            Ok(Next::Step(name, ..)) => format!("the step `{}`", shown(name)),
+                            Ok(Next::Done(_)) => "its result".into(),
+                            _ => "its error".into(),
+                        };
+                        let bytes = kept::encode(&next).len();
+                        next = Err(format!(
+                            "{what} has {bytes} bytes, too many for a worker to send (`frame_bytes` of a deployment)"
+                        ));
                     }
                     Err(_) => sleep(PAUSE).await,
                 }

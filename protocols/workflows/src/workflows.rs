@@ -5,7 +5,7 @@
 //! 1. cohash: partition shard, launch by key, run by key, signal by key, cancel by key, retry by key, show by
 //!    key, work by lane, advance.done by key, advance.failed by key, outside.done by key, outside.failed by key,
 //!    meet.done by lane, meet.failed by lane, begin by key, post by key, stop by key, touch by place, touched by
-//!    key, release by place, withdraw by place
+//!    key, release by place, withdraw by place, vouch by key
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, calls, place, clock, draws,
 //!      block, pure, answers)
 //!    - agree: all atoms of a rule that must meet are routed alike
@@ -15,7 +15,7 @@
 //!      by key, `retry` by key, `show` by key, `work` by lane, `advance.done` by key, `advance.failed` by key,
 //!      `outside.done` by key, `outside.failed` by key, `meet.done` by lane, `meet.failed` by lane, `begin` by
 //!      key, `post` by key, `stop` by key, `touch` by place, `touched` by key, `release` by place, `withdraw` by
-//!      place
+//!      place, `vouch` by key
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `under_way` is lost in a crash; partitions restart apart all the same, since the plan says so
@@ -46,9 +46,9 @@ anabranch::protocol! {
     /// Functions whose effects are those of one run, and the rows that they share.
     protocol workflows;
     use crate::step::{CANCEL, Given, Job, Next, NoResult, Owner, Place, Run, State, Step, Text, Told, Write};
-    use crate::step::{arrived, bad_key, begins_run, between, child, differs, is_child, is_free, parent,
+    use crate::step::{arrived, bad_key, begins_run, between, child, differs, is_child, is_free, parent, shown,
             spread};
-    use crate::step::{NO_WORKER, Report, Turn, which};
+    use crate::step::{NO_LIMIT, NO_WORKER, Report, Turn, WORKER_GONE, which};
     use std::sync::Arc;
 
     role shard, partitioned;
@@ -57,6 +57,7 @@ anabranch::protocol! {
     param longest_pause: Duration = 5min;
     param keep: Duration = 24h;
     param keep_steps: Duration = 1h;
+    param patience: Duration = 90s;
 
     /// Begins a run, unless there is one with this key. It is answered once that is on disk, and refused if that one was begun otherwise.
     request launch(key: Text, function: Text, args: Bytes) -> () else String at shard by key routed by key;
@@ -84,10 +85,11 @@ anabranch::protocol! {
     message begin(key: Text, function: Text, args: Bytes) to shard routed by key, logged;
     message post(key: Text, name: Text, value: Option<Bytes>) to shard routed by key, logged;
     message stop(key: Text) to shard routed by key, logged;
-    message touch(place: Place, job: Job) to shard routed by place, logged;
+    message touch(place: Place, job: Arc<Job>) to shard routed by place, logged;
     message touched(key: Text, at: u64, given: Given) to shard routed by key, logged;
     message release(place: Place, owner: Owner, write: Write) to shard routed by place, logged;
     message withdraw(place: Place, step: (Text, u64, u64)) to shard routed by place;
+    message vouch(key: Text, place: Place, owner: Owner) to shard routed by key;
 
     at shard {
         durable table running(key: Text => function: Text, args: Bytes, born: u64) routed by key;
@@ -96,18 +98,29 @@ anabranch::protocol! {
         durable table log(key: Text, at: u64 => name: Text, given: Given, ms: u64) routed by key;
         durable table done(key: Text => function: Text, args: Bytes, born: u64,
                 result: Option<Bytes>) routed by key;
-        timer forget_result(key: Text) after keep while done(key, ..);
-        done(key, ..) <- forget_result(key);
-        log(key, ..) <- forget_result(key);
-
+        timer forget_result(key: Text) every keep while done(key, ..);
         timer forget_steps(key: Text) after keep_steps while done(key, ..);
-        log(key, ..) <- forget_steps(key);
-
         event asks(req: Req, key: Text, function: Text, args: Bytes);
+        event wanted(key: Text, function: Text, args: Bytes);
+        event wrong(key: Text, req: Req, why: String);
+        table under_way(key: Text => at: u64);
+        table trouble(key: Text => why: String);
+        timer again(key: Text, at: u64) every first_pause..longest_pause while turn(key, at);
+        event attempt(key: Text, at: u64, may: bool);
+        table soon(key: Text => delay: Duration);
+        timer due(key: Text) after delay while soon(key, delay);
+        event go_on(key: Text, at: u64, name: Text, given: Given);
+        event failed(key: Text, why: String);
+        view warning(why: String);
+        event said(key: Text, at: u64, next: Next);
+        event asked(key: Text, at: u64, name: Text, what: Step);
+        event ended(key: Text, at: u64, name: Text, given: Given);
+        durable table wants(key: Text => place: Arc<Place>) routed by key;
+        done(key, ..) <- forget_result(key), !wants(key, _);
+        log(key, ..) <- forget_result(key);
+        log(key, ..) <- forget_steps(key);
         asks(req, key, f, a) <= launch(req, key, f, a), if is_free(&key);
         asks(req, key, f, a) <= run(req, key, f, a), if is_free(&key);
-
-        event wanted(key: Text, function: Text, args: Bytes);
         wanted(key, f, a) <= asks(_, key, f, a);
         wanted(key, f, a) <= begin(key, f, a);
         event first(key => min((f, a))) <= wanted(key, f, a), !old running(key, ..), !old done(key, ..);
@@ -116,7 +129,6 @@ anabranch::protocol! {
             turn(key, 0) <=;
         }
 
-        event wrong(key: Text, req: Req, why: String);
         wrong(key, req, why) <= asks(req, key, f, a), running(key, g, b, _),
             let Some(why) = differs(&key, (&f, &a), (&g, &b));
         wrong(key, req, why) <= asks(req, key, f, a), done(key, g, b, ..),
@@ -126,33 +138,17 @@ anabranch::protocol! {
         reply launch(req) <~ launch(req, key, ..), !wrong(key, req, _);
         refuse launch(req, why) <~ launch(req, key, ..), wrong(key, req, why);
         refuse run(req, NoResult::Refused(why)) <~ run(req, key, ..), wrong(key, req, why);
-
-        table under_way(key: Text => at: u64);
-        table trouble(key: Text => why: String);
-        timer again(key: Text, at: u64) every first_pause..longest_pause while turn(key, at);
-        event attempt(key: Text, at: u64, may: bool);
         attempt(key, 0, false) <= first(key, _);
         attempt(key, at, false) <= again(key, at), !old under_way(key, _);
         attempt(key, at, false) <= retry(_, key), turn(key, at), !old under_way(key, _);
         attempt(key, at, false) <= advance.done(key, _, at, Next::Forgotten), turn(key, at);
         attempt(key, at, true) <= outside.done(key, _, at, Next::Forgotten), turn(key, at);
-
-        table soon(key: Text => delay: Duration);
         soon(key, spread(&key)) <= start(_), turn(key, _);
-        soon(key, between(now_ms(), until)) <+ answer(key, _, Next::Fails(_, until));
-
-        timer due(key: Text) after delay while soon(key, delay);
+        soon(key, between(now_ms(), until)) <+ answer(key, _, Next::Fails(_, until)), if until < NO_LIMIT;
         attempt(key, at, false) <= due(key), turn(key, at), !old under_way(key, _);
         soon(key, _) <- due(key);
         event history(key => collect((n, name, given))) <= attempt(key, ..), log(key, n, name, given, _);
 
-        event go_on(key: Text, at: u64, name: Text, given: Given);
-        event failed(key: Text, why: String);
-        view warning(why: String);
-        event said(key: Text, at: u64, next: Next);
-        event asked(key: Text, at: u64, name: Text, what: Step);
-        event ended(key: Text, at: u64, name: Text, given: Given);
-        durable table wants(key: Text => place: Arc<Place>) routed by key;
         durable table holds(key: Text, lock: Arc<(Place, Owner)>) routed by key;
         event over(key: Text => result: Option<Bytes>);
         table waits(key: Text, req: Req);
@@ -180,14 +176,18 @@ anabranch::protocol! {
 
         failed(key, why) <= advance.failed(key, _, _, why);
         failed(key, why) <= outside.failed(key, _, _, why);
-        failed(key, why) <= answer(key, _, Next::Fails(why, _));
+        failed(key, why) <= answer(key, _, Next::Fails(why, _)), !heeds(key, _);
         under_way(key, _) <- advance.done(key, ..);
         under_way(key, _) <- outside.done(key, ..);
         under_way(key, _) <- failed(key, _);
         trouble(key, max(why)) <+ failed(key, why), !stopped(key);
         trouble(key, max(format!("it was cancelled, and {why}"))) <+ failed(key, why), stopped(key);
         trouble(key, _) <- answer(key, _, next), if next.gets_on();
+        trouble(key, _) <- answer(key, _, Next::Outside(_)), trouble(key, why),
+            if why.starts_with(NO_WORKER) || why == WORKER_GONE;
         warning(why) <= trouble(_, why), if why.starts_with(NO_WORKER);
+        warning(format!("runs of `{f}` fail, and are tried again: `anabranch workflows list` says why")) <=
+            trouble(key, why), running(key, f, ..), if !why.starts_with(NO_WORKER);
         reply retry(req, turn[key].is_some()) <~ retry(req, key);
         meet(lane, req, report) <~ work(req, lane, report);
         reply work(req, turns) <~ meet.done(_, req, turns);
@@ -215,7 +215,7 @@ anabranch::protocol! {
         }
 
         begin(child, f, a) @ shard.of(child) <~ asked(_, _, _, Step::Begin(child, f, a));
-        stop(child) @ shard.of(child) <~ asked(_, _, name, Step::Wait(child, ..)), if name == CANCEL;
+        stop(child) @ shard.of(child) <~ asked(_, _, name, Step::Wait(child, ..)), if shown(&name) == CANCEL;
         ended(key, at, name, given) <= touched(key, at, given), step(key, at, name);
         on ended(key, at, name, given) {
             log(key, at, name, given, now_ms()) <=;
@@ -229,13 +229,14 @@ anabranch::protocol! {
         event cut(key: Text, at: u64);
         event passes_on(key: Text);
         timer insist(key: Text) every 100ms while stopping(key, true), wants(key, _);
+        timer gives_up(key: Text) after patience while stopping(key, true), wants(key, _);
         durable table mail(key: Text, name: Text => value: Option<Bytes>) routed by key;
         on over(key, result), running(key, f, a, born) {
             done(key, f, a, born, result) <=;
             post(whose, key, result) @ shard.of(whose) <~ let Some(whose) = parent(&key);
             release(place, owner, Write::Keep) @ shard.of(place) <~ holds(key, lock),
                 let (place, owner) = Arc::unwrap_or_clone(lock);
-            holds(key, _) <-;
+            holds(key, _) <- !wants(key, _);
             running(key, ..) <-;
             turn(key, _) <-;
             step(key, ..) <-;
@@ -257,16 +258,17 @@ anabranch::protocol! {
         stopping(key, false) <= cancel(_, key, false), running(key, ..), !old stopped(key);
         stopping(key, false) <= stop(key), running(key, ..), !old stopped(key);
         reply cancel(req, running[key].is_some()) <~ cancel(req, key, _);
-        tried(key, at) <= start(_), turn(key, at);
+        tried(key, at) <= attempt(key, at, _), soon(key, _), !old tried(key, _);
         tried(key, at) <+ outside.failed(key, _, at, _);
-        tried(key, at) <+ outside.done(key, _, at, Next::Fails(..));
+        tried(key, at) <+ outside.done(key, _, at, Next::Fails(..)), !heeds(key, _);
         tried(key, _) <- ended(key, ..);
         tried(key, _) <- over(key, _);
         attempt(key, at, false) <= cancel(_, key, false), turn(key, at), !old under_way(key, _);
         attempt(key, at, false) <= stop(key), turn(key, at), !old under_way(key, _);
         heeds(key, at) <= answer(key, at, next), stopping(key, force), if next.heeds(force);
         heeds(key, at) <= answer(key, at, Next::Outside(false)), stopping(key, false), !tried(key, at);
-        view idle(key, at) <= stopping(key, true), turn(key, at), !under_way(key, _);
+        view forced(key, at) <= stopping(key, true), turn(key, at);
+        view idle(key, at) <= forced(key, at), !under_way(key, _);
         cut(key, at) <= heeds(key, at);
         cut(key, at) <= new idle(key, at);
         cut(key, at) <= start(_), idle(key, at);
@@ -298,6 +300,16 @@ anabranch::protocol! {
         over(key, None) <= cut(key, _), stopping(key, true);
         withdraw(place, (key, born, at)) @ shard.of(place) <~ insist(key), wants(key, row),
             let place = Arc::unwrap_or_clone(row), running(key, _, _, born), step(key, at, _);
+        cut(key, at) <= gives_up(key), step(key, at, _), !touched(key, at, _);
+        on touched(key, ..), !running(key, ..) {
+            release(place, owner, Write::Keep) @ shard.of(place) <~ holds(key, lock),
+                let (place, owner) = Arc::unwrap_or_clone(lock);
+            holds(key, _) <-;
+            wants(key, _) <-;
+        }
+
+        release(place, owner, Write::Keep) @ shard.of(place) <~ vouch(key, place, owner),
+            let born = owner.born, !running(key, _, _, born), !done(key, _, _, born, _);
         event story(key => collect((at, name, given, ms))) <= show(_, key), log(key, at, name, given, ms);
         reply show(req, Some(Run::of(f, a, born, State::of(step[key], trouble[key]), story[key]))) <~
             show(req, key), running(key, f, a, born), !done(key, ..), !stopping(key, _);
@@ -342,21 +354,23 @@ anabranch::protocol! {
 
         durable table row(place: Place => value: Bytes) routed by place;
         durable table lock(place: Place => owner: Owner) routed by place;
-        durable table queue(place: Place, job: Job) routed by place;
-        queue(place, job) <= touch(place, job);
+        durable table queue(place: Place, job: Arc<Job>) routed by place;
+        event direct(place => min(job)) <= touch(place, job), !lock(place, _), !queue(place, _);
+        queue(place, job) <+ touch(place, job), !direct(place, job);
         view ready(place => min(job)) <= queue(place, job), !lock(place, _);
         view doomed(place, job) <= queue(place, job), lock(place, owner), if job.dies(&owner);
 
-        event go(place: Place, job: Job);
+        event go(place: Place, job: Arc<Job>);
+        go(place, job) <= direct(place, job);
         go(place, job) <= new ready(place, job);
         go(place, job) <= start(_), ready(place, job);
 
-        event die(place: Place, job: Job);
+        event die(place: Place, job: Arc<Job>);
         die(place, job) <= new doomed(place, job);
         die(place, job) <= start(_), doomed(place, job);
         die(place, job) <= withdraw(place, step), queue(place, job), lock(place, _), if job.step() == step;
 
-        event did(place: Place, job: Job, given: Given, write: Write);
+        event did(place: Place, job: Arc<Job>, given: Given, write: Write);
         did(place, job, given, write) <= go(place, job), let (given, write) = job.apply(row[place]);
         did(place, job, Given::Died, Write::Keep) <= die(place, job);
         on did(place, job, given, _) {
@@ -365,6 +379,10 @@ anabranch::protocol! {
         }
 
         lock(place, owner) <+ go(place, job), let Some(owner) = job.holds();
+
+        timer doubt(place: Place) every patience while lock(place, _), queue(place, _);
+        vouch(key, place, owner) @ shard.of(key) <~ doubt(place), lock(place, owner),
+            let key = owner.run.clone();
 
         event wrote(place: Place, write: Write);
         wrote(place, write) <= did(place, _, _, write);

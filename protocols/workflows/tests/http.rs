@@ -6,6 +6,7 @@ use anabranch::json::Json;
 use anabranch_workflows::{Ctx, Definition, Signal, Workflow, Workflows, http};
 use browser::Browser;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -105,7 +106,10 @@ fn a_run_is_begun_answered_and_found() {
 
 #[test]
 fn what_makes_no_sense_is_refused() {
-    served("http-refused", vec![ORDER.is(order)], async |server: Server| {
+    let map = Workflow::<BTreeMap<u64, u64>, ()>::new("map").is(async |_, _| ());
+    served("http-refused", vec![ORDER.is(order), map], async |server: Server| {
+        server.refused("PUT /call/map/m", "[[2, 0], [1, 0]]", 400, "not ascending").await;
+        server.json("POST /call/map/m", json!([[1, 0], [2, 0]])).await;
         server.refused("PUT /call/order/a", "[1]", 400, "`order` takes").await;
         server.refused("PUT /call/order/a", "[", 400, "no JSON").await;
         server.refused("PUT /call/other/a", "1", 400, "no function `other`").await;

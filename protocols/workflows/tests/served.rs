@@ -1,10 +1,14 @@
 //! Workflows as programs use them: in a folder that is opened again.
 
 use anabranch::calls::CallId;
+use anabranch::core::node::{NodeIndex, Seat, partition_of};
+use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
+use anabranch::replace::replace;
 use anabranch::rescale::{RescaleError, rescale};
-use anabranch_workflows::step::State;
+use anabranch::{Data, kept};
+use anabranch_workflows::step::{Place, State};
 use anabranch_workflows::{Ctx, Definition, NoResult, Refused, Signal, Table, Workflow, Workflows};
 use std::future::{pending, ready};
 use std::path::PathBuf;
@@ -757,6 +761,90 @@ fn a_folder_that_was_rescaled_is_opened() {
             assert_eq!(folder.open([LOOK.is(look)]).await.run(LOOK, key, key.into()).await, Ok(0));
         }
     });
+}
+
+/// Runs hold rows and others wait for them, on either of two nodes. Then one node's folder is lost.
+#[test]
+fn a_lost_folder_blocks_nothing_for_ever() {
+    const HOLD: Workflow<String, ()> = Workflow::new("hold");
+    let folder = Folder::new("lost");
+    let nodes = |lets_go: bool| {
+        let hold = move |mut ctx: Ctx, row: String| async move {
+            let mut tx = ctx.begin();
+            tx.get(SEEN, row).await;
+            if !lets_go {
+                pending::<()>().await;
+            }
+        };
+        let protocol = anabranch_workflows::protocol([HOLD.is(hold), LOOK.is(look)]);
+        let mut nodes = Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&folder.0);
+        nodes.params.insert("patience".into(), Value::Int(50));
+        (protocol, nodes)
+    };
+    let rows = || (0..16).map(|n| format!("row-{n}"));
+    let (protocol, deployment) = nodes(false);
+    let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("they start");
+    run(async {
+        let workflows = Workflows::connect(cluster.deployment()).await.expect("they run");
+        for row in rows() {
+            let (holds, waits) = (format!("holds-{row}"), format!("waits-{row}"));
+            workflows.start(HOLD, &holds, row.clone()).await.expect("it begins");
+            while workflows.show(&holds).await.is_none_or(|run| run.steps.is_empty()) {}
+            workflows.start(LOOK, &waits, row).await.expect("it begins");
+            comes_to(&workflows, &waits, "get seen").await;
+        }
+    });
+    cluster.stop();
+    let (protocol, deployment) = nodes(true);
+    replace(protocol, &deployment, Seat { role: 0, instance: 0, partition: 1 }).expect("it is stopped");
+    let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("they start");
+    run(async {
+        let workflows = Workflows::connect(cluster.deployment()).await.expect("they run");
+        for row in rows() {
+            assert_eq!(workflows.run(LOOK, &format!("after-{row}"), row.clone()).await, Ok(0));
+            while workflows.end(&format!("waits-{row}")).await {}
+        }
+    });
+    cluster.stop();
+}
+
+/// A run is ended while it waits for a node that is down. Its key is not free before that has answered, however short `keep` is.
+#[test]
+fn a_run_that_gave_up_on_a_row_is_remembered() {
+    const LOCK: Workflow<String, ()> = Workflow::new("lock");
+    let lock = async |mut ctx: Ctx, row: String| {
+        ctx.signal(APPROVED).await;
+        ctx.begin().get(SEEN, row).await;
+    };
+    let (folder, protocol) =
+        (Folder::new("gave-up"), anabranch_workflows::protocol([LOCK.is(lock), LOOK.is(look)]));
+    let mut nodes = Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&folder.0);
+    nodes.params.extend(["patience", "keep"].map(|name| (name.into(), Value::Int(20))));
+    let mut cluster = LocalCluster::start(Arc::new(protocol), nodes).expect("they start");
+    let is_here = |key: &String| partition_of(key.route().into(), 2) == 0;
+    let is_there = |row: &String| {
+        partition_of(Place { table: "seen".into(), key: kept::encode(row) }.route().into(), 2) == 1
+    };
+    let mut keys = (0..).map(|n| format!("run-{n}")).filter(is_here);
+    let (key, row) =
+        (keys.next().expect("some key"), (0..).map(|n| format!("row-{n}")).find(is_there).expect("some row"));
+    run(async {
+        let workflows = Workflows::connect(cluster.deployment()).await.expect("they run");
+        workflows.start(LOCK, &key, row.clone()).await.expect("it begins");
+        cluster.crash(NodeIndex(1));
+        assert!(workflows.signal(&key, APPROVED, true).await);
+        comes_to(&workflows, &key, "lock seen").await;
+        while workflows.end(&key).await {}
+        // One that ends later is forgotten.
+        let later = keys.next().expect("another key");
+        workflows.start(LOCK, &later, row.clone()).await.expect("it begins");
+        while workflows.end(&later).await || workflows.show(&later).await.is_some() {}
+        assert_eq!(workflows.show(&key).await.map(|run| run.state), Some(State::Cancelled));
+        cluster.restart(NodeIndex(1)).expect("it starts");
+        while workflows.show(&key).await.is_some() {}
+        assert_eq!(workflows.run(LOOK, &key, row).await, Ok(0));
+    });
+    cluster.stop();
 }
 
 /// Rows, a run that waits, and one that is over, on two nodes and then on three.

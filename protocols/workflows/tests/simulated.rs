@@ -197,7 +197,7 @@ impl Case {
             None => protocol(functions),
             Some(_) => with_rules(planted::workflows::protocol(), functions),
         };
-        let params = [("first_pause", 20), ("longest_pause", 500), ("keep", self.keep_ms)];
+        let params = [("first_pause", 20), ("longest_pause", 500), ("patience", 200), ("keep", self.keep_ms)];
         let params = params.map(|(name, ms)| (name.to_string(), Value::Int(ms))).into_iter();
         let fault = self.fault.map(|name| (name.to_string(), Value::Bool(true)));
         let params: BTreeMap<String, Value> = params.chain(fault).collect();
