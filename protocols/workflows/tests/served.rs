@@ -763,6 +763,33 @@ fn a_folder_that_was_rescaled_is_opened() {
     });
 }
 
+#[test]
+fn a_worker_is_missed_no_more_once_it_has_begun_a_step() {
+    let (folder, ends) = (Folder::new("missed"), Arc::new(Notify::new()));
+    let told = ends.clone();
+    let slow = move |mut ctx: Ctx, _: String| {
+        let told = told.clone();
+        async move {
+            let waits = async |_| {
+                told.notified().await;
+                Ok::<i64, String>(0)
+            };
+            ctx.run("slow", waits).await
+        }
+    };
+    run(async {
+        let workflows = folder.open([]).await;
+        workflows.start(ORDER, "order-1", "book".into()).await.expect("it begins");
+        while workflows.trouble("order-1").await.is_none() {}
+        let stop = async {
+            while workflows.trouble("order-1").await.is_some() {}
+            assert_eq!(workflows.show("order-1").await.map(|run| run.state), Some(State::Runs));
+            ends.notify_one();
+        };
+        workflows.work([ORDER.is(slow)], stop).await.expect("it connects");
+    });
+}
+
 /// Runs hold rows and others wait for them, on either of two nodes. Then one node's folder is lost.
 #[test]
 fn a_lost_folder_blocks_nothing_for_ever() {
