@@ -5,7 +5,7 @@ use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
-use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
+use anabranch::core::node::{NodeIndex, Protocol, votes};
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, has_state, replace};
 use serde_json::json;
@@ -64,11 +64,8 @@ fn hindrance(
         let why = "no node of this deployment answers, so none says that they can do without its state";
         return Some((why.into(), "start the others, or see whether this is the right file,"));
     }
-    if let Some(other) = uninformed(protocol, survey, node) {
-        let why = format!(
-            "{other} does not answer, and may keep what the others have given up if only this folder says so"
-        );
-        return Some((why, "start that"));
+    if let Some(why) = survey.uninformed(node) {
+        return Some((format!("{why}, and may keep what the others have given up"), "mend that"));
     }
     if survey.deployment().roles[usize::from(seat.role)].instances == 1
         && has_state(survey.deployment(), seat)
@@ -90,18 +87,4 @@ fn hindrance(
         format!("a majority is {majority}, and without it {others} would vote"),
         "have another one count, which takes a majority with this one,",
     ))
-}
-
-/// Where nodes speculate, a folder says where its node's earlier lives have ended, and an arbiter's whom it has cut off. A node that may not have heard of it.
-fn uninformed(protocol: &dyn Protocol, survey: &Survey, node: NodeIndex) -> Option<String> {
-    let deployment = survey.deployment();
-    let (speculates, directory) =
-        (deployment.speculates(protocol), deployment.directory().unwrap_or_default());
-    let together = fate_of(&protocol.role_infos(), &deployment.layout(), node);
-    let takes_part = |other: NodeIndex| speculates[other.0 as usize] && !directory.is_absent(other.0);
-    let mut others = (0..deployment.layout().nodes())
-        .map(NodeIndex)
-        .filter(|other| *other != node && !together.contains(other));
-    let away = others.find(|&other| takes_part(node) && takes_part(other) && !survey.runs(other))?;
-    Some(deployment.node_name(away))
 }

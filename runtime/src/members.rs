@@ -185,6 +185,35 @@ impl<'a> Survey<'a> {
         group.find(|&other| other != node && self.runs(other)).map(|other| self.deployment.node_name(other))
     }
 
+    /// Where nodes speculate: one that may not know all that the others do of where logs have ended, and why. Without this node's folder it
+    /// would take all for stable that this one wrote, or has cut off.
+    pub fn uninformed(&mut self, node: NodeIndex) -> Option<String> {
+        let speculates = self.deployment.speculates(self.protocol);
+        if !speculates[node.0 as usize] {
+            return None;
+        }
+        let together = fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node);
+        let takes_part =
+            |other: &NodeIndex| speculates[other.0 as usize] && *other != node && !together.contains(other);
+        let others: Vec<NodeIndex> = self.present().filter(takes_part).collect();
+        self.watch();
+        let name = |node: &NodeIndex| self.deployment.node_name(*node);
+        if let Some(away) = others.iter().find(|&&other| !self.runs(other)) {
+            return Some(format!("{} does not answer", name(away)));
+        }
+        if let Some(stuck) = others.iter().find(|&&other| !self.writes(other)) {
+            return Some(format!("{} cannot write to its disk", name(stuck)));
+        }
+        let mut pairs = others.iter().flat_map(|one| others.iter().map(move |other| (one, other)));
+        let (one, other) = pairs.find(|(one, other)| one != other && self.is_unheard(**one, **other))?;
+        Some(format!("{} does not hear {}", name(one), name(other)))
+    }
+
+    /// Whether one node has not heard another during [`Survey::watch`].
+    fn is_unheard(&self, one: NodeIndex, other: NodeIndex) -> bool {
+        self.heard.as_ref().is_some_and(|heard| !heard.contains(&(one, other)))
+    }
+
     /// What is the matter with another node that does what a part of this one's instance does, if one of them cannot be counted on. Of a deployment
     /// that is stopped nothing is known. Where the protocol has named its `members`, others do not matter.
     pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
@@ -239,9 +268,10 @@ impl<'a> Survey<'a> {
         let troubled = |with: &str| troubles.iter().any(|trouble| trouble.with == with);
         let others: Vec<NodeIndex> =
             self.present().filter(|&other| ![node, without].contains(&other) && self.runs(other)).collect();
-        let unheard = |pair| self.heard.as_ref().is_some_and(|heard| !heard.contains(&pair));
         let cut = |&&other: &&NodeIndex| {
-            troubled(&self.deployment.node_name(other)) || unheard((node, other)) || unheard((other, node))
+            troubled(&self.deployment.node_name(other))
+                || self.is_unheard(node, other)
+                || self.is_unheard(other, node)
         };
         let layout = self.deployment.layout();
         let role = |node: &NodeIndex| layout.seat(*node).map(|seat| seat.role);

@@ -117,7 +117,7 @@ impl fmt::Display for StoreError {
                 f,
                 "it last ran with `cut_off`, and ended before {arbiter}, the arbiter, had vouched for its last changes: the others may have gone \
                  on without them\n  help: start all nodes once more with `durability` and `cut_off` as this one last had them, stop them at once when \
-                 all are ready, and change the file then\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
+                 all are ready, and change the file then. The arbiter is of the first role that speculates, so the order of roles counts, too\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
                  remove the file `{ARBITER}` in this node's folder"
             ),
             StoreError::Rescaling(data) => write!(

@@ -196,6 +196,23 @@ fn who_dies_while_it_is_cut_off_drops_the_rest_too() {
     assert!(why.contains("was silent for too long"), "{why}");
 }
 
+/// Only the back's log has the cut.
+#[test]
+fn a_cut_outlives_the_folder_of_the_arbiter() {
+    let mut town = silent(|_| {});
+    serve(&mut town, 1500);
+    town.sync(FRONT);
+    town.kill(ARBITER);
+    for node in [BACK, FRONT] {
+        let log = town.kill(node);
+        let end = log.len() as u64;
+        town.speculate(node, 2, log, &[(1, end)]);
+    }
+    town.still.clear();
+    serve(&mut town, 1000);
+    assert!(matches!(&town.ended[..], [(FRONT, why)] if why.contains("was silent")), "{:?}", town.ended);
+}
+
 /// What was vouched for, only the silent node still knows when the arbiter has died: so all wait, and are told for whom.
 #[test]
 fn while_both_are_down_others_wait() {
@@ -227,6 +244,20 @@ fn without_the_arbiter_answers_wait_for_it() {
     town.still.clear();
     serve(&mut town, 500);
     assert_eq!(answered(&mut town, FRONT), [1]);
+}
+
+/// After a while the front's log says that its state is certain. That record is no change.
+#[test]
+fn what_rests_on_no_change_does_not_wait_for_the_arbiter() {
+    let mut town = town(|_| {});
+    ask(&mut town, FRONT, 1);
+    serve(&mut town, 50);
+    town.kill(ARBITER);
+    serve(&mut town, 500);
+    let (route, now) = ((0..).find(|&route| instance_of(route, 2) == FRONT).map(u64::from), town.now);
+    town.clients[FRONT as usize].submit(ASK, &[], route, 2, Duration::from_secs(60), now);
+    serve(&mut town, 50);
+    assert_eq!(answered(&mut town, FRONT), [1, 2]);
 }
 
 /// Others have taken what it noted last, and one of them is down when it leaves.

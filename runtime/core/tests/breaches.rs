@@ -1,11 +1,12 @@
-//! Small random worlds in which nodes that speculate lose power, hang, lose sight of each other, and come back. What clients and barriers called certain stands, and what survives fits together;
+//! Small random worlds in which nodes that speculate lose power or a folder, hang, lose sight of each other, and come back. What clients and barriers called certain stands, and what survives fits together;
 //! and a node that breaks a rule on purpose is caught.
 
 #[allow(dead_code)]
 mod town;
 
 use anabranch_core::host::Breach;
-use anabranch_core::node::instance_of;
+use anabranch_core::node::{NodeIndex, instance_of};
+use anabranch_core::session::points::WHOLE;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,6 +57,10 @@ struct World {
     /// What the thread has heard, in order; a barrier is numbered by how much of it that covers.
     heard: Vec<u64>,
     cut_off: u64,
+    /// The first front's folder is lost, and it has not been replaced.
+    lost: bool,
+    /// Numbers that the first front was asked for, and how many of them may have been in a lost folder.
+    asked: (Vec<u64>, usize),
 }
 
 impl World {
@@ -76,6 +81,8 @@ impl World {
             answered: BTreeSet::new(),
             heard: Vec::new(),
             cut_off: 0,
+            lost: false,
+            asked: (Vec::new(), 0),
         };
         (0..NODES).for_each(|node| world.start(node));
         (0..2).for_each(|front| _ = world.town.client(7 + front));
@@ -87,6 +94,9 @@ impl World {
 
     fn start(&mut self, node: u32) {
         let at = node as usize;
+        if node == 0 && self.lost {
+            return self.replace();
+        }
         let Some(mut log) = self.down[at].take() else { return };
         self.starts[at] += 1;
         if self.starts[at] > 1 {
@@ -98,6 +108,25 @@ impl World {
         }
         self.town.speculate(node, self.starts[at], log, &self.ends[at]);
         self.town.host(node).outside.early = self.fault == Fault::Early;
+    }
+
+    /// The first front begins anew, if `anabranch replace` would let it: the others run, hear each other, and their disks work.
+    fn replace(&mut self) {
+        self.pass(500);
+        let (now, lately) = (self.town.now, Duration::from_millis(500));
+        let mut hears = |one: u32, other: u32| {
+            self.down[one as usize].is_none() && !self.town.still.contains(&one) && {
+                let seen = self.town.host(one).peer(NodeIndex(other), now);
+                seen.connected && seen.silent < lately
+            }
+        };
+        if hears(1, BACK) && hears(BACK, 1) {
+            [1, BACK].into_iter().for_each(|node| self.sync(node, true));
+            (self.lost, self.asked.1, self.down[0]) = (false, self.asked.0.len(), None);
+            self.ends[0] = vec![(self.starts[0] + 8, WHOLE)];
+            self.starts[0] += 9;
+            self.town.speculate(0, self.starts[0], Vec::new(), &self.ends[0]);
+        }
     }
 
     /// Nodes that have ended by themselves are down, with what is left of their logs.
@@ -151,6 +180,7 @@ impl World {
         let route = (0..).find(|&route| instance_of(route, 2) == front).map(u64::from);
         let (now, number) = (self.town.now, self.next);
         self.next += 1;
+        self.asked.0.extend((front == 0).then_some(number));
         let patience = Duration::from_secs(30);
         self.town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, patience, now);
     }
@@ -163,6 +193,7 @@ impl World {
                 self.town.still.retain(|other| *other != node);
             }
             1..3 => self.start(node),
+            26 if self.down[0].is_some() && self.fault == Fault::None => self.lost = true,
             3 => self.town.still.push(node),
             4..6 => self.town.still.retain(|other| *other != node),
             6 => self.pass(700),
@@ -219,7 +250,8 @@ impl World {
         if let Some((node, why)) = self.town.ended.iter().find(odd) {
             return (Some(format!("node {node} ended: {why}")), self.cut_off);
         }
-        let (one, other, back) = (self.noted(0), self.noted(1), self.noted(BACK));
+        let (mut one, other, back) = (self.noted(0), self.noted(1), self.noted(BACK));
+        one.extend(&self.asked.0[..self.asked.1]);
         let told = |n: &&u64| !back.contains(n) || !one.contains(n) && !other.contains(n);
         let wrong = if let Some(lost) = self.answered.iter().find(told) {
             Some(format!("{lost} was answered, and is lost"))

@@ -139,7 +139,7 @@ fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
             break;
         }
     }
-    assert!(town.host(BACK).is_certain() && town.now - began < Duration::from_secs(2));
+    assert!(town.host(BACK).rests_on().count() == 0 && town.now - began < Duration::from_secs(2));
     town.kill(BACK);
     town.sync(0);
     town.pass(20);
@@ -158,6 +158,64 @@ fn what_was_answered_outlives_a_lost_disk() {
     town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
     town.pass(500);
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![0], 0));
+}
+
+/// The back is down when a front says what it has lost, and the front's folder is lost before the back hears of that.
+#[test]
+fn an_end_outlives_the_folder_that_had_it() {
+    let mut town = relay();
+    note(&mut town, 0);
+    town.sync(BACK);
+    let (back, log) = (town.kill(BACK), town.kill(0));
+    restart(&mut town, 0, 2, log, Vec::new());
+    town.pass(2000);
+    town.kill(0);
+    town.sync(1);
+    let log = town.kill(1);
+    restart(&mut town, 1, 2, log, Vec::new());
+    restart(&mut town, BACK, 2, back, Vec::new());
+    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.pass(2000);
+    assert_eq!(noted(&mut town, BACK), []);
+}
+
+/// Only the back can tell that the front's folder is an old copy, and it hears of that start late.
+#[test]
+fn an_old_copy_takes_nothing_from_a_node_that_refuses_it() {
+    for late_ms in [500, 3000] {
+        let mut town = relay();
+        for number in [5, 6] {
+            town.pass(100);
+            send(&mut town, 0, &[number]);
+            town.pass(20);
+            town.sync(BACK);
+            town.pass(5);
+            town.sync(0);
+        }
+        let log = town.kill(0);
+        town.apart = vec![(0, BACK), (BACK, 0)];
+        town.speculate(0, 2, Vec::new(), &[(1, 0)]);
+        town.pass(late_ms);
+        town.apart.clear();
+        town.pass(2000);
+        assert!(matches!(&town.ended[..], [(0, why)] if why.contains("lacks")), "{:?}", town.ended);
+        restart(&mut town, 0, 3, log, Vec::new());
+        assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![5, 6], 0));
+    }
+}
+
+/// The other front might refuse the folder.
+#[test]
+fn nobody_hears_where_a_log_ended_before_all_have_judged_its_folder() {
+    let mut town = relay();
+    note(&mut town, 0);
+    let log = town.kill(0);
+    town.still.push(1);
+    restart(&mut town, 0, 2, log, Vec::new());
+    town.pass(1000);
+    assert_eq!(noted(&mut town, BACK), [0]);
+    town.pass(1000);
+    assert_eq!(noted(&mut town, BACK), [], "who is silent for long is not waited for");
 }
 
 /// The back lives and has taken two numbers. It gives up the one that is lost, keeps the other, and its client notices nothing.

@@ -97,6 +97,7 @@ impl Driver {
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
             alarms: self.said("alarm"),
             warnings: (self.said("warning").into_iter())
+                .chain(self.host.warnings())
                 .chain(self.host.outside.security.warning())
                 .chain(self.host.outside.calling.as_ref().and_then(Calling::warning))
                 .chain(self.host.outside.store.as_ref().and_then(Store::warning))

@@ -280,6 +280,10 @@ pub struct Relay(Keeper);
 
 impl Behaviour for Relay {
     fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+        // A read.
+        if args.is_empty() {
+            return cx.reply(req, b"");
+        }
         self.replay(args);
         cx.log(args);
         let (back, words) = (cx.node(1, 0), [req.session, req.number, cx.me.instance.into()]);

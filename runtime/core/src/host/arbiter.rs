@@ -14,13 +14,15 @@
 
 use super::speculate::{Speculation, about};
 use super::{Exit, Host, Outside};
-use crate::log::{Note, push_note};
 use crate::session::directory::Directory;
 use crate::session::frame::Kind;
 use crate::session::points::{Known, Points, push_end};
 use crate::wire::{Reader, WireError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// For so long a warning says that a node was cut off once more.
+const LATELY: Duration = Duration::from_secs(600);
 
 /// A rule that a node breaks on purpose: for tests of the verifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -33,7 +35,7 @@ pub enum Breach {
     Void,
     /// It takes answers to calls that it made in a void state.
     Answers,
-    /// As the arbiter it vouches for reports of lives that it has cut off.
+    /// It does not believe that it was cut off, and as the arbiter it vouches for reports of such lives.
     Stale,
     /// It takes what is said of a node's new life for news of the old one.
     Mixed,
@@ -49,11 +51,9 @@ pub(super) struct Arbiter {
     /// How far this log is on its disk, as reported last, and how far the arbiter has vouched for it in this life.
     pub reported: u64,
     vouched: Option<u64>,
-    /// It has just done so for the first time: all may hear of this log.
-    pub introduces: bool,
     /// This node was cut off there.
     pub ends_at: Option<u64>,
-    /// It was taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
+    /// It may be taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
     explains: bool,
     /// Since when this disk has been at work, and how far it had come then.
     busy: Option<(Duration, u64)>,
@@ -66,9 +66,8 @@ pub(super) struct Arbiter {
     pending: Vec<u32>,
     /// Those of them that it knows of from its log alone: they may have come back, and have written more.
     recalled: BTreeSet<u32>,
-    /// The record that holds all cuts; whether there has to be a newer one.
-    noted: u64,
-    writes: bool,
+    /// By node: how often this life has cut it off, and when last.
+    times: BTreeMap<u32, (u64, Duration)>,
 }
 
 impl Arbiter {
@@ -81,7 +80,6 @@ impl Arbiter {
             after: cut_off.unwrap_or(Duration::MAX),
             reported: 0,
             vouched: None,
-            introduces: false,
             ends_at: None,
             explains: false,
             busy: None,
@@ -90,8 +88,7 @@ impl Arbiter {
             cuts: BTreeMap::new(),
             pending: Vec::new(),
             recalled: BTreeSet::new(),
-            noted: 0,
-            writes: false,
+            times: BTreeMap::new(),
         }
     }
 
@@ -120,64 +117,40 @@ impl Arbiter {
         self.other().filter(|_| record <= self.reported && self.vouched.is_none_or(|upto| record > upto))
     }
 
-    /// Something is said of this node's own log, which stands like this.
-    pub fn own(&mut self, mut own: Known, said: &Known) {
+    /// Something is said of this node's own log, which stands like this. Whether that is the arbiter's first word for it in this life.
+    pub fn own(&mut self, mut own: Known, said: &Known) -> bool {
         if self.other().is_none() {
-            return;
+            return false;
         }
         own.stable = u64::MAX;
-        if let Some(record) = said.cuts(&own) {
-            self.ends_at = Some(record);
-            return;
+        // Anybody passes ends on. Only the arbiter speaks without them.
+        if !said.ends.is_empty() {
+            self.ends_at = said.cuts(&own).into_iter().chain(self.ends_at).min();
+            self.explains = true;
+            return false;
         }
-        self.explains |= !said.ends.is_empty();
+        let before = self.vouched;
         if said.incarnation == own.incarnation {
-            self.introduces |= self.vouched.is_none();
-            self.vouched = self.vouched.max(Some(said.stable));
+            self.vouched = before.max(Some(said.stable));
         }
+        before.is_none() && self.vouched.is_some()
     }
 
-    /// Whether a record has to say which nodes were cut off.
-    pub fn writes(&self) -> bool {
-        self.writes
+    /// Where a node is to be cut off, if that is decided and not on the disk.
+    pub fn pending(&self, node: u32) -> Option<&Known> {
+        self.cuts.get(&node).filter(|_| self.pending.contains(&node))
     }
 
-    /// Adds that to the record with this number.
-    pub fn note(&mut self, record: &mut Vec<u8>, number: u64) -> bool {
-        let writes = std::mem::take(&mut self.writes);
-        if writes {
-            self.cuts.iter().for_each(|(&node, cut)| push_note(record, &Note::Cut(about(node, cut))));
-            self.noted = number;
+    /// Its log has ends of a node, of which the last may be a cut.
+    pub fn recall(&mut self, node: u32, ends: Known) {
+        if self.decides {
+            self.cuts.insert(node, ends);
+            self.recalled.insert(node);
         }
-        writes
-    }
-
-    /// Whether the log still says which nodes were cut off when all records up to one are gone.
-    pub fn outlives(&mut self, record: u64, stable: u64) -> bool {
-        self.writes |= !self.cuts.is_empty() && self.noted <= record;
-        self.cuts.is_empty() || !self.writes && self.noted <= stable
     }
 }
 
 impl Speculation {
-    /// What this node's log has decided of others in earlier lives.
-    pub fn recall(&mut self, cuts: &[Vec<u8>]) {
-        if !self.arbiter.decides {
-            return;
-        }
-        for (node, cut) in cuts.iter().filter_map(|cut| read(cut).ok()) {
-            // A deployment may have shrunk since.
-            if node as usize >= self.known.len() {
-                continue;
-            }
-            // It may have died before it went back itself.
-            self.learn(node, cut.clone());
-            self.arbiter.cuts.insert(node, cut);
-            self.arbiter.recalled.insert(node);
-            self.arbiter.writes = true;
-        }
-    }
-
     /// What this node reports to the arbiter.
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
@@ -221,7 +194,7 @@ impl Speculation {
         self.arbiter.heard.remove(&node);
         self.arbiter.recalled.remove(&node);
         self.arbiter.pending.push(node);
-        self.arbiter.writes = true;
+        self.ends.writes = true;
     }
 
     /// Takes over where the logs of nodes ended that have left for good.
@@ -247,8 +220,8 @@ impl<O: Outside> Host<O> {
         let Some(speculation) = &mut self.speculation else { return on_disk };
         let Some(arbiter) = speculation.arbiter.other() else { return on_disk };
         let explains = std::mem::take(&mut speculation.arbiter.explains);
-        if on_disk > speculation.arbiter.reported || explains {
-            speculation.arbiter.reported = on_disk;
+        let grew = std::mem::replace(&mut speculation.arbiter.reported, on_disk) < on_disk;
+        if (grew || explains) && !speculation.ends.on_trial {
             let report = speculation.report(explains);
             self.tell_node(arbiter as usize, Kind::Report, &report);
         }
@@ -293,44 +266,38 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Acts on decisions that are on the disk, and lets all hear of this log once the arbiter knows it.
-    pub(super) fn settle_cuts(&mut self) {
-        let Some(speculation) = &mut self.speculation else { return };
-        let arbiter = &mut speculation.arbiter;
-        if !arbiter.pending.is_empty() && !arbiter.writes && arbiter.noted <= self.stable {
-            for node in std::mem::take(&mut arbiter.pending) {
-                let Some(speculation) = &mut self.speculation else { return };
-                let cut = speculation.arbiter.cuts[&node].clone();
-                let (said, record) = (about(node, &cut), cut.stable);
-                let why = if speculation.arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
-                speculation.learn(node, cut);
-                tracing::warn!(
-                    node = %self.name(), peer = %self.peer_name(node),
-                    "cut off after record {record} of its log, since {why}: the others go on without what it did later"
-                );
-                self.counters.cut_off += 1;
-                self.tell_all(&said);
-            }
-        }
-        let Some(speculation) = &mut self.speculation else { return };
-        if std::mem::take(&mut speculation.arbiter.introduces) {
-            let said = speculation.say(self.stable, true);
-            self.tell_all(&said);
-            for slot in 0..self.clients.len() {
-                if self.clients[slot].is_some() {
-                    self.client_dirty(slot);
-                }
-            }
+    /// Acts on decisions that are on the disk.
+    pub(super) fn settle_cuts(&mut self, now: Duration) {
+        while let Some(speculation) = &mut self.speculation
+            && speculation.ends.are_stable(self.stable)
+            && !speculation.arbiter.pending.is_empty()
+        {
+            let arbiter = &mut speculation.arbiter;
+            let node = arbiter.pending.remove(0);
+            let (cut, times) = (arbiter.cuts[&node].clone(), arbiter.times.entry(node).or_default());
+            *times = (times.0 + 1, now);
+            let why = if arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
+            let record = cut.stable;
+            speculation.learn(node, cut);
+            // The log has this end.
+            speculation.ends.writes = false;
+            tracing::warn!(
+                node = %self.name(), peer = %self.peer_name(node),
+                "cut off after record {record} of its log, since {why}: the others go on without what it did later"
+            );
+            self.counters.cut_off += 1;
         }
     }
 
-    /// Tells all nodes that speculate what there is to say of a log.
-    fn tell_all(&mut self, said: &[u8]) {
-        for peer in 0..self.peers.len() {
-            if self.speculation.as_ref().is_some_and(|speculation| speculation.nodes[peer]) {
-                self.tell_node(peer, Kind::Stable, said);
-            }
-        }
+    /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
+        times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, (times, _))| {
+            format!(
+                "it has cut off {} {times} times since it started: see that node's log, and whether its disk or its pauses take longer than `cut_off`",
+                self.peer_name(node)
+            )
+        })
     }
 
     /// Whether this node was cut off: it ends.

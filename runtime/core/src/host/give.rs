@@ -31,7 +31,10 @@ impl<O: Outside> Host<O> {
                 if stream.open_len() == 0 {
                     self.dirty_peers.push(to);
                 }
-                if self.speculation.as_ref().is_some_and(|speculation| speculation.with(to)) {
+                if let Some(speculation) =
+                    self.speculation.as_mut().filter(|speculation| speculation.with(to))
+                {
+                    speculation.ahead.sends(&batch.bytes);
                     self.counters.frames_out += stream.headed(&self.head, self.pressed);
                 } else {
                     self.counters.frames_out += stream.caused_by(self.cause, self.pressed);
@@ -180,7 +183,8 @@ impl<O: Outside> Host<O> {
     /// Where nodes speculate: tells and asks how far logs are stable.
     #[inline(never)]
     fn pass_on_logs(&mut self, now: Duration) {
-        self.settle_cuts();
+        self.settle_cuts(now);
+        self.tell_ends(now);
         self.tell_stable();
         self.answer_barriers();
         self.settle(now);
@@ -196,13 +200,19 @@ impl<O: Outside> Host<O> {
         let leaves = !self.events.ends.is_empty()
             || !self.calls.ends.is_empty()
             || peers.chain(clients).any(|stream| stream.open_len() > 0);
-        let decides = self.speculation.as_ref().is_some_and(|speculation| speculation.writes());
-        if !self.record.is_empty() || decides || leaves && self.outside.contested() {
-            self.note_points();
+        let changes = !self.record.is_empty() || leaves && self.outside.contested();
+        let notes = self.speculation.as_ref().is_some_and(|speculation| speculation.writes());
+        if changes || notes {
+            if let Some(speculation) = &mut self.speculation {
+                speculation.note(&mut self.record, self.appended + 1, &self.config.names);
+            }
             self.counters.log_records += 1;
             self.counters.log_bytes += self.record.len() as u64;
             self.appended = self.outside.append(&mut self.record);
             empty(&mut self.record);
+            if changes {
+                self.changed = self.appended;
+            }
         }
         self.call_early();
         // Only now is it known on which record they rest.
@@ -216,7 +226,7 @@ impl<O: Outside> Host<O> {
         self.speculate();
         let nothing = Points::default();
         let on = self.speculation.as_ref().map_or(&nothing, |speculation| &speculation.on);
-        if self.held.is_empty() && self.appended <= stable && on.is_empty() {
+        if self.held.is_empty() && self.changed <= stable && on.is_empty() {
             // Nothing waits.
             for &peer in &self.dirty_peers {
                 self.peers[peer as usize].stream.release_all();
@@ -245,7 +255,7 @@ impl<O: Outside> Host<O> {
         let held = Held {
             round: self.counters.rounds,
             at: now,
-            record: self.appended,
+            record: self.changed,
             on,
             peers: outside.map(|&p| (p, peers[p as usize].stream.mark())).collect(),
             clients: self
@@ -321,7 +331,7 @@ impl<O: Outside> Host<O> {
             let stream = &mut self.peers[peer as usize].stream;
             if stream.open_len() > 0 {
                 if self.speculation.as_ref().is_some_and(|speculation| speculation.with(peer)) {
-                    stream.rests_on(self.appended);
+                    stream.rests_on(self.changed);
                 }
                 stream.stable = if self.speculation.is_some() { self.stable } else { self.appended };
                 stream.close(self.pressed);
@@ -332,7 +342,7 @@ impl<O: Outside> Host<O> {
             let Some(client) = &mut self.clients[slot] else { continue };
             if client.stream.open_len() > 0 {
                 if client.at_once {
-                    client.stream.rests_on(self.appended);
+                    client.stream.rests_on(self.changed);
                 }
                 client.stream.close(self.pressed);
                 self.counters.frames_out += 1;
@@ -515,8 +525,8 @@ impl<O: Outside> Host<O> {
 
     /// The same for a link that is out of the table, which stays open.
     pub(super) fn flush_link(&mut self, link: &mut Link<O::Sock>, now: Duration) -> io::Result<()> {
-        // Nobody may come to rest on a life that the arbiter has not heard of: it could not cut that off.
-        let unheard = self.speculation.as_ref().filter(|speculation| speculation.arbiter.is_unheard());
+        // Nobody may come to rest on a life that the arbiter has not heard of: it could not cut that off. Nor on a folder that may be refused.
+        let unheard = self.speculation.as_ref().filter(|speculation| speculation.is_unheard());
         let stream = match link.with {
             With::Node(peer) if unheard.is_some_and(|speculation| speculation.with(peer)) => None,
             With::Node(peer) => Some(&mut self.peers[peer as usize].stream),

@@ -290,7 +290,8 @@ impl<O: Outside> Host<O> {
 
     /// How far its log goes. What it has written before anybody took it does not make up for what it may lack.
     fn extent(&self) -> Extent {
-        match self.informed_at {
+        let on_trial = self.speculation.as_ref().is_some_and(|speculation| speculation.ends.on_trial);
+        match self.informed_at.filter(|_| !on_trial) {
             Some(_) => Extent { record: self.appended, ..self.config.extent },
             None => self.config.extent,
         }

@@ -21,11 +21,13 @@
 //! is given up: what waits for it is dropped, and its incarnation is refused from then on, which is a crash of the receiver as
 //! far as the protocol can tell. However long a single message is, that is no falling behind.
 
+mod ahead;
 mod arbiter;
 pub mod client;
 mod clock;
 mod conn;
 mod counters;
+mod ends;
 mod give;
 mod gone;
 mod house;
@@ -548,6 +550,8 @@ pub struct Host<O: Outside> {
     appended: u64,
     stable: u64,
     stable_at: Duration,
+    /// The last record that outputs rest on: later ones hold only notes.
+    changed: u64,
     /// When little last waited for the disk.
     little_at: Duration,
     /// What this round tells the application.
@@ -628,9 +632,8 @@ impl<O: Outside> Host<O> {
         out.batches.resize_with(nodes as usize, Default::default);
         let appended = outside.stable()?;
         let speculates = config.speculates.take();
-        let mut speculation = speculates.map(|speculates| {
-            Box::new(Speculation::new(speculates, me, config.incarnation, &*node, appended))
-        });
+        let mut speculation =
+            speculates.map(|speculates| Box::new(Speculation::new(speculates, &config, &*node, appended)));
         speculation.iter_mut().for_each(|speculation| speculation.follow(&config.directory));
         let unheard = speculation.as_ref().is_some_and(|speculation| speculation.arbiter.is_unheard());
         let mut host = Host {
@@ -657,6 +660,7 @@ impl<O: Outside> Host<O> {
             held: VecDeque::new(),
             record: Vec::new(),
             appended,
+            changed: appended,
             stable: if unheard { 0 } else { appended },
             stable_at: now,
             little_at: now,

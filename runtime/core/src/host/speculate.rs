@@ -8,20 +8,23 @@
 //!
 //! A disk works when somebody waits for it: the node that has something to say to the outside asks those whose logs that rests on. So what
 //! comes of a request lies in one sync at each node, and who rests on nothing hears nothing. What nobody waits for is seen to every
-//! few milliseconds.
+//! few milliseconds. Where a node can tell that it will be asked, it begins at once (`ahead.rs`).
 //!
 //! Until a node has heard what was lost, its state may be one that no run of the program leads to: it holds what was lost beside what came
 //! instead, by a third node, a client, or a node that does not speculate. So a fault of the program counts only in a state that is certain.
 //!
-//! What of that others may count on while a node is silent: `arbiter.rs`.
+//! How it gets known where an incarnation ended: `ends.rs`. What others may count on while a node is silent: `arbiter.rs`.
 //!
 //! A node that does not speculate is the outside to those that do, and sends only what is certain.
 
-use super::arbiter::{Arbiter, Breach, read};
+use super::ahead::Ahead;
+use super::arbiter::{Arbiter, Breach};
+use super::ends::Ends;
 use super::journal::{Journal, State};
-use super::{Exit, Host, Limits, Link, Outside, With};
+use super::{Config, Exit, Host, Limits, Outside, PATIENCE, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node, TickArgs};
+use crate::session::extent::Extent;
 use crate::session::frame::{Header, Kind};
 use crate::session::points::{Barrier, Known, Point, Points, Verdict, push_head};
 use crate::wire::{WireError, put_varint};
@@ -56,6 +59,7 @@ pub(super) struct Speculation {
     pub known: Vec<Known>,
     /// By node: where the logs of those ended that had its seat before.
     pub left: Vec<Vec<(u64, u64)>>,
+    pub ends: Ends,
     pub arbiter: Arbiter,
     /// What the present state rests on beside the node's own log, as far as it may still be lost.
     pub on: Points,
@@ -71,14 +75,19 @@ pub(super) struct Speculation {
     /// By node: the last record of its log that it was asked for, behind the incarnation.
     asked: Vec<(u64, u64)>,
     /// The last record that somebody waits for, and the last that the disk was told to write.
-    wanted: u64,
+    pub wanted: u64,
     pub written: u64,
+    /// Which of its records others will ask for.
+    pub ahead: Ahead,
     /// Calls outside that began before it was certain what they rest on: the round in which, and that; nothing if that was lost.
     pub early: BTreeMap<u64, Option<(u64, Points)>>,
     /// When what nobody waits for is seen to, after so long, and which node was asked last.
     pub settle_at: Option<Duration>,
     every: Duration,
     turn: usize,
+    /// What is seen to then: its own last record and those of others, as they were when that time was set. Under load they are stable by then, and
+    /// a sync for later ones would be in the way of those that somebody waits for.
+    unsettled: (u64, Points),
     /// The log's last record says that the state rests on others.
     unsure: bool,
     /// That is no longer so, and the next round is to say it: else the node would wait for them again after a crash.
@@ -91,9 +100,10 @@ pub(super) struct Speculation {
 }
 
 impl Speculation {
-    pub fn new(speculates: Speculates, me: u32, incarnation: u64, node: &dyn Node, last: u64) -> Speculation {
+    pub fn new(speculates: Speculates, config: &Config, node: &dyn Node, last: u64) -> Speculation {
+        let Config { me, incarnation, .. } = *config;
         let Speculates { nodes, ends, past, every, cut_off, breach } = speculates;
-        let cuts = past.iter().flat_map(|past| past.cuts.clone()).collect::<Vec<_>>();
+        let heard = past.iter().flat_map(|past| past.ends.clone()).collect::<Vec<_>>();
         let mut arbiter = Arbiter::new(me, &nodes, cut_off);
         arbiter.reported = last;
         let mut on = Points::default();
@@ -106,11 +116,14 @@ impl Speculation {
         let mut speculation = Speculation {
             me,
             left: vec![Vec::new(); nodes.len()],
+            ends: Ends::default(),
             arbiter,
             waits: vec![(0, 0); nodes.len()],
             asked: vec![(0, 0); nodes.len()],
             wanted: 0,
             written: last,
+            ahead: Ahead::default(),
+            unsettled: (0, Points::default()),
             early: BTreeMap::new(),
             settle_at: None,
             every,
@@ -129,18 +142,28 @@ impl Speculation {
             before: Points::default(),
             mixed: Vec::new(),
         };
-        speculation.recall(&cuts);
+        speculation.recall(&heard, &config.names);
+        speculation.ends.on_trial = incarnation > 1 && config.extent != Extent::default();
         speculation
     }
 
     /// Whether a round needs a record though it has changed nothing.
     pub fn writes(&self) -> bool {
-        self.assures || self.arbiter.writes()
+        self.assures || self.ends.writes
     }
 
     /// From time to time: has the log say that the state is certain by now, if no record has come that does.
     pub fn assure(&mut self) {
         self.assures = self.unsure && self.on.is_empty();
+    }
+
+    /// Adds to the record with this number what the state after it rests on, and ends that are not in the log.
+    pub fn note(&mut self, record: &mut Vec<u8>, number: u64, names: &[String]) {
+        (self.unsure, self.assures) = (!self.on.is_empty(), false);
+        if self.unsure {
+            push_note(record, &Note::On(self.on.clone()));
+        }
+        self.note_ends(record, number, names);
     }
 
     /// Whether this is the rule that it breaks.
@@ -169,26 +192,16 @@ impl Speculation {
         on.iter().all(|point| self.verdict(point) == Verdict::Certain)
     }
 
-    /// Takes in what another node says of a log, mostly its own.
-    pub fn hear(&mut self, said: &[u8]) -> Result<(), WireError> {
-        let (node, said) = read(said)?;
-        if node as usize >= self.known.len() {
-            return Err(WireError::Invalid("a node that there is not"));
-        }
-        // Nobody knows more of its own, but whether others count on it.
-        match node == self.me {
-            true => self.arbiter.own(self.known[node as usize].clone(), &said),
-            false => self.learn(node, said),
-        }
-        Ok(())
-    }
-
-    /// The same, once read.
+    /// Takes in what is said of another node's log.
     pub fn learn(&mut self, node: u32, said: Known) {
         for (node, late) in std::mem::take(&mut self.mixed) {
             self.doubt |= self.known[node as usize].hear(late);
         }
         let known = &mut self.known[node as usize];
+        if known.incarnation < said.incarnation && !said.ends.is_empty() {
+            self.ends.untold.insert(node);
+            self.ends.writes = true;
+        }
         if self.breach == Some(Breach::Mixed) && 0 < known.incarnation && known.incarnation < said.incarnation
         {
             known.stable = said.stable;
@@ -214,6 +227,9 @@ impl Speculation {
         let mut said = Vec::new();
         for point in on.iter() {
             let Some(known) = self.known.get(point.node as usize) else { continue };
+            if (point.node, point.incarnation) == (self.me, known.incarnation) {
+                self.ahead.asked(point.record);
+            }
             if point.node != self.me {
                 if self.verdict(point) != Verdict::Open {
                     said.push(about(point.node, known));
@@ -265,8 +281,8 @@ impl Speculation {
         let own = self.known[self.me as usize].incarnation;
         let verdict = |point: &Point| match (point.node, point.incarnation) == (self.me, own) {
             true if point.record > stable => Verdict::Open,
-            // The arbiter may yet end an earlier life before its disk does.
-            _ if point.node == self.me && self.arbiter.is_unheard() => Verdict::Open,
+            // The arbiter may yet end an earlier life before its disk does, or others may refuse its folder.
+            _ if point.node == self.me && self.is_unheard() => Verdict::Open,
             // Nodes keep what they took from a life whose folder is lost. A client is not told that it stands.
             _ if self
                 .known
@@ -296,7 +312,7 @@ impl Speculation {
 
     /// What it says of its own log.
     pub fn say(&self, stable: u64, ends: bool) -> Vec<u8> {
-        if self.arbiter.is_unheard() {
+        if self.is_unheard() {
             return about(self.me, &Known::default());
         }
         let Known { incarnation, ends: all, .. } = &self.known[self.me as usize];
@@ -314,10 +330,12 @@ pub(super) fn about(node: u32, known: &Known) -> Vec<u8> {
 }
 
 impl<O: Outside> Host<O> {
-    /// The nodes whose logs hold up what this one has to say to clients next.
+    /// The nodes whose logs hold up what this one has to say to clients next, or has had to say for long.
     pub fn waits_for(&self) -> impl Iterator<Item = u32> {
         let on = self.speculation.iter().flat_map(|speculation| {
-            let held = self.held.front().into_iter().flat_map(|held| held.on.iter());
+            // Later rounds rest on all that earlier ones do.
+            let late = self.held.partition_point(|held| held.at + 2 * PATIENCE < self.now);
+            let held = self.held.get(late.saturating_sub(1)).into_iter().flat_map(|held| held.on.iter());
             let asked = speculation.barriers.iter().flat_map(|(_, barrier)| barrier.on.iter());
             held.chain(asked).filter(|point| speculation.verdict(point) == Verdict::Open)
         });
@@ -332,22 +350,13 @@ impl<O: Outside> Host<O> {
         self.speculation.iter().flat_map(|speculation| speculation.on.iter())
     }
 
-    /// Tells a node that has just been met how this one's log stands, and where it stood.
-    pub(super) fn introduce_log(&self, link: &mut Link<O::Sock>) {
-        if let (With::Node(peer), Some(speculation)) = (link.with, &self.speculation)
-            && speculation.with(peer)
-        {
-            link.conn.push(Header::side(Kind::Stable), &speculation.say(self.stable, true));
-            if speculation.arbiter.other() == Some(peer) {
-                link.conn.push(Header::side(Kind::Report), &speculation.report(true));
-            }
-        }
-    }
-
     /// Ends a round: notes it, and lets frames leave that go to nodes which take part.
     pub(super) fn speculate(&mut self) {
         let Some(speculation) = &mut self.speculation else { return };
         speculation.journal.round(self.counters.rounds, self.appended);
+        if speculation.ahead.round(self.changed) {
+            speculation.wanted = speculation.wanted.max(self.changed);
+        }
         for &peer in &self.dirty_peers {
             if speculation.with(peer) {
                 self.peers[peer as usize].stream.release_all();
@@ -397,18 +406,6 @@ impl<O: Outside> Host<O> {
                 client.dirty = true;
                 self.dirty_clients.push(slot);
             }
-        }
-    }
-
-    /// Adds to a round's record what the state after it rests on.
-    pub(super) fn note_points(&mut self) {
-        let Some(speculation) = &mut self.speculation else { return };
-        (speculation.unsure, speculation.assures) = (!speculation.on.is_empty(), false);
-        if speculation.unsure {
-            push_note(&mut self.record, &Note::On(speculation.on.clone()));
-        }
-        if speculation.arbiter.note(&mut self.record, self.appended + 1) {
-            speculation.wanted = self.appended + 1;
         }
     }
 
@@ -463,17 +460,22 @@ impl<O: Outside> Host<O> {
     pub(super) fn settle(&mut self, now: Duration) {
         let Some(speculation) = &mut self.speculation else { return };
         let due = speculation.settle_at.is_some_and(|at| at <= now);
-        if due || speculation.written < speculation.wanted.min(self.appended) {
+        if due {
+            speculation.wanted = speculation.wanted.max(speculation.unsettled.0);
+        }
+        if speculation.written < speculation.wanted.min(self.appended) {
             speculation.written = self.appended;
             self.outside.sync();
         }
         if !due && speculation.settle_at.is_some() {
             return;
         }
-        let open = speculation.open();
-        let unsettled = speculation.written < self.appended || !open.is_empty();
+        let next = (self.appended, speculation.open());
+        let unsettled = speculation.written < self.appended || !next.1.is_empty();
         speculation.settle_at = unsettled.then(|| now + speculation.every);
-        if due && !open.is_empty() {
+        let (_, mut open) = std::mem::replace(&mut speculation.unsettled, next);
+        open.retain(|point| speculation.verdict(point) == Verdict::Open);
+        if !open.is_empty() {
             let (nodes, last) = (speculation.nodes.clone(), speculation.turn);
             let mut asks = Vec::new();
             open.encode(&mut asks);
@@ -603,11 +605,11 @@ impl<O: Outside> Host<O> {
         if void > 0 {
             let mut record = Vec::new();
             push_note(&mut record, &Note::Void(void));
-            speculation.unsure = !speculation.on.is_empty();
-            if speculation.unsure {
-                push_note(&mut record, &Note::On(speculation.on.clone()));
-            }
+            speculation.note(&mut record, self.appended + 1, &self.config.names);
             self.appended = self.outside.append(&mut record);
+            if self.changed > stays {
+                self.changed = self.appended;
+            }
             state.record = self.appended;
         }
         let known = std::mem::take(&mut speculation.known);
@@ -640,7 +642,7 @@ impl<O: Outside> Host<O> {
                 return;
             }
             let upto = next.record;
-            if wanted && !speculation.arbiter.outlives(upto, self.stable) {
+            if wanted && !speculation.outlives(upto, self.stable) {
                 return;
             }
             if let Some(base) = speculation.journal.advance()

@@ -298,10 +298,10 @@ impl<O: Outside> Host<O> {
                         }
                         Kind::Stable => {
                             // The first that a node says which speculates, before any message.
-                            let Some(speculation) = &mut self.speculation else {
+                            if self.speculation.is_none() {
                                 return Err(End::Refused(Some(peer), Refusal::Durability));
-                            };
-                            let heard = speculation.hear(payload);
+                            }
+                            let heard = self.hear_log(payload);
                             heard.map_err(|error| End::Malformed(format!("log: {error}")))?;
                         }
                         Kind::Report => {
@@ -309,6 +309,7 @@ impl<O: Outside> Host<O> {
                                 return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
                             let answer = speculation.reported(peer, payload);
+                            self.remember_stable(peer);
                             if let Some(answer) =
                                 answer.map_err(|error| End::Malformed(format!("log: {error}")))?
                             {

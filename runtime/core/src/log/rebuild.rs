@@ -3,6 +3,7 @@
 use super::Recovered;
 use super::catalog::{Catalog, Translation};
 use crate::code::items;
+use crate::data::Data;
 use crate::node::{Node, Protocol};
 use crate::session::points::Points;
 use crate::wire::{Reader, WireError, hand_over, put_varint};
@@ -23,8 +24,9 @@ pub enum Note {
     On(Points),
     /// So many records right before this one are void.
     Void(u64),
-    /// Where another node's log was cut off: what the arbiter says of it. It counts in a void record, too.
-    Cut(Vec<u8>),
+    /// Where the incarnations of another node have ended: its name, which earlier versions left out, and what is said of its log. It counts in
+    /// a void record, too.
+    Ends(String, Vec<u8>),
 }
 
 /// Stands where the length of a tick's changes would.
@@ -42,8 +44,9 @@ pub fn push_note(record: &mut Vec<u8>, note: &Note) {
             bytes.push(2);
             put_varint(*count, &mut bytes);
         }
-        Note::Cut(said) => {
-            bytes.push(3);
+        Note::Ends(name, said) => {
+            bytes.push(4);
+            name.encode(&mut bytes);
             bytes.extend_from_slice(said);
         }
     }
@@ -66,7 +69,8 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
     Ok(Part::Note(match input.byte()? {
         1 => Note::On(Points::decode(&mut input)?),
         2 => Note::Void(input.varint()?),
-        3 => Note::Cut(input.rest().to_vec()),
+        3 => Note::Ends(String::new(), input.rest().to_vec()),
+        4 => Note::Ends(String::decode(&mut input)?, input.rest().to_vec()),
         _ => return Err(WireError::Invalid("note in a log record")),
     }))
 }
@@ -79,16 +83,19 @@ struct Parts<'a> {
     void: bool,
 }
 
-/// All records without those that are void, which have become empty ones, and which nodes were cut off.
-fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts<'_>>, Vec<Vec<u8>>), WireError> {
-    let (mut all, mut cuts): (Vec<Parts<'_>>, _) = (Vec::with_capacity(records.len()), Vec::new());
+/// What the notes [`Note::Ends`] say, in order.
+type Heard = Vec<(String, Vec<u8>)>;
+
+/// All records without those that are void, which have become empty ones, and the ends of other nodes.
+fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts<'_>>, Heard), WireError> {
+    let (mut all, mut ends): (Vec<Parts<'_>>, _) = (Vec::with_capacity(records.len()), Vec::new());
     for (_, record) in records {
         let (mut input, mut parts) = (Reader::new(record), Parts::default());
         while !input.is_empty() {
             match part(&mut input)? {
                 Part::Tick(changes) => parts.ticks.push(changes),
                 Part::Note(Note::On(points)) => parts.on = points,
-                Part::Note(Note::Cut(said)) => cuts.push(said),
+                Part::Note(Note::Ends(name, said)) => ends.push((name, said)),
                 Part::Note(Note::Void(count)) => {
                     let first = all.len().saturating_sub(count as usize);
                     let void = || Parts { void: true, ..Parts::default() };
@@ -98,7 +105,7 @@ fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts<'_>>, Vec<Vec<u8>>), W
         }
         all.push(parts);
     }
-    Ok((all, cuts))
+    Ok((all, ends))
 }
 
 /// A recovered state as one that may still be undone in part, since it rests on what others may have lost.
@@ -107,8 +114,8 @@ pub struct Past {
     pub node: Box<dyn Node>,
     /// The records after that, up to the last one: the durable changes of each tick, and what the state then rests on.
     pub records: Vec<(Vec<Vec<u8>>, Points)>,
-    /// What it has decided of other nodes ([`Note::Cut`]).
-    pub cuts: Vec<Vec<u8>>,
+    /// What it has heard or decided of other nodes ([`Note::Ends`]).
+    pub ends: Heard,
 }
 
 /// Why a node cannot start from what was logged.
@@ -209,14 +216,14 @@ impl Recovered {
                 _ => node.restore(&mut Reader::new(image))?,
             }
         }
-        let (records, cuts) = parts(&self.records)?;
+        let (records, ends) = parts(&self.records)?;
         // What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
         let sure = records.iter().rposition(|parts| parts.on.is_empty() && !parts.void);
         let certain = sure.map_or(0, |last| last + 1);
         if !speculates && certain < records.len() {
             return Err(RebuildError::Uncertain);
         }
-        let certainly = |node: &dyn Node| Past { node: node.fork(), records: Vec::new(), cuts: cuts.clone() };
+        let certainly = |node: &dyn Node| Past { node: node.fork(), records: Vec::new(), ends: ends.clone() };
         let mut past = (speculates && certain == 0).then(|| certainly(node));
         for (at, parts) in records.into_iter().enumerate() {
             let translation = translations.iter().rev().find(|(from, _)| *from <= at);

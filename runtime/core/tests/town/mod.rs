@@ -8,6 +8,7 @@ use anabranch_core::host::{Breach, Config, Exit, Host, Limits, Outside, Sock, Sp
 use anabranch_core::log::{Catalog, Recovered};
 use anabranch_core::node::{Batch, Layout, Node, NodeIndex, Protocol, Setup};
 use anabranch_core::session::directory::Directory;
+use anabranch_core::session::extent::Extent;
 use mock::ASK;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -257,6 +258,7 @@ impl Town {
             };
             let rebuilt = recovered.rebuild_past(&*self.protocol, seat.role, &mut *fresh);
             let (_, past) = rebuilt.expect("what was logged is understood");
+            config.extent = Extent::of(&ends);
             let nodes = (0..self.layout.nodes()).map(|node| !self.committing.contains(&node)).collect();
             let every = Duration::from_millis(10);
             let (cut_off, breach) = (self.cut_off, self.breach);

@@ -1,0 +1,82 @@
+//! Which syncs begin before anybody asks for them.
+//!
+//! The vote of two-phase commit is always waited for: a round trip later its receiver asks for the record behind it, and the disk could have
+//! worked meanwhile. The acknowledgement never is, and a sync for it would only be in the way of the next one. Rules do not say which is which, so a
+//! node learns it, for each kind of message. A wrong guess costs time, and nothing else.
+
+use crate::wire::Reader;
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+
+/// After so many guesses in a row that would have been right, a kind is trusted.
+const SURE: u8 = 3;
+/// Records that are remembered until somebody asks.
+const KEPT: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Ahead {
+    /// The tag of a message that this round sends.
+    sends: Option<u64>,
+    /// The log's last record before this round.
+    last: u64,
+    /// Records of rounds that sent something, with that tag.
+    sent: VecDeque<(u64, u64)>,
+    /// By tag: how often in a row just such a record was asked for, and no later one instead.
+    right: FxHashMap<u64, u8>,
+}
+
+impl Ahead {
+    /// The round sends these messages to a node that speculates.
+    pub fn sends(&mut self, messages: &[u8]) {
+        self.sends = Reader::new(messages).varint().ok();
+    }
+
+    /// Ends a round, after which this is the log's last record. Whether that will be asked for.
+    pub fn round(&mut self, record: u64) -> bool {
+        let wrote = std::mem::replace(&mut self.last, record) < record;
+        let Some(tag) = self.sends.take().filter(|_| wrote) else { return false };
+        if self.sent.len() == KEPT {
+            self.judge(0);
+        }
+        self.sent.push_back((record, tag));
+        self.right.get(&tag) == Some(&SURE)
+    }
+
+    /// Another node asks for this record.
+    pub fn asked(&mut self, record: u64) {
+        while self.sent.front().is_some_and(|(sent, _)| *sent <= record) {
+            self.judge(record);
+        }
+    }
+
+    fn judge(&mut self, asked: u64) {
+        let Some((record, tag)) = self.sent.pop_front() else { return };
+        let right = self.right.entry(tag).or_default();
+        *right = if record == asked { SURE.min(*right + 1) } else { 0 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn votes_are_synced_ahead_and_acknowledgements_are_not() {
+        let (mut ahead, mut record) = (Ahead::default(), 0);
+        let mut transaction = |asks: bool| {
+            let guesses = [[1], [2]].map(|tag| {
+                record += 1;
+                ahead.sends(&tag);
+                ahead.round(record)
+            });
+            if asks {
+                ahead.asked(record - 1);
+            }
+            guesses
+        };
+        assert!((0..SURE).all(|_| transaction(true) == [false, false]));
+        assert!((0..100).all(|_| transaction(true) == [true, false]));
+        (0..KEPT).for_each(|_| _ = transaction(false));
+        assert_eq!(transaction(false), [false, false], "nobody asks any more");
+    }
+}
