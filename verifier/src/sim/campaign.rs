@@ -397,8 +397,7 @@ pub fn campaign(
 }
 
 /// A campaign in a test: panics if it does not pass, and says how to look at the run that failed, which it
-/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. With `ANABRANCH_SPECULATIVE=1` its nodes
-/// speculate.
+/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`.
 ///
 /// # Panics
 /// If something is wrong, or the campaign is vacuous.
@@ -408,7 +407,6 @@ pub fn must_pass(
     options: &Options,
 ) -> Report {
     let mut options = options.clone();
-    options.shape.speculates |= std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1");
     // Tests are not optimised, and what their checks cost is not counted.
     options.shrink = options.shrink.min(SHRINK / 20);
     let report = campaign(make, workload, &options, &found_at_once);

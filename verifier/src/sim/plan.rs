@@ -31,7 +31,7 @@ pub struct Shape {
     pub patience_us: u64,
     /// The kinds of faults.
     pub faults: Faults,
-    /// Whether nodes speculate ([`Vary::speculates`]).
+    /// Whether nodes speculate ([`Vary::speculates`]). By default they do if `ANABRANCH_SPECULATIVE=1`: so all tests can be run in that mode.
     pub speculates: bool,
     /// Whether clients ask again until they know ([`Vary::insists`]).
     pub insists: bool,
@@ -50,7 +50,7 @@ impl Default for Shape {
             settle_us: 60_000_000,
             patience_us: 10_000_000,
             faults: Faults::all(),
-            speculates: false,
+            speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             insists: false,
             repeats: true,
             runtime: Runtime::default(),
