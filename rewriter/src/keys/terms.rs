@@ -10,7 +10,7 @@ use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use syn::parse::Parser;
 
 /// What names in an expression stand for.
@@ -218,19 +218,55 @@ impl Closure<'_> {
         self.conjuncts(&parsed, &names);
     }
 
-    /// The types of the columns that have this value.
-    fn column_types(&self, term: Term) -> impl Iterator<Item = String> {
+    /// The values of the columns that were read, with their types.
+    fn columns(&self) -> impl Iterator<Item = (Term, String)> {
         let columns =
             self.reads.iter().flat_map(|read| read.columns.iter().zip(&self.p.relation(read.rel).columns));
-        columns.filter(move |(other, _)| self.equal(**other, term)).map(|(_, c)| plain_type(self.p, &c.ty))
+        columns.map(|(term, c)| (*term, plain_type(self.p, &c.ty)))
     }
 
-    /// Whether a value of a column is in a column of another type, too, as a literal may be. Calculating with it may then give another
-    /// result there. Integers that are only `hashed` have one hash, whatever their type.
+    /// The types of the columns that have this value.
+    fn column_types(&self, term: Term) -> impl Iterator<Item = String> {
+        self.columns().filter(move |(other, _)| self.equal(*other, term)).map(|(_, ty)| ty)
+    }
+
+    /// Whether a value of a column, or a constant within it, is in a column of another type, too, as a literal may be. Calculating with it may
+    /// then give another result there. Integers that are only `hashed` have one hash, whatever their type.
     pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
         let own = plain_type(self.p, ty);
         let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
-        self.column_types(term).any(|other| other != own && !(hashed && integers(&other)))
+        let constants = if hashed { BTreeSet::new() } else { self.constants_in(term) };
+        self.columns().filter(|(_, other)| *other != own).any(|(value, other)| {
+            self.equal(value, term) && !(hashed && integers(&other))
+                || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value))
+        })
+    }
+
+    /// Those of a value and its parts, at any depth, that are known to equal something without variables.
+    fn constants_in(&self, term: Term) -> BTreeSet<egg::Id> {
+        let (mut parts, mut constants) = (BTreeSet::from([self.graph.find(term.0)]), BTreeSet::new());
+        loop {
+            let before = (parts.len(), constants.len());
+            for (class, node) in self.graph.classes().flat_map(|c| c.nodes.iter().map(move |n| (c.id, n))) {
+                let op = node.op.as_str();
+                let begins = |words: &[&str]| words.iter().any(|word| op.starts_with(word));
+                let children: Vec<egg::Id> = node.children.iter().map(|id| self.graph.find(*id)).collect();
+                if begins(&["tuple", "ctor ", "opaque "]) && parts.contains(&class) {
+                    parts.extend(&children);
+                }
+                if begins(&["field ", "part ", "pattern "]) && children.iter().any(|of| parts.contains(of)) {
+                    parts.insert(class);
+                }
+                let is_leaf = begins(&["const ", "opaque "]);
+                if (is_leaf || !children.is_empty()) && children.iter().all(|child| constants.contains(child))
+                {
+                    constants.insert(class);
+                }
+            }
+            if before == (parts.len(), constants.len()) {
+                return &parts & &constants;
+            }
+        }
     }
 
     /// Whether the columns that were read hold sequences of two kinds, at any depth.
