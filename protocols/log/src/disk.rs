@@ -10,6 +10,7 @@
 use crate::client::{LogError, Logs, Writer};
 use crate::log;
 use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch::core::log::is_new;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::storage::FsDisk;
@@ -69,7 +70,8 @@ fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError
 }
 
 impl LogDisk {
-    /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had.
+    /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had. If the log is empty, a node's
+    /// state in `cache` stays, and this fails.
     pub fn open(logs: Deployment, name: &str, cache: FsDisk) -> Result<LogDisk, DiskError> {
         let (jobs, queue) = unbounded_channel();
         let (report, opened) = mpsc::channel();
@@ -129,10 +131,7 @@ async fn begin(
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
     let writer = logs.writer(log).await.map_err(failed)?;
-    for old in copy.list()?.iter().filter(|name| *name != "lock") {
-        copy.remove(old)?;
-    }
-    let (mut next, mut born) = (0, Born::new());
+    let (mut next, mut born, mut empty) = (0, Born::new(), true);
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
         next = page.next;
@@ -140,12 +139,27 @@ async fn begin(
             for record in batch.records.iter() {
                 let change = Change::decode(&mut Reader::shared(record));
                 let change = change.map_err(|error| fault("read", log, &error))?;
+                if std::mem::take(&mut empty) {
+                    clear(copy.as_mut())?;
+                }
                 carry_out(copy.as_mut(), &change)?;
                 note(&mut born, &change, batch.offset);
             }
         }
     }
+    if empty {
+        if !is_new(&mut copy)? {
+            let why = "that log is empty, and the node's copy in `data_dir` is not: it may be all that is left. See that `storage` names the \
+                       right deployment, and that its stores have their folders. If they are lost, take `storage` out to go on from the copy";
+            return Err(fault("open", log, &why));
+        }
+        clear(copy.as_mut())?;
+    }
     Ok((logs, writer, born))
+}
+
+fn clear(copy: &mut dyn Disk) -> Result<(), DiskError> {
+    copy.list()?.iter().filter(|name| *name != "lock").try_for_each(|old| copy.remove(old))
 }
 
 /// Changes of a file whose beginning was trimmed mean nothing: it is gone in the end.

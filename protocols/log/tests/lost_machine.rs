@@ -90,6 +90,22 @@ fn in_logs(name: &str, protocol: &dyn Protocol, instances: &[u32]) -> (PathBuf, 
 }
 
 #[test]
+fn a_copy_stays_whose_log_is_lost() {
+    let folder = folder("copy");
+    let cluster = logs(&folder);
+    // Each try leaves an entry in the log.
+    for machine in ["here", "there"] {
+        let mut copy = FsDisk::open(&folder.join(machine)).expect("a folder");
+        copy.create("node").unwrap();
+        let error = LogDisk::open(cluster.deployment().clone(), "node", copy).err().expect("it is refused");
+        assert!(error.to_string().contains("that log is empty"), "{error}");
+        assert!(folder.join(machine).join("node").exists());
+    }
+    drop(cluster);
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
     let folder = folder("folder");
     let cluster = logs(&folder);
