@@ -197,12 +197,14 @@ impl<'a> Survey<'a> {
             |other: &NodeIndex| speculates[other.0 as usize] && *other != node && !together.contains(other);
         let others: Vec<NodeIndex> = self.present().filter(takes_part).collect();
         self.watch();
+        let sick = others
+            .iter()
+            .map(|&other| (other, self.runs(other), self.writes(other)))
+            .find(|(.., writes)| !writes);
         let name = |node: &NodeIndex| self.deployment.node_name(*node);
-        if let Some(away) = others.iter().find(|&&other| !self.runs(other)) {
-            return Some(format!("{} does not answer", name(away)));
-        }
-        if let Some(stuck) = others.iter().find(|&&other| !self.writes(other)) {
-            return Some(format!("{} cannot write to its disk", name(stuck)));
+        if let Some((sick, runs, _)) = sick {
+            let why = if runs { "cannot write to its disk" } else { "does not answer" };
+            return Some(format!("{} {why}", name(&sick)));
         }
         let mut pairs = others.iter().flat_map(|one| others.iter().map(move |other| (one, other)));
         let (one, other) = pairs.find(|(one, other)| one != other && self.is_unheard(**one, **other))?;

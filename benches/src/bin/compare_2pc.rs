@@ -2,7 +2,7 @@
 //! coordinator, three participants (or `--participants N`), nothing durable, payloads of 16 bytes.
 //!
 //! Targets: `tokio` and `mio` (the baseline on either event loop), `node` (rules by hand on Anabranch's runtime),
-//! `dsl`, `durable` (the same with its log on disk, under `--data`), `speculative` (and messages between nodes do not wait for it). Ratios are to the
+//! `dsl`, `durable` (the same with its log on disk, under `--data`), `speculative` (and messages between nodes do not wait for it), `arbiter` (and `cut_off` is set). Ratios are to the
 //! first target. With `--delay MS` every sync takes so much longer: nodes on one machine share a disk.
 //!
 //! `--memory N,N,…` instead runs the first target at the first number of clients and shows every node's resident
@@ -16,7 +16,7 @@ use anabranch_benches::protocols;
 use std::io::{Error, Result};
 use std::time::Duration;
 
-const USAGE: &str = "usage: compare_2pc [--targets tokio,mio,node,dsl,durable,speculative] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--json FILE]";
+const USAGE: &str = "usage: compare_2pc [--targets tokio,mio,node,dsl,durable,speculative,arbiter] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--json FILE]";
 
 fn main() -> Result<()> {
     cluster::maybe_node();
@@ -113,13 +113,13 @@ fn target(name: &str, data: &std::path::Path, participants: u32, delay: Duration
         let protocol = protocols::find(protocol)
             .ok_or_else(|| Error::other(format!("there is no protocol `{protocol}`")))?;
         let mut deployment = Deployment::local(protocol.as_ref(), &[1, participants]);
-        if name == "durable" {
+        if matches!(name, "durable" | "speculative" | "arbiter") {
             deployment = deployment.durable_in(&data.join(name));
         }
-        if name == "speculative" {
-            deployment = deployment.durable_in(&data.join(name));
+        if matches!(name, "speculative" | "arbiter") {
             deployment.durability = Durability::Speculative;
         }
+        deployment.syncs.cut_off = (name == "arbiter").then_some(Duration::from_secs(5));
         deployment.syncs.delay = delay;
         Ok(Box::new(Deployed::launch(name, protocol, deployment)?))
     };
@@ -127,7 +127,7 @@ fn target(name: &str, data: &std::path::Path, participants: u32, delay: Duration
         "tokio" => Ok(Box::new(cluster::Cluster::start(Loop::Tokio, participants as usize)?)),
         "mio" => Ok(Box::new(cluster::Cluster::start(Loop::Mio, participants as usize)?)),
         "node" => compiled("node by hand", "two_pc_by_hand"),
-        "dsl" | "durable" | "speculative" => compiled(name, "two_pc"),
+        "dsl" | "durable" | "speculative" | "arbiter" => compiled(name, "two_pc"),
         _ => Err(Error::other(format!("no target is called `{name}`; {USAGE}"))),
     }
 }
