@@ -523,7 +523,7 @@ pub struct Call {
     /// Its arguments, written as in Rust: 42, "text", Some(3), (1, true), b"\x00"
     #[arg(value_name = "ARGS", allow_negative_numbers = true)]
     pub args: Vec<String>,
-    /// The instance that is asked, 0 if absent; the next one if it cannot be reached. Not for requests `by` a key
+    /// The instance that is asked; if absent, the first that can be reached. Not for requests `by` a key
     #[arg(long, value_name = "INSTANCE")]
     pub at: Option<u32>,
     /// Have the request traced, and say how its trace begins

@@ -44,14 +44,13 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         let text = format!("`{}` goes to the instance of its key, so `--at` cannot choose one", info.name);
         return Err(CommandError::usage(text));
     }
-    let at = args.at.unwrap_or(0);
-    let own = Value::Addr(info.role, at);
+    let own = Value::Addr(info.role, args.at.unwrap_or(0));
     values.iter().chain([&own]).try_for_each(|value| seated(protocol, &deployment.layout(), value))?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         // A client gives nodes that are silent a second, and then goes on without them.
         let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
-        let client = match Client::connect_within(protocol, &deployment, patience, at).await {
+        let client = match Client::connect_within(protocol, &deployment, patience, args.at).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return Ok(Err(CallError::NotSent(error.to_string())));
             }

@@ -4,9 +4,10 @@
 #[allow(dead_code)]
 mod town;
 
+use anabranch_core::host::client::{CallError, Completion};
 use anabranch_core::host::{Host, Input, Sock};
 use anabranch_core::id::Req;
-use anabranch_core::node::NodeIndex;
+use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{Hello, Refusal, Who, layout_hash};
 use anabranch_core::session::version::Version;
@@ -370,6 +371,33 @@ fn tools_hold_neither_time_nor_memory() {
     town.host(0).answer(asked[0].0, &[vec![0; 1 << 20]], now);
     town.pass(20);
     assert!(town.host(0).questions().is_empty(), "it has not read its answer");
+}
+
+#[test]
+fn a_node_that_does_not_read_holds_up_only_its_own_requests() {
+    let mut protocol = Mock::new(Echo, &["front", "back"]);
+    protocol.by = Some(0);
+    let mut town = Town::new(protocol.shared(), &[2, 1]);
+    (0..3).for_each(|node| town.start(node, 1, u64::from(node) + 1));
+    let client = town.client(7);
+    town.pass(100);
+    town.still.push(0);
+    let ask = |town: &mut Town, node: u32, token: u64, patience_ms: u64| {
+        let route = (0..).find(|&route| instance_of(route, 2) == node).map(u64::from);
+        let (now, patience) = (town.now, Duration::from_millis(patience_ms));
+        town.clients[client].submit(ASK, &vec![0; 900_000], route, token, patience, now);
+    };
+    (0..8).for_each(|token| ask(&mut town, 0, token, 60_000));
+    ask(&mut town, 0, 8, 50);
+    ask(&mut town, 1, 9, 50);
+    town.pass(100);
+    let done = std::mem::take(&mut town.clients[client].done);
+    let late = |done: &Completion| matches!(done.outcome, Err(CallError::NotSent(_)));
+    assert_eq!(done.iter().map(|done| (done.token, late(done))).collect::<Vec<_>>(), [(9, false), (8, true)]);
+    town.still.clear();
+    town.pass(500);
+    let answered = town.clients[client].done.iter().filter(|done| done.outcome.is_ok());
+    assert!(answered.map(|done| done.token).eq(0..8));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use anabranch_core::session::points::Points;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::pin;
@@ -98,15 +99,15 @@ impl Client {
     }
 
     /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during the first second.
-    /// The first request goes to the instance `first`, if that can be reached and no key chooses another.
+    /// Requests go to the instance `only`, also if it is down, unless a key or a redirect chooses another.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         patience: Duration,
-        first: u32,
+        only: Option<u32>,
     ) -> Result<Client, ConnectError> {
         let mut core = Core { patience, ..Core::new(protocol, deployment)? };
-        core.client.turn_to(first);
+        core.client.turn_to(only);
         Client::connected(protocol, core).await
     }
 
@@ -131,6 +132,8 @@ impl Client {
             queue,
             ready,
             waiting: FxHashMap::default(),
+            held: VecDeque::new(),
+            expire_at: Duration::ZERO,
             barriers: FxHashMap::default(),
             token: 0,
             closed: false,
@@ -277,6 +280,9 @@ struct Task {
     queue: mpsc::Receiver<Ask>,
     ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     waiting: FxHashMap<u64, oneshot::Sender<Result<Bytes, CallError<Bytes>>>>,
+    /// Calls that wait while the client [is far ahead](anabranch_core::host::client::Client::is_far_ahead), and until when.
+    held: VecDeque<(Duration, Call)>,
+    expire_at: Duration,
     barriers: FxHashMap<u64, oneshot::Sender<bool>>,
     token: u64,
     /// All handles are gone.
@@ -307,7 +313,7 @@ impl Task {
                     let _ = answer.send(certain);
                 }
             }
-            if self.closed && self.core.client.open() == 0 {
+            if self.closed && self.core.client.open() == 0 && self.held.is_empty() {
                 return self.core.client.bye(now);
             }
             let mut pause = self.core.client.next_alarm().saturating_sub(now);
@@ -321,7 +327,36 @@ impl Task {
             .await;
             let now = self.core.now();
             self.core.client.alarms(now);
+            if now >= self.expire_at {
+                self.expire_at = now + self.core.client.pace.look;
+                self.expire(now);
+            }
         }
+    }
+
+    fn expire(&mut self, now: Duration) {
+        for (until, call) in std::mem::take(&mut self.held) {
+            if until > now {
+                self.held.push_back((until, call));
+            } else {
+                let why = "it waited behind a much earlier request with `resend` that has no answer";
+                let _ = call.answer.send(Err(CallError::NotSent(why.into())));
+            }
+        }
+    }
+
+    /// Submits calls in the order in which they came. Whether there were any. Each has all of its time again: in a long queue none would have
+    /// enough left for an answer.
+    fn submit(&mut self, now: Duration) -> bool {
+        let before = self.token;
+        while !self.core.client.is_far_ahead()
+            && let Some((_, call)) = self.held.pop_front()
+        {
+            self.token += 1;
+            self.waiting.insert(self.token, call.answer);
+            self.core.client.submit(call.tag, &call.args, call.route, self.token, call.timeout, now);
+        }
+        before < self.token
     }
 
     fn abandon(&mut self) {
@@ -331,8 +366,8 @@ impl Task {
     /// Takes calls and lets sockets work; ready if anything happened.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = self.core.now();
-        let (mut busy, mut dropped) = (false, false);
-        while !self.closed && self.ready.is_none() && !self.core.client.clogged() {
+        let (mut busy, mut dropped) = (self.submit(now), false);
+        while !self.closed && self.ready.is_none() {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
                     // Whoever asked may have gone.
@@ -351,10 +386,8 @@ impl Task {
                     if std::mem::take(&mut dropped) {
                         self.abandon();
                     }
-                    self.token += 1;
-                    self.waiting.insert(self.token, call.answer);
-                    self.core.client.submit(call.tag, &call.args, call.route, self.token, call.timeout, now);
-                    busy = true;
+                    self.held.push_back((now.saturating_add(call.timeout), call));
+                    busy |= self.submit(now);
                 }
                 Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {

@@ -36,7 +36,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(300);
 const QUICK_REDIRECTS: u32 = 3;
 /// How long they wait, and those to the node that was just asked.
 const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
-/// With more than this waiting for a node, the client takes no further requests.
+/// With more than this on its way to a node, further requests for it wait, as if it were out of reach.
 const QUEUE_BYTES: usize = 4 << 20;
 /// So often a client that reaches nobody tries the seats that its deployment file calls spare: all others may have left.
 const SPARE_PAUSE: Duration = Duration::from_millis(500);
@@ -61,7 +61,7 @@ struct Remote<S> {
     boot: Option<u64>,
     dial_at: Option<Duration>,
     backoff: Duration,
-    /// Requests that wait for the connection.
+    /// Requests that wait for the connection, or for room in it.
     waiting: Vec<u64>,
     dirty: bool,
     problem: Option<String>,
@@ -92,6 +92,11 @@ impl<S> Remote<S> {
             incarnation: 0,
             certain: false,
         }
+    }
+
+    /// Whether a request can be sent now.
+    fn takes(&self) -> bool {
+        self.phase == Phase::Up && self.stream.queued() <= QUEUE_BYTES
     }
 }
 
@@ -155,6 +160,8 @@ pub struct Client<S> {
     /// By role: the instance that last seemed to be in charge.
     preferred: Vec<u32>,
     turn: u32,
+    /// The instance that is asked, if that is not left to the client.
+    only: Option<u32>,
     /// Requests that have ended since this was emptied.
     pub done: Vec<Completion>,
     /// If it speculates.
@@ -261,6 +268,7 @@ impl<S: Sock> Client<S> {
             usual: Duration::ZERO,
             alarms: Alarms::default(),
             turn: 0,
+            only: None,
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -295,6 +303,7 @@ impl<S: Sock> Client<S> {
             alarms: Alarms::default(),
             preferred: self.preferred.clone(),
             turn: self.turn,
+            only: self.only,
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -309,11 +318,10 @@ impl<S: Sock> Client<S> {
         self.preferred = instances;
     }
 
-    /// Has the next request that may go to any instance go to this one, if that can be reached.
-    pub fn turn_to(&mut self, instance: u32) {
-        self.turn = instance.wrapping_sub(1);
-        let sizes = self.layout.roles.iter().map(|role| role.instances.max(1));
-        self.preferred = sizes.map(|size| instance % size).collect();
+    /// Has requests that may go to any instance go to this one, and wait for it if it is down. Without one, the next goes to the first that can be
+    /// reached.
+    pub fn turn_to(&mut self, instance: Option<u32>) {
+        (self.only, self.turn) = (instance, u32::MAX);
     }
 
     /// Lets nodes be of other versions, by fingerprint, as far as they know the requests of this one.
@@ -364,12 +372,15 @@ impl<S: Sock> Client<S> {
         self.open
     }
 
-    /// Whether no more should be submitted: so much waits to be written, or an old request that is repeated would be
-    /// so far behind that replicas take it for forgotten.
+    /// Whether no more may be submitted: an old request that is repeated would be so far behind that replicas take it for forgotten.
+    pub fn is_far_ahead(&self) -> bool {
+        self.pending.len() as u64 >= REMEMBERED
+            && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend)
+    }
+
+    /// The same, or requests for some node would only pile up here.
     pub fn clogged(&self) -> bool {
-        let behind = self.pending.len() as u64 >= REMEMBERED
-            && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend);
-        behind || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
+        self.is_far_ahead() || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
     }
 
     /// Whether some request can be made, since each role that takes or answers it has a node that agreed to talk; and whether all nodes have.
@@ -505,6 +516,7 @@ impl<S: Sock> Client<S> {
         };
         let node = match route {
             Some(route) if kind.by => self.node(role, instance_of(route as u32, instances), partition),
+            _ if let Some(only) = self.only => self.node(role, only % instances, partition),
             _ if resend => {
                 let last = self.node(role, self.preferred[usize::from(role)], partition);
                 if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition) }
@@ -594,9 +606,9 @@ impl<S: Sock> Client<S> {
         let Some(pending) = self.pending_mut(number) else { return };
         let (node, tag, cause, tries) = (pending.node, pending.tag, pending.cause, pending.tries);
         let args = pending.args.clone();
-        if self.remote(node).phase != Phase::Up {
-            self.remote(node).waiting.push(number);
-            return;
+        let remote = self.remote(node);
+        if !remote.takes() || !remote.waiting.is_empty() {
+            return remote.waiting.push(number);
         }
         let Some(head) = self.head(node, cause) else {
             let name = &self.remote(node).name;
@@ -607,6 +619,15 @@ impl<S: Sock> Client<S> {
         self.remote(node).stream.headed(&head, false);
         self.write(number, tag, node, &args);
         self.pending_mut(number).expect("seen above").sent = true;
+    }
+
+    /// Sends what waits for a node, as far as it takes that.
+    fn send_waiting(&mut self, node: u32) {
+        for number in std::mem::take(&mut self.remote(node).waiting) {
+            if self.pending_mut(number).is_some_and(|p| p.node == node && !p.sent) {
+                self.send(number);
+            }
+        }
     }
 
     fn write(&mut self, number: u64, tag: u16, node: u32, args: &[u8]) {
@@ -674,6 +695,10 @@ impl<S: Sock> Client<S> {
     /// Closes frames and writes.
     pub fn flush(&mut self, now: Duration) {
         for node in 0..self.remotes.len() {
+            if self.remotes[node].as_ref().is_some_and(|remote| !remote.waiting.is_empty() && remote.takes())
+            {
+                self.send_waiting(node as u32);
+            }
             let Some(remote) = &mut self.remotes[node] else { continue };
             if !remote.dirty || remote.phase != Phase::Up {
                 continue;

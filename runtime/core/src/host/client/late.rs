@@ -1,6 +1,6 @@
 //! What does not come: broken connections, dead nodes, deadlines, retries.
 
-use super::{Alarm, CallError, Client, LEFT, Pending, Phase, SILENT};
+use super::{Alarm, CallError, Client, LEFT, Pending, Phase, Remote, SILENT};
 use crate::host::conn::Sock;
 use crate::node::NodeIndex;
 use std::time::Duration;
@@ -123,6 +123,9 @@ impl<S: Sock> Client<S> {
             (true, _) => {
                 CallError::Unknown(format!("no answer from {name} in time ({} tries){away}", tries + 1))
             }
+            (false, Phase::Up) if !remote.waiting.is_empty() => {
+                CallError::NotSent(format!("{name} has not taken the requests before it"))
+            }
             (false, Phase::Up) => CallError::NotSent(format!("redirected {tries} times, at last to {name}")),
             (false, _) => {
                 let problem = remote.problem.as_deref().unwrap_or("not connected");
@@ -147,13 +150,14 @@ impl<S: Sock> Client<S> {
         }
         let kind = self.kinds[usize::from(tag)].clone().expect("a known request");
         // After a redirect it goes where it was told to; else to the next instance.
-        if was_sent || self.remote(node).phase != Phase::Up {
+        if was_sent || !self.remote(node).takes() {
             let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
             let instances = self.layout.roles[usize::from(kind.role)].instances;
             let nth = |i: u32| self.node(kind.role, (seat.instance + i) % instances, seat.partition);
             let others = (1..=instances).map(nth);
-            let up = |&n: &u32| self.remotes[n as usize].as_ref().is_some_and(|r| r.phase == Phase::Up);
-            let next = if kind.by { node } else { others.clone().find(up).unwrap_or(node) };
+            let up = |&n: &u32| self.remotes[n as usize].as_ref().is_some_and(Remote::takes);
+            let stays = kind.by || self.only == Some(seat.instance);
+            let next = if stays { node } else { others.clone().find(up).unwrap_or(node) };
             if next != node {
                 self.tell(number, LEFT);
             }

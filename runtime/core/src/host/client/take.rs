@@ -175,11 +175,7 @@ impl<S: Sock> Client<S> {
     pub(super) fn up(&mut self, node: usize) {
         let remote = self.remote(node as u32);
         (remote.phase, remote.dirty) = (Phase::Up, true);
-        for number in std::mem::take(&mut self.remote(node as u32).waiting) {
-            if self.pending_mut(number).is_some_and(|p| p.node == node as u32 && !p.sent) {
-                self.send(number);
-            }
-        }
+        self.send_waiting(node as u32);
     }
 
     /// Number, tag, kind, length and content of each answer.
