@@ -337,7 +337,9 @@ fn open(
     least: u64,
 ) -> Result<(Recovered, Log<Box<dyn Disk>>), RescaleError> {
     let failed = |error: StoreError| RescaleError::Open(deployment.seat_name(seat), Box::new(error));
-    let (disk, floor) = store::folder(protocol, deployment, seat).map_err(failed)?;
+    let (mut disk, floor) = store::folder(protocol, deployment, seat).map_err(failed)?;
+    // Rows that were cut off must not be passed on, and the arbiter may have another name afterwards.
+    store::follow_arbiter(&mut disk, None).map_err(failed)?;
     let identity = store::identity(protocol, deployment, seat);
     Log::open_from(disk, &identity, LogOptions::default(), least.max(floor)).map_err(|e| failed(e.into()))
 }

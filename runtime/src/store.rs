@@ -227,7 +227,7 @@ pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Resu
 
 /// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
 /// node leaves one only when there is nothing left to decide.
-fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
+pub(crate) fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
     match (read_note(disk, ARBITER)?, arbiter) {
         (before, now) if before == now => Ok(()),
         (Some(before), _) if !is_settled(disk) => Err(StoreError::Unsettled(before)),

@@ -334,6 +334,32 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
+/// The arbiter's name may change with the partitions, and a node leaves an arbiter only when there is nothing left to decide.
+#[test]
+fn rows_move_only_if_none_can_have_been_cut_off() {
+    use anabranch::rescale::rescale;
+    let folder = std::env::temp_dir().join(format!("anabranch-cut-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&folder);
+    let mut cutting = deployment(2, 2).durable_in(&folder);
+    cutting.durability = anabranch::deploy::Durability::Speculative;
+    cutting.syncs.cut_off = Some(std::time::Duration::from_secs(60));
+    let start = |deployment: &Deployment| LocalCluster::start(protocol(), deployment.clone()).expect("start");
+    let mut cluster = start(&cutting);
+    cluster.crash(NodeIndex(cutting.layout().nodes() - 1));
+    cluster.stop();
+    let error = rescale(works::protocol(), &cutting, "worker", 3).expect_err("one has crashed");
+    assert!(error.to_string().contains("the arbiter"), "{error}");
+    let cluster = start(&cutting);
+    runtime().block_on(async {
+        let client = works::Client::connect(cluster.deployment()).await.expect("connect");
+        client.begin(1).await.expect("an answer");
+    });
+    cluster.stop();
+    rescale(works::protocol(), &cutting, "worker", 3).expect("rescaled");
+    start(&deployment(2, 3).durable_in(&folder)).stop();
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
 #[test]
 fn tables_without_routing_are_not_guessed_about() {
     use anabranch::rescale::rescale;

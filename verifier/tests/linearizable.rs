@@ -51,6 +51,12 @@ fn multi_paxos_is_linearizable_under_all_faults() {
     assert!(report.compared > 0);
 }
 
+/// For tests of time: nodes are alike, and if any speculate, those are the proposers.
+fn as_deployed(plan: &mut anabranch_verifier::sim::Plan) {
+    (plan.vary.uneven, plan.vary.cuts_off) = (false, false);
+    plan.vary.committing = if plan.vary.speculates { 0b110 } else { 0 };
+}
+
 /// The longest time for which no client was answered, in milliseconds, while one node is sick from the first half second on: dead,
 /// stopped with all connections open, or with a disk that hangs.
 fn longest_silence(sick: FaultKind, seed: u64) -> u64 {
@@ -63,7 +69,7 @@ fn longest_silence(sick: FaultKind, seed: u64) -> u64 {
     let mut plan = tester.plan(&shape, &workload, seed);
     // Everybody asks fifty times a second.
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 20_000);
-    plan.vary.uneven = false;
+    as_deployed(&mut plan);
     plan.faults = vec![Fault { at_us: 500_000, what: sick.clone() }];
     plan.calm_us = plan.faults[0].ends_us().max(5_000_000);
     let outcome = tester.run(&plan);
@@ -104,7 +110,7 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
     let shape = Shape { clients: 2, requests: 10, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload, 1);
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 800_000);
-    plan.vary.uneven = false;
+    as_deployed(&mut plan);
     let what =
         FaultKind::Partition { from: vec![0], to: vec![1], both: true, broken: false, for_us: 3_000_000 };
     (plan.faults, plan.calm_us) = (vec![Fault { at_us: 1_000_000, what }], 4_000_000);

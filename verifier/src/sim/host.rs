@@ -422,7 +422,9 @@ impl World<'_> {
             let (identity, told) = (self.identity(member), !self.plan.runtime.hides_losses);
             let home = &mut self.homes[member as usize];
             home.disk = SimDisk::new();
-            claim(&mut home.disk, &identity, home.incarnation, told).expect("an empty disk takes a file");
+            // The command skips many. A cut speaks of the next one.
+            let last = home.incarnation + u64::from(self.plan.vary.cuts_off);
+            claim(&mut home.disk, &identity, last, told).expect("an empty disk takes a file");
         }
         self.outcome.faults.count(Kind::Replace);
         self.tell_note(format!("the disk of {} is lost: it begins without", self.place(node)));

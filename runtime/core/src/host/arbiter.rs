@@ -190,7 +190,7 @@ impl Speculation {
         let Known { incarnation, stable, ends } = &self.known[node as usize];
         let (mut ends, next, stable) = (ends.clone(), incarnation + 1, *stable);
         push_end(&mut ends, *incarnation, stable);
-        self.arbiter.cuts.insert(node, Known { incarnation: next, stable, ends });
+        self.arbiter.cuts.insert(node, Known { incarnation: next, stable: 0, ends });
         self.arbiter.heard.remove(&node);
         self.arbiter.recalled.remove(&node);
         self.arbiter.pending.push(node);
@@ -277,7 +277,7 @@ impl<O: Outside> Host<O> {
             let (cut, times) = (arbiter.cuts[&node].clone(), arbiter.times.entry(node).or_default());
             *times = (times.0 + 1, now);
             let why = if arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
-            let record = cut.stable;
+            let record = cut.end(cut.incarnation - 1);
             speculation.learn(node, cut);
             // The log has this end.
             speculation.ends.writes = false;

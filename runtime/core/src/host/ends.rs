@@ -117,10 +117,12 @@ impl<O: Outside> Host<O> {
             Extent { record: began.record.max(since), ..began }.lacks(life.stable)
         });
         let Some(speculation) = self.speculation.as_mut().filter(|_| !refused) else { return Ok(()) };
+        if node == speculation.me && speculation.breaks(Breach::Stale) && !said.ends.is_empty() {
+            return Ok(());
+        }
         if node != speculation.me {
             speculation.learn(node, said);
             self.remember_stable(node);
-        } else if speculation.breaks(Breach::Stale) && !said.ends.is_empty() {
         } else if speculation.arbiter.own(speculation.known[node as usize].clone(), &said) {
             // Nobody knows more of its own, but whether others count on it.
             speculation.ends.untold.insert(node);

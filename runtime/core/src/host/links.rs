@@ -329,6 +329,14 @@ impl<O: Outside> Host<O> {
                 return Err(Refusal::GivenUp);
             }
         }
+        // The same if a later one is known from logs, and is more than the one that follows a cut.
+        if self
+            .speculation
+            .as_ref()
+            .is_some_and(|s| incarnation.saturating_add(1) < s.known[peer as usize].incarnation)
+        {
+            return Err(Refusal::GivenUp);
+        }
         self.yields |= self.peers[peer as usize].fate.is_given_up(Some(boot)) && self.is_outnumbered(peer);
         if self.yields {
             return Err(Refusal::Stopping);

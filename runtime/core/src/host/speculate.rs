@@ -632,6 +632,10 @@ impl<O: Outside> Host<O> {
 
     /// Moves the state that nothing can undo forwards, when the journal has grown. That is also the one whose image may replace records.
     pub(super) fn advance(&mut self) {
+        // Requests wait for that now.
+        if let Some(on) = self.speculation.as_ref().filter(|_| self.is_full()).map(|s| s.on.clone()) {
+            self.wait_for(self.appended, &on);
+        }
         let Some(speculation) = &mut self.speculation else { return };
         let wanted = self.outside.wants_snapshot();
         // With `queue_bytes` in the journal the node takes no more.

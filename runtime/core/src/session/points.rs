@@ -184,6 +184,9 @@ impl Known {
             return false; // by a process that is out of date
         }
         let ended = said.incarnation > self.incarnation;
+        if ended && said.incarnation > 1 && said.ends.is_empty() {
+            return false; // all of earlier ones would seem lost until their ends come
+        }
         self.stable = if ended { said.stable } else { self.stable.max(said.stable) };
         self.incarnation = said.incarnation;
         // Ends are said once for each connection.
@@ -354,6 +357,8 @@ mod tests {
         assert_eq!(known.verdict(1, 1), Verdict::Open);
         assert!(known.hear(Known { incarnation: 1, stable: 5, ends: Vec::new() }));
         assert_eq!((known.verdict(1, 5), known.verdict(1, 6)), (Verdict::Certain, Verdict::Open));
+        assert!(!known.hear(Known { incarnation: 4, stable: 15, ends: Vec::new() }));
+        assert_eq!(known.verdict(1, 5), Verdict::Certain);
         let later = Known { incarnation: 4, stable: 15, ends };
         assert_eq!(Known::decode(&later.encode()), Ok(later.clone()));
         assert!(known.hear(later));
