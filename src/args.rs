@@ -830,7 +830,7 @@ pub struct Verify {
     /// Under speculative durability: messages between nodes leave before logs are stable
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
     pub speculative: bool,
-    /// How many nodes and which params; if absent three of each role, but one of a role that takes requests unless its
+    /// How many nodes, which params, and whether they speculate; if absent three of each role, but one of a role that takes requests unless its
     /// instances talk to each other or are chosen `by` a key
     #[arg(long, value_name = "FILE", conflicts_with_all = ["exhaustive", "against"])]
     pub deployment: Option<PathBuf>,

@@ -43,7 +43,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             "`--ask` is for `--exhaustive` and `--against`\n  help: random runs take values by `--arg`";
         return Err(CommandError::usage(text));
     }
-    let (layout, params) = scope(args, protocol)?;
+    let (layout, params, speculates) = scope(args, protocol)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
     {
@@ -82,7 +82,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             clients: args.clients.unwrap_or(8),
             requests: args.requests.unwrap_or(60),
             faults,
-            speculates: args.speculative,
+            speculates: args.speculative || speculates,
             ..Shape::default()
         },
         ..Options::default()
@@ -175,11 +175,12 @@ pub fn usual_workload(
     }
 }
 
-/// How many nodes, and with which parameters.
-fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTreeMap<String, Value>)> {
+/// How many nodes, with which parameters, and whether a deployment file has them speculate.
+fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTreeMap<String, Value>, bool)> {
     if let Some(path) = &args.deployment {
         let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
-        return Ok(((*deployment.layout()).clone(), deployment.params.clone()));
+        let speculates = deployment.speculates(protocol).contains(&true);
+        return Ok(((*deployment.layout()).clone(), deployment.params.clone(), speculates));
     }
     let mut layout = usual_layout(protocol);
     let infos = protocol.role_infos();
@@ -205,7 +206,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
             layout = one;
         }
     }
-    Ok((layout, BTreeMap::new()))
+    Ok((layout, BTreeMap::new(), false))
 }
 
 /// How many nodes there are, unless said otherwise: three of each role; but one of a role that takes requests and whose

@@ -156,6 +156,9 @@ impl fmt::Display for Failure {
             let seconds = shrunk.took.as_secs_f64();
             write!(f, ", messages: {messages} (shrunk in {runs} runs, {work} events, {seconds:.1} s)")?;
         }
+        if self.plan.vary.speculates && !plan.vary.speculates {
+            write!(f, "\nit happens without speculation, too: the shrunk run is under group commit")?;
+        }
         if !plan.faults.is_empty() {
             write!(f, "\nfaults (nodes count from 0, role by role; clients follow them):")?;
         }
