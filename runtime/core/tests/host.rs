@@ -154,6 +154,8 @@ fn nodes_that_differ_in_durability_do_not_talk() {
     let why = |host: usize, peer| town.hosts[host].1.peer(NodeIndex(peer), town.now).refusal;
     assert_eq!(why(0, 1), Some(&*format!("it is told: {}", Refusal::Durability)));
     assert_eq!(why(1, 0), Some(&*format!("it says: {}", Refusal::Durability)));
+    let client = town.client(7);
+    assert_eq!(town.ask(client, b"", 500), None, "it may be the one that is wrong");
 }
 
 /// Whoever says that it has what was never sent is not refused for ever: it has to start again, and then it is welcome.

@@ -348,6 +348,12 @@ fn a_newcomer_takes_part() {
     let [answer] = &answers(&mut town, NEW as usize)[..] else { panic!("one answer") };
     assert!(answer.outcome.is_ok(), "{answer:?}");
     assert_eq!(noted(&mut town, BACK), [0, 1]);
+    // A thread is told of the change before it is told whether the node speculates.
+    town.quick = true;
+    let thread = town.client(9);
+    ask(&mut town, thread, 0, &[2]);
+    town.pass(100);
+    assert_eq!(answers(&mut town, thread).len(), 1);
 }
 
 /// Fronts pass pairs on, and the back keeps the second of each under the first, which must not change.

@@ -48,8 +48,7 @@ pub(super) struct Arbiter {
     pub decides: bool,
     /// A node is cut off that is silent for so long.
     after: Duration,
-    /// How far this log is on its disk, as reported last, and how far the arbiter has vouched for it in this life.
-    pub reported: u64,
+    /// How far the arbiter has vouched for this log in this life.
     vouched: Option<u64>,
     /// This node was cut off there.
     pub ends_at: Option<u64>,
@@ -78,7 +77,6 @@ impl Arbiter {
             node,
             decides: node == Some(me),
             after: cut_off.unwrap_or(Duration::MAX),
-            reported: 0,
             vouched: None,
             ends_at: None,
             explains: false,
@@ -113,8 +111,8 @@ impl Arbiter {
     }
 
     /// Whether a record of this log is on its disk, and only the arbiter's word is missing.
-    pub fn awaited(&self, record: u64) -> Option<u32> {
-        self.other().filter(|_| record <= self.reported && self.vouched.is_none_or(|upto| record > upto))
+    pub fn awaited(&self, record: u64, on_disk: u64) -> Option<u32> {
+        self.other().filter(|_| record <= on_disk && self.vouched.is_none_or(|upto| record > upto))
     }
 
     /// Something is said of this node's own log, which stands like this. Whether that is the arbiter's first word for it in this life.
@@ -155,7 +153,7 @@ impl Speculation {
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
         let ends = if ends { own.ends.clone() } else { Vec::new() };
-        about(self.me, &Known { incarnation: own.incarnation, stable: self.arbiter.reported, ends })
+        about(self.me, &Known { incarnation: own.incarnation, stable: self.on_disk, ends })
     }
 
     /// Another node reports. Gives what there is to say to it.
@@ -218,9 +216,9 @@ impl<O: Outside> Host<O> {
     /// How far this log counts whose disk is so far: reports that, where somebody has to vouch for it.
     pub(super) fn counts(&mut self, on_disk: u64) -> u64 {
         let Some(speculation) = &mut self.speculation else { return on_disk };
+        let grew = std::mem::replace(&mut speculation.on_disk, on_disk) < on_disk;
         let Some(arbiter) = speculation.arbiter.other() else { return on_disk };
         let explains = std::mem::take(&mut speculation.arbiter.explains);
-        let grew = std::mem::replace(&mut speculation.arbiter.reported, on_disk) < on_disk;
         if (grew || explains) && !speculation.ends.on_trial {
             let report = speculation.report(explains);
             self.tell_node(arbiter as usize, Kind::Report, &report);
@@ -234,9 +232,9 @@ impl<O: Outside> Host<O> {
         let Some(speculation) = &mut self.speculation else { return };
         let arbiter = &mut speculation.arbiter;
         let Some(other) = arbiter.other() else { return };
-        let same = arbiter.busy.filter(|(_, upto)| *upto == arbiter.reported);
+        let same = arbiter.busy.filter(|(_, upto)| *upto == speculation.on_disk);
         arbiter.busy =
-            (speculation.written > arbiter.reported).then(|| same.unwrap_or((now, arbiter.reported)));
+            (speculation.written > speculation.on_disk).then(|| same.unwrap_or((now, speculation.on_disk)));
         if arbiter
             .busy
             .is_some_and(|(since, _)| now.saturating_sub(since.max(self.awake_at)) >= arbiter.after)
@@ -292,9 +290,9 @@ impl<O: Outside> Host<O> {
     /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
-        times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, (times, _))| {
+        times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, _)| {
             format!(
-                "it has cut off {} {times} times since it started: see that node's log, and whether its disk or its pauses take longer than `cut_off`",
+                "it has cut off {} more than once: see that node's log, and whether its disk or its pauses take longer than `cut_off`",
                 self.peer_name(node)
             )
         })

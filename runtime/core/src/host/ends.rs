@@ -141,8 +141,9 @@ impl<O: Outside> Host<O> {
 
     /// Tells all nodes that speculate of ends that are new.
     pub(super) fn tell_ends(&mut self, now: Duration) {
+        let judged = self.ready || now >= self.began_at.max(self.awake_at) + TRIAL && !self.is_odd_one_out();
         let Some(speculation) = &mut self.speculation else { return };
-        if speculation.ends.on_trial && (self.ready || now >= self.began_at.max(self.awake_at) + TRIAL) {
+        if speculation.ends.on_trial && judged {
             speculation.ends.on_trial = false;
             speculation.ends.untold.insert(speculation.me);
             if let Some(arbiter) = speculation.arbiter.other() {

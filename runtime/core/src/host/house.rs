@@ -108,7 +108,7 @@ impl<O: Outside> Host<O> {
         }
         self.dirty_clients.retain(|&slot| stays(slot));
         if let Some(speculation) = &mut self.speculation {
-            speculation.barriers.retain(|&(slot, _)| stays(slot));
+            speculation.barriers.retain(|&(slot, ..)| stays(slot));
         }
         self.free_clients.extend(gone);
     }

@@ -601,6 +601,8 @@ pub struct Host<O: Outside> {
     news: Directory,
     /// Since when it knows of the directory what others know: it has met one of them, or has nobody to meet.
     informed_at: Option<Duration>,
+    /// Another node has not agreed with it on what makes a change certain.
+    disagrees: bool,
     counters: Counters,
     house_at: Duration,
     /// Until when nothing more is said of arithmetic without a value.
@@ -693,6 +695,7 @@ impl<O: Outside> Host<O> {
             met_at: now,
             news: Directory::default(),
             informed_at: alone.then_some(now),
+            disagrees: false,
             counters: Counters::default(),
             house_at: now,
             lost_at: now,
@@ -972,6 +975,12 @@ impl<O: Outside> Host<O> {
     fn refused(&mut self, refusal: &Refusal) {
         self.counters.refused += 1;
         self.counters.refused_reason = refusal.to_string();
+        self.disagrees |= *refusal == Refusal::Durability;
+    }
+
+    /// Whether it may have been started with the wrong durability: what it told clients might not stand.
+    fn is_odd_one_out(&self) -> bool {
+        self.disagrees && self.informed_at.is_none()
     }
 
     /// The connection of a peer that agreed to talk.

@@ -21,7 +21,7 @@ use super::ahead::Ahead;
 use super::arbiter::{Arbiter, Breach};
 use super::ends::Ends;
 use super::journal::{Journal, State};
-use super::{Config, Exit, Host, Limits, Outside, PATIENCE, With};
+use super::{Config, Exit, Host, Limits, Outside, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node, TickArgs};
 use crate::session::extent::Extent;
@@ -35,6 +35,12 @@ use std::time::Duration;
 
 /// A frame has room for so many points.
 const MOST_POINTS: usize = 2000;
+
+/// What has not waited for so long says nothing against the nodes that it waits for.
+const LONG: Duration = Duration::from_secs(2);
+
+/// Behind the points that a node asks about: nothing waits for them.
+pub(super) const NO_HURRY: u8 = 1;
 
 /// How a node takes part. All of a deployment agree on which do: one that does not refuses those that do and think that it does.
 pub struct Speculates {
@@ -68,8 +74,8 @@ pub(super) struct Speculation {
     /// The program broke its own rules in a state that rests on these: nothing more is worked on until it is known whether it is void.
     broken: Option<(Broken, Points)>,
     pub journal: Journal,
-    /// What clients that speculate want to know, by their number in [`Host::clients`].
-    pub barriers: Vec<(usize, Barrier)>,
+    /// What clients that speculate want to know, by their number in [`Host::clients`], and since when.
+    pub barriers: Vec<(usize, Barrier, Duration)>,
     /// By node: the last record of this one's log that it waits for, and the last that it was told to be stable.
     waits: Vec<(u64, u64)>,
     /// By node: the last record of its log that it was asked for, behind the incarnation.
@@ -77,6 +83,8 @@ pub(super) struct Speculation {
     /// The last record that somebody waits for, and the last that the disk was told to write.
     pub wanted: u64,
     pub written: u64,
+    /// The last that it has written.
+    pub on_disk: u64,
     /// Which of its records others will ask for.
     pub ahead: Ahead,
     /// Calls outside that began before it was certain what they rest on: the round in which, and that; nothing if that was lost.
@@ -85,7 +93,7 @@ pub(super) struct Speculation {
     pub settle_at: Option<Duration>,
     every: Duration,
     turn: usize,
-    /// What is seen to then: its own last record and those of others, as they were when that time was set. Under load they are stable by then, and
+    /// What is seen to then: its own last record, unless the disk was at work, and those of others, as they were when that time was set. Under load they are stable by then, and
     /// a sync for later ones would be in the way of those that somebody waits for.
     unsettled: (u64, Points),
     /// The log's last record says that the state rests on others.
@@ -104,8 +112,7 @@ impl Speculation {
         let Config { me, incarnation, .. } = *config;
         let Speculates { nodes, ends, past, every, cut_off, breach } = speculates;
         let heard = past.iter().flat_map(|past| past.ends.clone()).collect::<Vec<_>>();
-        let mut arbiter = Arbiter::new(me, &nodes, cut_off);
-        arbiter.reported = last;
+        let arbiter = Arbiter::new(me, &nodes, cut_off);
         let mut on = Points::default();
         past.iter().flat_map(|past| &past.records).for_each(|(_, points)| on.unite(points));
         let mut known = vec![Known::default(); nodes.len()];
@@ -122,6 +129,7 @@ impl Speculation {
             asked: vec![(0, 0); nodes.len()],
             wanted: 0,
             written: last,
+            on_disk: last,
             ahead: Ahead::default(),
             unsettled: (0, Points::default()),
             early: BTreeMap::new(),
@@ -222,22 +230,23 @@ impl Speculation {
         push_head(&self.on, head);
     }
 
-    /// Another node rests on these: gives what there is to say of them. It will be told when more of this log is stable.
-    pub fn asked_by(&mut self, peer: u32, on: &Points, stable: u64) -> Vec<Vec<u8>> {
+    /// Another node rests on these: gives what there is to say of them. It will be told when more of this log is stable, which is in a hurry
+    /// only if something `waits` for that.
+    pub fn asked_by(&mut self, peer: u32, on: &Points, waits: bool, stable: u64) -> Vec<Vec<u8>> {
         let mut said = Vec::new();
         for point in on.iter() {
             let Some(known) = self.known.get(point.node as usize) else { continue };
-            if (point.node, point.incarnation) == (self.me, known.incarnation) {
+            if waits && (point.node, point.incarnation) == (self.me, known.incarnation) {
                 self.ahead.asked(point.record);
+                self.wanted = point.record.max(self.wanted);
             }
             if point.node != self.me {
                 if self.verdict(point) != Verdict::Open {
                     said.push(about(point.node, known));
                 }
             } else if point.incarnation == known.incarnation && point.record > stable {
-                let waits = &mut self.waits[peer as usize].0;
-                *waits = point.record.max(*waits);
-                self.wanted = point.record.max(self.wanted);
+                let last = &mut self.waits[peer as usize].0;
+                *last = point.record.max(*last);
             } else {
                 said.push(self.say(stable, false));
             }
@@ -248,7 +257,7 @@ impl Speculation {
     /// Everything that it would like to know of other nodes' logs.
     fn open(&self) -> Points {
         let mut open = self.on.clone();
-        self.barriers.iter().for_each(|(_, barrier)| open.unite(&barrier.on));
+        self.barriers.iter().for_each(|(_, barrier, _)| open.unite(&barrier.on));
         self.broken.iter().for_each(|(_, on)| open.unite(on));
         open.retain(|point| point.node != self.me && self.verdict(point) == Verdict::Open);
         open
@@ -334,14 +343,15 @@ impl<O: Outside> Host<O> {
     pub fn waits_for(&self) -> impl Iterator<Item = u32> {
         let on = self.speculation.iter().flat_map(|speculation| {
             // Later rounds rest on all that earlier ones do.
-            let late = self.held.partition_point(|held| held.at + 2 * PATIENCE < self.now);
+            let late = self.held.partition_point(|held| held.at + LONG < self.now);
             let held = self.held.get(late.saturating_sub(1)).into_iter().flat_map(|held| held.on.iter());
-            let asked = speculation.barriers.iter().flat_map(|(_, barrier)| barrier.on.iter());
+            let asked = speculation.barriers.iter().filter(|(.., since)| *since + LONG < self.now);
+            let asked = asked.flat_map(|(_, barrier, _)| barrier.on.iter());
             held.chain(asked).filter(|point| speculation.verdict(point) == Verdict::Open)
         });
         let others = on.map(|point| point.node).filter(|&node| node != self.config.me);
         let arbiter = self.speculation.iter().zip(self.held.front());
-        let others = others.chain(arbiter.filter_map(|(s, held)| s.arbiter.awaited(held.record)));
+        let others = others.chain(arbiter.filter_map(|(s, held)| s.arbiter.awaited(held.record, s.on_disk)));
         others.collect::<BTreeSet<u32>>().into_iter()
     }
 
@@ -380,10 +390,14 @@ impl<O: Outside> Host<O> {
             self.clients[slot].as_mut().expect("a link's client is known").speculates = true;
             return Ok(Some(Barrier::answer(0, Verdict::Open)));
         }
-        let same = |(other, waits): &(usize, Barrier)| (*other, waits.number) == (slot, barrier.number);
-        speculation.barriers.retain(|waits| !same(waits));
         let on = barrier.on.clone();
-        speculation.barriers.push((slot, barrier));
+        if !speculation
+            .barriers
+            .iter()
+            .any(|(other, waits, _)| (*other, waits.number) == (slot, barrier.number))
+        {
+            speculation.barriers.push((slot, barrier, self.now));
+        }
         self.wait_for(0, &on);
         Ok(None)
     }
@@ -391,10 +405,10 @@ impl<O: Outside> Host<O> {
     /// Tells clients what has become of what they asked about.
     pub(super) fn answer_barriers(&mut self) {
         let Some(speculation) = &mut self.speculation else { return };
-        for (slot, barrier) in std::mem::take(&mut speculation.barriers) {
+        for (slot, barrier, since) in std::mem::take(&mut speculation.barriers) {
             let verdict = speculation.fate(&barrier.on, self.stable);
             if verdict == Verdict::Open {
-                speculation.barriers.push((slot, barrier));
+                speculation.barriers.push((slot, barrier, since));
                 continue;
             }
             let Some(client) = &mut self.clients[slot] else { continue };
@@ -455,7 +469,7 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Lets the disk work if somebody waits for it. After a while it writes the rest, too, and another node is asked what has become of what
+    /// Lets the disk work if somebody waits for it. When it has rested for a while it writes the rest, too, and another node is asked what has become of what
     /// the state rests on: each time the next one, since some may be out of reach, and each may have heard of many.
     pub(super) fn settle(&mut self, now: Duration) {
         let Some(speculation) = &mut self.speculation else { return };
@@ -470,7 +484,8 @@ impl<O: Outside> Host<O> {
         if !due && speculation.settle_at.is_some() {
             return;
         }
-        let next = (self.appended, speculation.open());
+        let idle = speculation.written <= speculation.on_disk;
+        let next = (if idle { self.appended } else { 0 }, speculation.open());
         let unsettled = speculation.written < self.appended || !next.1.is_empty();
         speculation.settle_at = unsettled.then(|| now + speculation.every);
         let (_, mut open) = std::mem::replace(&mut speculation.unsettled, next);
@@ -479,6 +494,7 @@ impl<O: Outside> Host<O> {
             let (nodes, last) = (speculation.nodes.clone(), speculation.turn);
             let mut asks = Vec::new();
             open.encode(&mut asks);
+            asks.push(NO_HURRY);
             let mut others = (1..=nodes.len()).map(|i| (last + i) % nodes.len()).filter(|&peer| nodes[peer]);
             let asked = others.find(|&peer| self.tell_node(peer, Kind::Wait, &asks));
             if let (Some(asked), Some(speculation)) = (asked, &mut self.speculation) {

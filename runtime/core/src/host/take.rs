@@ -5,6 +5,7 @@
 //! logged with its reason, and touches nothing else.
 
 use super::conn::{Fill, Sock as _};
+use super::speculate::NO_HURRY;
 use super::{Exit, HEARD, Host, Input, Link, Onlooker, Outside, PATIENCE, With};
 use crate::id::Req;
 use crate::session::directory::Directory;
@@ -102,6 +103,7 @@ impl<O: Outside> Host<O> {
         !self.pressed
             && !self.behind
             && !self.stands_still()
+            && !self.is_odd_one_out()
             && self.stopping.is_none()
             && !(0..self.peers.len()).any(asks)
     }
@@ -321,9 +323,12 @@ impl<O: Outside> Host<O> {
                             let Some(speculation) = &mut self.speculation else {
                                 return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
-                            let on = Points::decode(&mut Reader::new(payload));
+                            let mut input = Reader::new(payload);
+                            let on = Points::decode(&mut input);
                             let on = on.map_err(|error| End::Malformed(format!("log: {error}")))?;
-                            for said in speculation.asked_by(peer, &on, self.stable) {
+                            for said in
+                                speculation.asked_by(peer, &on, input.rest() != [NO_HURRY], self.stable)
+                            {
                                 link.conn.push(Header::side(Kind::Stable), &said);
                                 self.dirty_peers.push(peer);
                             }

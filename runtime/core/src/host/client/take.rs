@@ -85,7 +85,7 @@ impl<S: Sock> Client<S> {
                     self.welcomed(node, welcome, now)?;
                     continue;
                 }
-                (Phase::Up, Kind::Directory) => {
+                (Phase::Met | Phase::Up, Kind::Directory) => {
                     let said =
                         Directory::decode(payload, self.layout.nodes()).ok_or("malformed directory")?;
                     conn.consume(used);
