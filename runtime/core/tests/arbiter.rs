@@ -250,14 +250,18 @@ fn without_the_arbiter_answers_wait_for_it() {
 #[test]
 fn what_rests_on_no_change_does_not_wait_for_the_arbiter() {
     let mut town = town(|_| {});
-    ask(&mut town, FRONT, 1);
-    serve(&mut town, 50);
+    // The second record rests on the back.
+    for number in [0, 1] {
+        ask(&mut town, FRONT, number);
+        town.pass(10);
+    }
+    serve(&mut town, 30);
     town.kill(ARBITER);
     serve(&mut town, 500);
     let (route, now) = ((0..).find(|&route| instance_of(route, 2) == FRONT).map(u64::from), town.now);
     town.clients[FRONT as usize].submit(ASK, &[], route, 2, Duration::from_secs(60), now);
     serve(&mut town, 50);
-    assert_eq!(answered(&mut town, FRONT), [1, 2]);
+    assert_eq!(answered(&mut town, FRONT), [0, 1, 2]);
 }
 
 /// Others have taken what it noted last, and one of them is down when it leaves.
