@@ -64,9 +64,11 @@ mod tests {
     fn votes_are_synced_ahead_and_acknowledgements_are_not() {
         let (mut ahead, mut record) = (Ahead::default(), 0);
         let mut transaction = |asks: bool| {
-            let guesses = [[1], [2]].map(|tag| {
+            let guesses = [1, 2].map(|tag| {
+                let mut message = Vec::new();
+                crate::wire::put_varint(tag, &mut message);
                 record += 1;
-                ahead.sends(&tag);
+                ahead.sends(&message);
                 ahead.round(record)
             });
             if asks {
