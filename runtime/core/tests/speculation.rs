@@ -140,6 +140,10 @@ fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
         }
     }
     assert!(town.host(BACK).rests_on().count() == 0 && town.now - began < Duration::from_secs(2));
+    // Only the empty record that says so may be left for the log's closing sync.
+    let desk = &town.host(BACK).outside;
+    let unstable = &desk.log.as_ref().expect("it has a log")[desk.stable as usize..];
+    assert!(unstable.len() <= 1 && unstable.iter().all(Vec::is_empty), "{unstable:?}");
     town.kill(BACK);
     town.sync(0);
     town.pass(20);
