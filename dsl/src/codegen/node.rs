@@ -696,40 +696,27 @@ impl Cx<'_> {
                     let list = event_field(l.event);
                     pending.extend(quote!(|| !self.#list.is_empty()));
                 }
-                if !scheduled && self.whole_rows(rel, columns) {
-                    // Whole rows: nothing to look for.
-                    let del = format_ident!("__del{}", rel.0);
-                    for l in &events {
-                        let each = quote!(if self.#del(&__row) { self.__deferred = true; });
-                        remove.extend(unless_empty(
-                            &event_field(l.event),
-                            self.for_late(l, &quote!(__row), &each),
-                        ));
+                // Whole rows and whole groups: nothing to look for.
+                let del = format_ident!("__del{}", rel.0);
+                let at_once = match () {
+                    () if scheduled => None,
+                    () if self.whole_rows(rel, columns) => {
+                        Some(quote!(if self.#del(&__key) { self.__deferred = true; }))
                     }
-                    remove.extend(unless_empty(
-                        &list,
-                        quote! {
-                            let mut __rows = ::core::mem::take(&mut self.#list);
-                            for __row in __rows.drain(..) {
-                                if self.#del(&__row) { self.__deferred = true; }
-                            }
-                            self.#list = __rows;
-                        },
-                    ));
-                    continue;
-                }
-                if let (false, Some(groups)) = (scheduled, self.delete_groups(rel, columns)) {
+                    () => self.delete_groups(rel, columns),
+                };
+                if let Some(each) = at_once {
                     for l in &events {
                         remove.extend(unless_empty(
                             &event_field(l.event),
-                            self.for_late(l, &quote!(__key), &groups),
+                            self.for_late(l, &quote!(__key), &each),
                         ));
                     }
                     remove.extend(unless_empty(
                         &list,
                         quote! {
                             let mut __keys = ::core::mem::take(&mut self.#list);
-                            for __key in __keys.drain(..) { #groups }
+                            for __key in __keys.drain(..) { #each }
                             self.#list = __keys;
                         },
                     ));
