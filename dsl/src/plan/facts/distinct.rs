@@ -92,6 +92,10 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         let relation = plan.relation(*rel);
         relation.durable && matches!(relation.class, Class::Event { .. })
     };
+    let may_repeat = |rel: &RelIx| {
+        let relation = plan.relation(*rel);
+        matches!(relation.class, Class::Input(InputKind::Message)) && !relation.single
+    };
     let ends = writers.keys().filter(|t| !matches!(t, Target::Event(rel) if !told(rel))).copied();
     let (plain, mut strict): (Vec<Target>, Vec<Target>) =
         ends.filter(|t| !numbered.contains(t)).partition(by_ways);
@@ -106,9 +110,13 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
                 // Contributions are not looked at: what they come from must not repeat.
                 Target::Sum(_) | Target::Draw => (Dedup::Never, true),
                 Target::Event(rel) => match &plan.relation(rel).class {
-                    Class::Input(InputKind::Message) if !plan.relation(rel).single => (Dedup::Always, false),
+                    _ if may_repeat(&rel) => (Dedup::Always, false),
                     Class::Input(_) | Class::MachineOutput(_) => (Dedup::Never, false),
                     _ if recursive.contains(&rel) => (Dedup::Always, false),
+                    // A rule that drops columns of a message often takes few of them: it is cheaper to look at what it gives.
+                    _ if !sets && own.iter().any(|w| !w.distinct && w.reads.iter().any(may_repeat)) => {
+                        (Dedup::Always, false)
+                    }
                     _ if !sets => (Dedup::Never, true),
                     class => {
                         let spec = aggregate(class);
