@@ -46,6 +46,9 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
         }
         // Whoever splits off a stream has its ends share fate.
         None if s.streamed => (false, "a stream begins anew with each life, so the parts share fate".into()),
+        None if s.p.role(s.role).shares_fate => {
+            (false, "the role shares fate already, and so do its parts".into())
+        }
         None => {
             (false, "nothing that a crash takes is remembered elsewhere: the parts may restart apart".into())
         }
