@@ -326,3 +326,18 @@ fn who_is_silent_can_be_removed() {
     assert!(town.host(BACK).directory().is_absent(FRONT));
     assert!(town.host(FRONT).change(ARBITER, None).is_err(), "the arbiter stays");
 }
+
+/// While the back is down, no life of the front lasts until its folder is accepted: so none says where the first has ended.
+#[test]
+fn lives_that_report_nothing_do_not_put_off_a_cut() {
+    let mut town = silent(|town| town.cut_off = Some(Duration::from_secs(3)));
+    let mut log = town.kill(FRONT);
+    town.still = vec![BACK];
+    for life in 2..7 {
+        let end = log.len() as u64;
+        town.speculate(FRONT, life, log, &[(life - 1, end)]);
+        serve(&mut town, 800);
+        log = town.left.remove(&FRONT).unwrap_or_else(|| town.kill(FRONT));
+    }
+    assert!(town.host(ARBITER).peer(NodeIndex(FRONT), Duration::ZERO).cut_off);
+}

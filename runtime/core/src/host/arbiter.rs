@@ -58,8 +58,8 @@ pub(super) struct Arbiter {
     busy: Option<(Duration, u64)>,
     /// Nodes that have asked to be cut off.
     stuck: BTreeSet<u32>,
-    /// Nodes that have reported to this one in this life of both.
-    heard: BTreeSet<u32>,
+    /// Nodes that have reported to this one in this life of both, and when that life was last heard.
+    heard: BTreeMap<u32, Duration>,
     /// Nodes that were cut off and do not know it yet; of the last ones the decision is not on the disk.
     cuts: BTreeMap<u32, Known>,
     pending: Vec<u32>,
@@ -82,7 +82,7 @@ impl Arbiter {
             explains: false,
             busy: None,
             stuck: BTreeSet::new(),
-            heard: BTreeSet::new(),
+            heard: BTreeMap::new(),
             cuts: BTreeMap::new(),
             pending: Vec::new(),
             recalled: BTreeSet::new(),
@@ -157,7 +157,12 @@ impl Speculation {
     }
 
     /// Another node reports. Gives what there is to say to it.
-    pub fn reported(&mut self, peer: u32, report: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
+    pub fn reported(
+        &mut self,
+        peer: u32,
+        report: &[u8],
+        now: Duration,
+    ) -> Result<Option<Vec<u8>>, WireError> {
         if report.is_empty() {
             self.arbiter.stuck.insert(peer);
             return Ok(None);
@@ -178,7 +183,7 @@ impl Speculation {
         }
         self.arbiter.cuts.remove(&peer);
         self.arbiter.stuck.remove(&peer);
-        self.arbiter.heard.insert(peer);
+        self.arbiter.heard.insert(peer, now);
         self.learn(peer, said);
         Ok(Some(vouches(&self.known[peer as usize])))
     }
@@ -249,16 +254,18 @@ impl<O: Outside> Host<O> {
         for peer in 0..self.peers.len() as u32 {
             let heard_at =
                 self.connection(peer).map_or(self.peers[peer as usize].heard_at, |l| l.conn.last_heard);
-            let silent = now.saturating_sub(heard_at.max(self.awake_at));
             let Some(speculation) = &mut self.speculation else { return };
-            let arbiter = &mut speculation.arbiter;
+            let (arbiter, state) = (&mut speculation.arbiter, &self.peers[peer as usize]);
             if !arbiter.decides {
                 return;
             }
-            if (arbiter.is_stuck(peer) || silent >= arbiter.after)
-                && arbiter.heard.contains(&peer)
-                && !self.peers[peer as usize].absent
-            {
+            let Some(last) = arbiter.heard.get_mut(&peer) else { continue };
+            // A later life ends nobody's wait before it has reported, and may end before that, again and again.
+            if state.life.incarnation == speculation.known[peer as usize].incarnation {
+                *last = heard_at;
+            }
+            let silent = now.saturating_sub(self.awake_at.max(*last));
+            if (arbiter.is_stuck(peer) || silent >= arbiter.after) && !state.absent {
                 speculation.cut_off(peer);
             }
         }

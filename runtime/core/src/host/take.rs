@@ -310,7 +310,7 @@ impl<O: Outside> Host<O> {
                             let Some(speculation) = &mut self.speculation else {
                                 return Err(End::Refused(Some(peer), Refusal::Durability));
                             };
-                            let answer = speculation.reported(peer, payload);
+                            let answer = speculation.reported(peer, payload, now);
                             self.remember_stable(peer);
                             if let Some(answer) =
                                 answer.map_err(|error| End::Malformed(format!("log: {error}")))?
