@@ -64,16 +64,15 @@ pub struct Uses<'p> {
 impl<'p> Uses<'p> {
     /// Looks at a role.
     pub fn of(p: &'p Protocol, role: RoleId) -> Uses<'p> {
-        Uses::of_part(p, role, p)
+        Uses::of_part(p, role, &Dependencies::of(p))
     }
 
-    /// The same in a protocol that lacks some rules of the `whole` one. What holds of all rows depends on those, too.
-    pub fn of_part(p: &'p Protocol, role: RoleId, whole: &Protocol) -> Uses<'p> {
-        let known = Dependencies::of(whole);
+    /// The same in a protocol that may lack some rules of a whole one. What is `known` of all rows is that of the whole.
+    pub fn of_part(p: &'p Protocol, role: RoleId, known: &Dependencies) -> Uses<'p> {
         let mut scopes: Vec<Scope<'p>> = p
             .rules_of(role)
             .map(|(id, rule)| Scope {
-                closure: Closure::of_rule(p, rule, &known),
+                closure: Closure::of_rule(p, rule, known),
                 rule: Some((id, rule)),
                 writes: local_head(rule),
                 place: rule.place,
@@ -82,14 +81,14 @@ impl<'p> Uses<'p> {
         for (i, relation) in p.relations.iter().enumerate() {
             if relation.role == Some(role) && matches!(relation.kind, RelationKind::Timer(_)) {
                 let rel = RelId(i as u32);
-                let closure = Closure::of_timer(p, rel, &known);
+                let closure = Closure::of_timer(p, rel, known);
                 scopes.push(Scope { closure, rule: None, writes: Some(rel), place: relation.place });
             }
         }
         let guards = p.rules_of(role).flat_map(|(id, rule)| {
             let scope =
                 move |closure| Scope { closure, rule: Some((id, rule)), writes: None, place: rule.place };
-            guards(p, rule, &known).into_iter().map(scope)
+            guards(p, rule, known).into_iter().map(scope)
         });
         let guards = guards.collect();
         let (same, needs, assume) = Default::default();

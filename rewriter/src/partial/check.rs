@@ -3,7 +3,6 @@
 use super::divide::{Division, Kind, driven, edge, local_head};
 use crate::analysis::{Against, walk};
 use crate::cohash::uses::Uses;
-use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Term, aggregates_of};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input};
@@ -33,7 +32,7 @@ fn refuse(
 
 /// Checks every item, and says what establishes it.
 pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justification, Box<Refusal>> {
-    let uses = Uses::of(p, role);
+    let uses = Uses::of_part(p, role, &d.known);
     whole(p, role, d)?;
     independent(p, &uses, d)?;
     left(p, role, d)?;
@@ -49,7 +48,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;
     let masked = d.partitions(p, role);
-    let mut partitions = Uses::of_part(&masked, role, p);
+    let mut partitions = Uses::of_part(&masked, role, &d.known);
     applied(p, &uses, d, &partitions.everywhere())?;
     durable(p, &led)?;
     sealed(p, role, &uses, d)?;
@@ -260,7 +259,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
         if d.kinds[&id] != Kind::Applied {
             continue;
         }
-        let mut closure = Closure::of_rule(p, rule, &Dependencies::of(p));
+        let mut closure = Closure::of_rule(p, rule, &d.known);
         let mut keyed: Vec<(RelId, Vec<Term>)> =
             closure.reads.iter().map(|r| (r.rel, r.columns.clone())).collect();
         if let (Some(head), Some(columns)) =
@@ -681,7 +680,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     match aggregate.function {
         AggregateFn::Min | AggregateFn::Max => {}
         function @ (AggregateFn::Count | AggregateFn::Sum | AggregateFn::CountDistinct) => {
-            let mut closure = Closure::of_rule(&masked, rule, &Dependencies::of(p));
+            let mut closure = Closure::of_rule(&masked, rule, &d.known);
             let counted =
                 (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
             if !tells_partition(&masked, d, &mut closure, counted.as_deref(), &[]) {
@@ -729,7 +728,7 @@ fn tells_partition(
         if relation.kind != RelationKind::Event || through.contains(&read.rel) {
             return false;
         }
-        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &Dependencies::of(p));
+        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &d.known);
         let told = inner
             .head
             .iter()

@@ -3,6 +3,7 @@
 use crate::analysis::walk;
 use crate::cohash::uses::{Scope, Uses};
 use crate::cohash::{infer, infer::Start};
+use crate::dependencies::Dependencies;
 use crate::keys::{Mode, Read};
 use crate::routing::{Key, Routings, is_input};
 use anabranch_dsl::ir::{
@@ -45,6 +46,8 @@ pub struct Division {
     pub stepped: BTreeSet<RelId>,
     /// Routings of the partitions' relations.
     pub routings: Routings,
+    /// What holds of all rows in the undivided protocol.
+    pub known: Dependencies,
 }
 
 impl Division {
@@ -52,14 +55,15 @@ impl Division {
     pub fn of(p: &Protocol, role: RoleId, key: &Key) -> Option<Division> {
         let mut shared: BTreeSet<RelId> = BTreeSet::new();
         let mut pulled = None;
-        let mut uses = Uses::of(p, role);
+        let known = Dependencies::of(p);
+        let mut uses = Uses::of_part(p, role, &known);
         let start = Start::of(p, &uses, key)?;
         let (routings, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
         let mut parts: BTreeSet<RelId> = p.rules_of(role).filter_map(|(_, r)| part(p, r)).collect();
         parts.retain(|r| !routings.0.contains_key(r));
         let routings = loop {
             let masked = mask(p, role, &shared, &parts, &BTreeMap::new());
-            let mut uses = Uses::of_part(&masked, role, p);
+            let mut uses = Uses::of_part(&masked, role, &known);
             let Some(start) = Start::of(&masked, &uses, key) else { break Routings::default() };
             let (routings, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
             let before = shared.len();
@@ -113,15 +117,17 @@ impl Division {
             leads: BTreeSet::new(),
             stepped: BTreeSet::new(),
             routings,
+            known,
         };
         d.routings.0.retain(|r, _| !d.shared.contains(r) && !d.parts.contains(r));
-        d.kinds(p, role);
-        d.crossing(p, role);
+        let uses = Uses::of_part(p, role, &d.known);
+        d.kinds(&uses);
+        d.crossing(&uses);
         Some(d)
     }
 
-    fn kinds(&mut self, p: &Protocol, role: RoleId) {
-        let uses = Uses::of(p, role);
+    fn kinds(&mut self, uses: &Uses<'_>) {
+        let p = uses.p;
         for scope in &uses.scopes {
             let Some((id, rule)) = scope.rule else { continue };
             let reads: Vec<&Read> =
@@ -144,8 +150,8 @@ impl Division {
     }
 
     /// What partitions read of the sequencer, and which of its inputs lead to it.
-    fn crossing(&mut self, p: &Protocol, role: RoleId) {
-        let uses = Uses::of(p, role);
+    fn crossing(&mut self, uses: &Uses<'_>) {
+        let p = uses.p;
         let mut leads: BTreeSet<RelId> = BTreeSet::new();
         for scope in &uses.scopes {
             let Some((id, _)) = scope.rule else { continue };
