@@ -346,10 +346,16 @@ fn hold(dir: &Path) -> Result<File> {
     let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
     let held = held.map_err(|error| CommandError::failure(format!("{}: {error}", dir.display())))?;
     match held.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(CommandError::failure(format!(
-            "another `anabranch kv` runs the store in {0} already\n  help: for a further port, say `--deployment {0}/{DEPLOYMENT}` in place of --dir",
-            dir.display()
-        ))),
+        Err(TryLockError::WouldBlock) => {
+            let begun = begun_with(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
+            let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
+            let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
+            Err(CommandError::failure(format!(
+                "another `anabranch kv` runs the store in {} already\n  help: for a further port, say `{}` in place of --dir",
+                dir.display(),
+                files.join(" ")
+            )))
+        }
         _ => Ok(held),
     }
 }

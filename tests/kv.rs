@@ -163,6 +163,18 @@ fn what_was_backed_up_comes_back() {
         "GET a\r\nGET b\r\nHGET h g\r\nSCARD s\r\nPERSIST a\r\n",
         "$1\r\n1\r\n$1\r\n3\r\n$1\r\nw\r\n:2\r\n:1\r\n",
     );
+    // Several at once get in nobody's way, also with a text that takes several requests.
+    let append = format!("*3\r\n$6\r\nAPPEND\r\n$4\r\nlong\r\n$3000000\r\n{}\r\n", "x".repeat(3_000_000));
+    ask(&mut socket, &append.repeat(3), ":3000000\r\n:6000000\r\n:9000000\r\n");
+    ask(&mut socket, "EXPIRE h 1000\r\n", ":1\r\n");
+    for verb in ["backup", "restore"] {
+        std::thread::scope(|threads| (0..3).for_each(|_| _ = threads.spawn(|| run(verb))));
+    }
+    ask(
+        &mut socket,
+        "STRLEN long\r\nTTL long\r\nTTL s\r\nEXPIRE h 2000 GT\r\nHLEN h\r\nDBSIZE\r\n",
+        ":9000000\r\n:-1\r\n:-1\r\n:1\r\n:2\r\n:5\r\n",
+    );
     let mut damaged = std::fs::read(&file).expect("the backup");
     *damaged.iter_mut().rfind(|byte| **byte == b'w').expect("a value") = b'v';
     std::fs::write(&file, damaged).expect("written");

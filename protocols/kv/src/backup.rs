@@ -2,9 +2,11 @@
 
 use crate::commands::Op;
 use crate::kv::{Row, Saved, rows};
+use crate::slot::{SLOTS, slot};
 use anabranch::Data;
 use anabranch::core::wire::Reader;
 use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -16,23 +18,44 @@ const MARK: &[u8] = b"anabranch kv 2\n";
 const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
 /// Requests that are longer wait for their replies before there are more.
 const AT_ONCE: usize = 4 << 20;
+/// What a restore leaves of a key that it has not finished goes after so many milliseconds.
+const DAY: u64 = 24 * 3600 * 1000;
 
 /// A connection to a store.
 pub struct Store {
     socket: BufReader<TcpStream>,
     /// Requests that have not left yet.
-    requests: Vec<u8>,
-    /// How many there are.
-    open: usize,
+    next: Requests,
+    /// Those that may leave once these have succeeded.
+    later: Requests,
+}
+
+#[derive(Default)]
+struct Requests {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl Requests {
+    fn push(&mut self, words: &[&[u8]]) -> io::Result<()> {
+        write!(self.bytes, "*{}\r\n", words.len())?;
+        for word in words {
+            write!(self.bytes, "${}\r\n", word.len())?;
+            self.bytes.extend_from_slice(word);
+            self.bytes.extend_from_slice(b"\r\n");
+        }
+        self.count += 1;
+        Ok(())
+    }
 }
 
 impl Store {
     /// Connects, and says the password if there is one.
     pub fn connect(address: SocketAddr, password: Option<&[u8]>) -> io::Result<Store> {
         let socket = BufReader::new(TcpStream::connect(address)?);
-        let mut store = Store { socket, requests: Vec::new(), open: 0 };
+        let mut store = Store { socket, next: Requests::default(), later: Requests::default() };
         if let Some(password) = password {
-            store.ask(&[b"AUTH", password])?;
+            store.next.push(&[b"AUTH", password])?;
             store.settle()?;
         }
         Ok(store)
@@ -40,39 +63,45 @@ impl Store {
 
     /// Writes all keys into a file, which has its name only once it is whole and on the disk. Gives its length.
     pub fn backup(&mut self, file: &Path) -> io::Result<u64> {
-        let part = file.with_added_extension("part");
-        let mut out = File::create(&part)?;
+        // Another backup may be on its way to the same name.
+        let part = file.with_added_extension(format!("{}.part", unique()));
+        let length =
+            self.write(File::create_new(&part)?).and_then(|length| fs::rename(&part, file).map(|()| length));
+        let length = length.inspect_err(|_| drop(fs::remove_file(&part)))?;
+        File::open(file.with_file_name("."))?.sync_all()?;
+        Ok(length)
+    }
+
+    fn write(&mut self, mut out: File) -> io::Result<u64> {
         out.write_all(MARK)?;
         let mut out = Summed(out, crc32fast::Hasher::new());
         let groups = self.number(&[b"SHARD"], ':')?;
         for group in 0..groups {
-            self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
+            self.next.push(&[b"SHARD", group.to_string().as_bytes()])?;
             self.settle()?;
             let length = self.number(&[b"BACKUP"], '$')?;
             out.write_all(&length.to_le_bytes())?;
             if io::copy(&mut (&mut self.socket).take(length), &mut out)? < length {
-                return Err(ErrorKind::UnexpectedEof.into());
+                return Err(gone(ErrorKind::UnexpectedEof.into()));
             }
             self.line()?;
         }
         let Summed(mut out, sum) = out;
         out.write_all(&sum.finalize().to_le_bytes())?;
         out.sync_all()?;
-        fs::rename(&part, file)?;
         Ok(out.metadata()?.len())
     }
 
     /// Asks what is answered with a number behind this mark.
     fn number(&mut self, words: &[&[u8]], mark: char) -> io::Result<u64> {
-        self.ask(words)?;
+        self.next.push(words)?;
         self.send()?;
-        self.open = 0;
         let line = self.line()?;
         line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(&line))
     }
 
-    /// Puts the keys of a backup back, each in the place of what is there under its name. Gives how many there were that
-    /// have not expired since.
+    /// Puts the keys of a backup back, each in the place of what is there under its name, and each at once. Gives how many there
+    /// were that have not expired since.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
         let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or a damaged one");
         let image = fs::read(file)?;
@@ -94,6 +123,7 @@ impl Store {
             rest = others;
         }
         let all = || groups.iter().cloned().flat_map(rows).map(|row| row.map_err(|_| malformed()));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         // Nothing is written unless all can be.
         for row in all() {
             let row = row?;
@@ -103,43 +133,46 @@ impl Store {
                     row.key.escape_ascii().to_string()
                 ))
             };
-            commands(&row, |op, args| op.has_room(args).map_err(refused))?;
+            commands(&row, b"aside", now, |_, op, args| op.has_room(args).map_err(refused))?;
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let mut keys = 0;
-        for row in all() {
+        self.put_back(all(), now).map_err(|error| {
+            Error::other(format!(
+                "{error}\n  help: the file is sound, and some of its keys may be back: restore it again"
+            ))
+        })
+    }
+
+    fn put_back(&mut self, rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
+        let (tags, own, mut keys) = (tags(), unique(), 0);
+        for (number, row) in rows.enumerate() {
             let row = row?;
-            commands(&row, |op, args| self.ask(&[&[op.name().as_bytes()], args].concat()))?;
+            let aside = format!("{{{}}}restoring:{own}:{number}", tags[slot(&row.key)]);
+            commands(&row, aside.as_bytes(), now, |turn, op, args| {
+                let requests = if turn == Turn::Next { &mut self.next } else { &mut self.later };
+                requests.push(&[&[op.name().as_bytes()], args].concat())?;
+                if requests.bytes.len() > AT_ONCE { self.settle() } else { Ok(()) }
+            })?;
             keys += u64::from(row.due == 0 || row.due > now);
         }
         self.settle()?;
         Ok(keys)
     }
 
-    fn ask(&mut self, words: &[&[u8]]) -> io::Result<()> {
-        write!(self.requests, "*{}\r\n", words.len())?;
-        for word in words {
-            write!(self.requests, "${}\r\n", word.len())?;
-            self.requests.extend_from_slice(word);
-            self.requests.extend_from_slice(b"\r\n");
-        }
-        self.open += 1;
-        if self.requests.len() > AT_ONCE { self.settle() } else { Ok(()) }
-    }
-
-    fn send(&mut self) -> io::Result<()> {
-        self.socket.get_mut().write_all(&self.requests)?;
-        self.requests.clear();
-        Ok(())
+    /// Gives how many replies there will be.
+    fn send(&mut self) -> io::Result<usize> {
+        let requests = std::mem::replace(&mut self.next, std::mem::take(&mut self.later));
+        self.socket.get_mut().write_all(&requests.bytes).map_err(gone)?;
+        Ok(requests.count)
     }
 
     /// Has all requests done, whose replies are a line each.
     fn settle(&mut self) -> io::Result<()> {
-        self.send()?;
-        for _ in 0..std::mem::take(&mut self.open) {
-            let line = self.line()?;
-            if !line.starts_with(['+', ':']) {
-                return Err(unexpected(&line));
+        while self.next.count + self.later.count > 0 {
+            for _ in 0..self.send()? {
+                let line = self.line()?;
+                if !line.starts_with(['+', ':']) {
+                    return Err(unexpected(&line));
+                }
             }
         }
         Ok(())
@@ -147,36 +180,75 @@ impl Store {
 
     fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
-        match self.socket.read_line(&mut line)? {
-            0 => Err(ErrorKind::UnexpectedEof.into()),
+        match self.socket.read_line(&mut line).map_err(gone)? {
+            0 => Err(gone(ErrorKind::UnexpectedEof.into())),
             _ => Ok(line.trim_end().to_string()),
         }
     }
 }
 
-/// Gives the commands that write a key.
-fn commands(row: &Row, mut give: impl FnMut(Op, &[&[u8]]) -> io::Result<()>) -> io::Result<()> {
-    let key: &[u8] = &row.key;
-    match &row.value {
-        Saved::Text(text) => {
-            // It may have grown beyond what a request takes.
-            let (first, rest) = text.split_at(text.len().min(AT_ONCE));
-            give(Op::Set, &[key, first])?;
-            rest.chunks(AT_ONCE).try_for_each(|more| give(Op::Append, &[key, more]))?;
+/// When a command may leave.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    Next,
+    /// Once those have succeeded.
+    Later,
+}
+
+/// Gives the commands that write a key. One that takes several is put together `aside`, so that nobody finds a part of it.
+fn commands(
+    row: &Row,
+    aside: &[u8],
+    now: u64,
+    mut give: impl FnMut(Turn, Op, &[&[u8]]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (key, due) = (&row.key[..], row.due.to_string());
+    let parts: Box<dyn Iterator<Item = (Op, Vec<&[u8]>)>> = match &row.value {
+        _ if (1..=now).contains(&row.due) => return give(Turn::Next, Op::Del, &[key]),
+        Saved::Text(text) if text.len() <= AT_ONCE => {
+            let args = [key, text, b"PXAT", due.as_bytes()];
+            return give(Turn::Next, Op::Set, if row.due == 0 { &args[..2] } else { &args });
         }
+        // It may have grown beyond what a request takes.
+        Saved::Text(text) => Box::new(text.chunks(AT_ONCE).map(|more| (Op::Append, vec![aside, more]))),
         Saved::Hash(fields) => {
-            give(Op::Del, &[key])?;
-            fields.iter().try_for_each(|(field, value)| give(Op::HSet, &[key, field, value]))?;
+            Box::new(fields.iter().map(|(field, value)| (Op::HSet, vec![aside, field, value])))
         }
-        Saved::Set(members) => {
-            give(Op::Del, &[key])?;
-            members.iter().try_for_each(|member| give(Op::SAdd, &[key, member]))?;
+        Saved::Set(members) => Box::new(members.iter().map(|member| (Op::SAdd, vec![aside, member]))),
+    };
+    for (number, (op, args)) in parts.enumerate() {
+        give(Turn::Next, op, &args)?;
+        if number == 0 {
+            give(Turn::Next, Op::PExpireAt, &[aside, row.due.max(now + DAY).to_string().as_bytes()])?;
         }
     }
-    match row.due {
-        0 => Ok(()),
-        due => give(Op::PExpireAt, &[key, due.to_string().as_bytes()]),
+    if row.due == 0 {
+        give(Turn::Later, Op::Persist, &[aside])?;
     }
+    give(Turn::Later, Op::Rename, &[aside, key])?;
+    if row.due == 0 { Ok(()) } else { give(Turn::Later, Op::PExpireAt, &[key, due.as_bytes()]) }
+}
+
+/// For each slot a number that puts a key there, if it stands between braces.
+fn tags() -> Vec<u32> {
+    let (mut tags, mut missing) = (vec![0; SLOTS], SLOTS);
+    for number in 1u32.. {
+        missing -=
+            usize::from(std::mem::replace(&mut tags[slot(number.to_string().as_bytes())], number) == 0);
+        if missing == 0 {
+            break;
+        }
+    }
+    tags
+}
+
+/// A name that no other process uses.
+fn unique() -> String {
+    format!("{:016x}", RandomState::new().hash_one(()))
+}
+
+fn gone(error: Error) -> Error {
+    Error::new(error.kind(), "the connection to the store has ended")
 }
 
 /// A file, and the checksum of what is written.
