@@ -190,7 +190,7 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
             };
             let wanted = Wanted { budget: wanted.budget / 3, crashes: Some(0), ..wanted.clone() };
             let Ok(checked) = of_sources(&p, &p, items, &wanted) else { continue };
-            let Some(why) = checked.breaks.filter(|why| why.contains(&table)) else { continue };
+            let Some(why) = checked.breaks.iter().find(|why| why.contains(&table)) else { continue };
             let message = format!(
                 "the result rests on this: {on_trust}; but a run had {}",
                 why.replace(&table, relation)

@@ -184,9 +184,12 @@ fn new_refuses_what_cannot_work() {
 #[test]
 fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     let dir = folder("trusted_key");
-    let rules = "protocol p; role s; role r; request put(k: u64, v: u64) -> () at s; message out(k: u64, v: u64) to r;
+    // That the base stops for another reason, and sooner, hides nothing.
+    let rules = "protocol p; role s; role r; request clash(k: u64) -> () at s; request put(k: u64, v: u64) -> () at s;
+        message out(k: u64, v: u64) to r;
         at s { event e(k, v) <= put(_, k, v); reply put(req) <~ put(req, ..);
-            table t(k: u64, v: Max<u64>); t(k, v) <= e(k, v); out(k, v) @ r.at(0) <~ new t(k, v); }
+            table t(k: u64, v: Max<u64>); t(k, v) <= e(k, v); out(k, v) @ r.at(0) <~ new t(k, v);
+            table a(k: u64 => v: u64); a(k, v) <= clash(_, k), for v in 0..2u64; reply clash(req) <~ clash(req, _); }
         at r { table got(k: u64, v: u64); got(k, v) <= out(k, v); }";
     let plan = "name = 'q'\n[[step]]\nrewrite = 'echo'\nrole = 's'\npart = 'part'\nmove = ['t', 'out']\n";
     let out =

@@ -166,8 +166,8 @@ pub struct Checked {
     pub answering: Vec<String>,
     /// Moves that were made.
     pub looked: usize,
-    /// What stops a node of the base in some run, if anything.
-    pub breaks: Option<String>,
+    /// All that stops a node of the base in some run.
+    pub breaks: BTreeSet<String>,
 }
 
 /// The judgement.
@@ -199,7 +199,12 @@ impl Checked {
 
     /// Whether the base does something for ever, as far as one can see. That stops all of its rules, and the part that a rewrite makes goes on.
     fn endless(&self) -> bool {
-        self.breaks.as_ref().is_some_and(|why| *why == endless())
+        self.breaks.contains(&endless())
+    }
+
+    /// The reason that is told if the base stops.
+    fn stops(&self) -> Option<&String> {
+        self.breaks.get(&endless()).or(self.breaks.first())
     }
 
     /// Requests that were asked and never answered.
@@ -239,7 +244,7 @@ impl Checked {
             out += &format!(", and {} long runs", self.long);
             out += if self.limited { " in which timers fire freely" } else { "" };
         }
-        if let Some(why) = &self.breaks {
+        if let Some(why) = self.stops() {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
             out += if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
         }
@@ -267,7 +272,7 @@ impl Checked {
             "instances": self.sizes,
             "symbols": self.symbols,
             "panics": self.panics,
-            "base_stops": self.breaks,
+            "base_stops": self.stops(),
             "difference": self.different.as_ref().map(|found| found.talk.clone()),
         })
     }
@@ -346,10 +351,7 @@ impl Checked {
         self.histories.1 += compared.histories.1;
         self.contradicts = self.contradicts.take().or(compared.contradicts.clone());
         self.answerable.extend(compared.answerable);
-        self.breaks = match compared.breaks {
-            Some(why) if why == endless() => Some(why),
-            other => self.breaks.take().or(other),
-        };
+        self.breaks.extend(compared.breaks);
         self.count(script.iter().flatten().map(|call| call.request.clone()), &compared.answered);
         match compared.verdict {
             Verdict::Matched => self.scripts.0 += 1,
@@ -446,7 +448,7 @@ impl fmt::Display for Checked {
         for expression in &self.panics {
             writeln!(f, "  would panic in some runs, which is taken on trust not to happen: {expression}")?;
         }
-        if let (Some(why), Judgement::Different) = (&self.breaks, self.judgement()) {
+        if let (Some(why), Judgement::Different) = (self.stops(), self.judgement()) {
             writeln!(
                 f,
                 "  the base itself stops in some runs ({why}): mend that first, since its parts stop apart"

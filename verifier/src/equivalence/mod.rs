@@ -36,7 +36,7 @@ use crate::explore::search::search;
 use crate::explore::{Bound, Options, Order, Report};
 use crate::interp::MANY;
 use crate::random::Dice;
-use crate::world::local::endless;
+use crate::world::local::SEEDS;
 use crate::world::{History, Move, STEP, Scope, System, World};
 use anabranch_dsl::ir::RelationKind;
 use sample::{Runs, some_orders, whole_run};
@@ -148,8 +148,8 @@ pub struct Compared {
     pub open: [bool; 2],
     /// Moves that were made; a macro-step that an engine had to run counts as [`STEP`].
     pub looked: usize,
-    /// What stops a node of the base in some run, if anything: what clients would see after that is not compared.
-    pub breaks: Option<String>,
+    /// What stops a node of the base in some run: what clients would see after that is not compared.
+    pub breaks: BTreeSet<String>,
 }
 
 impl fmt::Display for Compared {
@@ -201,7 +201,7 @@ impl Worlds {
     pub fn again(&mut self, scope: &Scope) -> Result<(), String> {
         let (mut base, derived) = scopes(scope);
         // What a part chooses by its own tick's seed, the whole may choose by some seed.
-        base.seeds = 4 * scope.seeds;
+        base.seeds = SEEDS * scope.seeds;
         // Nodes that crash together now may have crashed one after the other before.
         if self.derived.apart() < self.base.apart() {
             base.crashes *= self.base.apart() as u32;
@@ -268,7 +268,7 @@ const MORE: u32 = 8;
 fn widen(base: &mut World) -> bool {
     let mut wide = base.scope.clone();
     if base.seeded() {
-        wide.seeds = wide.seeds.max(4 * MORE);
+        wide.seeds = wide.seeds.max(SEEDS * MORE);
     }
     // A client repeats once all is quiet, which it is with a copy under way. The base may have a message of its own in that place.
     if base.system.protocol.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(r) if r.resend))
@@ -350,11 +350,9 @@ impl Shows {
         all.permits(shown, complete)
     }
 
-    /// What stops a node in some run; first of all that it does not come to an end.
-    fn breaks(&self) -> Option<String> {
-        let all = &self.report.violations;
-        let worst = all.iter().find(|found| found.message == endless()).or(all.first());
-        worst.map(|found| found.message.clone())
+    /// What stops a node in some run.
+    fn breaks(&self) -> BTreeSet<String> {
+        self.report.violations.iter().map(|found| found.message.clone()).collect()
     }
 }
 

@@ -160,6 +160,12 @@ pub fn named(world: &World, value: &Value, ids: &mut BTreeMap<Id, i128>) -> Valu
             let next = ids.len() as i128;
             Value::tuple([Value::str("id"), Value::Int(*ids.entry(*id).or_insert(next))])
         }
+        Value::Str(text) => match printed_id(text) {
+            Some((before, id, after)) => {
+                Value::List(all(&[Value::str(before), Value::Id(id), Value::str(after)]).into())
+            }
+            None => value.clone(),
+        },
         Value::Addr(role, instance) => {
             let protocol = &world.system.protocol;
             let family = protocol.family(RoleId(u32::from(*role)));
@@ -171,6 +177,21 @@ pub fn named(world: &World, value: &Value, ids: &mut BTreeMap<Id, i128>) -> Valu
         Value::Variant(index, name, items) => Value::Variant(*index, name.clone(), all(items).into()),
         plain => plain.clone(),
     }
+}
+
+/// The first id that was printed into a text, with what stands before and behind it.
+fn printed_id(text: &str) -> Option<(&str, Id, &str)> {
+    text.match_indices('#').find_map(|(at, _)| {
+        let (route, rest) = text[at + 1..].split_once('.')?;
+        let (node, rest) = rest.split_once('.')?;
+        let (serial, after) = rest.split_at(rest.bytes().take(16).take_while(u8::is_ascii_hexdigit).count());
+        // A version such as #1.2.3 is none: the counter of an id alone has ten digits.
+        if serial.len() < 10 {
+            return None;
+        }
+        let (route, serial) = (u32::from_str_radix(route, 16).ok()?, u64::from_str_radix(serial, 16).ok()?);
+        Some((&text[..at], Id { route, node: node.parse().ok()?, serial }, after))
+    })
 }
 
 /// What everybody was told.

@@ -220,3 +220,27 @@ fn instances_that_talk_are_compared_with_several() {
     let wrong = compared("node.len() < 3");
     assert!(wrong.judgement() == Judgement::Different, "{wrong}");
 }
+
+/// What is drawn differs between two protocols whose ticks take other facts, and is no difference.
+#[test]
+fn what_is_chosen_or_drawn_tells_nothing_apart() {
+    use check::{Judgement, Wanted, of_sources};
+    let compared = |base: &str, derived: &str| {
+        let program = |answer: &str, first: &str| {
+            let text = format!(
+                "protocol p; role node; {first} request draw(k: u64) -> (card: String) at node;
+                 at node {{ table used(k: u64); used(k) <= draw(_, k); {answer}; }}"
+            );
+            anabranch_dsl::parse_str(&text).protocol.expect("a program")
+        };
+        let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+        let (base, derived) = (program(base, ""), program(derived, "message other() to node;"));
+        of_sources(&base, &derived, &Default::default(), &wanted).expect("two programs").judgement()
+    };
+    let chooses = r#"event card(r, choose(c)) <= draw(r, _), for c in 0..20u64; reply draw(r, format!("{c}")) <~ card(r, c)"#;
+    let prints = r#"reply draw(r, format!("no. {:?}!", id)) <~ draw(r, _), let id = unique()"#;
+    for (base, from, to) in [(chooses, "0..20", "20..40"), (prints, "}!", "}?")] {
+        assert_eq!(compared(base, base), Judgement::Matched, "{base}");
+        assert_eq!(compared(base, &base.replace(from, to)), Judgement::Different, "{base}");
+    }
+}

@@ -28,6 +28,10 @@ pub(crate) fn endless() -> String {
 /// At most so many numbers are drawn where a search tries several.
 const DRAWS: u32 = 2;
 
+/// Where histories are compared, ticks that only choose have one of so many seeds, and a base tries them all. Otherwise it might
+/// never come upon what the other has chosen.
+pub(crate) const SEEDS: u32 = 4;
+
 /// What `random()` gives in a search from sources: by the end of the seed, so that two protocols can draw the same.
 pub(crate) fn drawn(seed: u64) -> Value {
     Value::Int(4 + i128::from(seed % u64::from(DRAWS)))
@@ -324,8 +328,16 @@ impl World {
         }
         // Searches from sources draw what the end of the seed says ([`drawn`]).
         let (random, drawn) = (self.locals.draws[role.index()], self.drawn(role.index()));
+        let only_chooses = self.scope.histories && !drawing && !random;
         let args = |tick: usize| {
-            let seed = mix(mix(seed, u64::from(choice)), tick as u64);
+            let seed = match only_chooses {
+                // Further choices vary one tick against the others.
+                true => {
+                    let turn = u64::from(choice) + tick as u64 * u64::from(1 + choice / SEEDS);
+                    mix(0, seed.wrapping_add(turn) % u64::from(SEEDS))
+                }
+                false => mix(mix(seed, u64::from(choice)), tick as u64),
+            };
             let end = u64::from(choice % drawn);
             TickArgs {
                 now_ms: BEGIN_MS,
