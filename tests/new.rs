@@ -14,7 +14,8 @@ fn a_new_crate_works() {
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     // The same versions of everything, so that nothing is fetched.
     std::fs::copy(root.join("Cargo.lock"), made.join("Cargo.lock")).unwrap();
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("made-target");
+    // Where `runtime/tests/ui.rs` builds the macro just as users do, which takes most of the time.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tests").join("trybuild");
     let cargo = |args: &[&str]| {
         let out = Command::new(env!("CARGO"))
             .args(args)

@@ -447,7 +447,7 @@ impl Dependencies {
                 cycle.extend(path(&edges, first.to, first.from));
                 cycles.push(cycle);
             }
-            debug_assert!(!component.relations.is_empty(), "a component has relations");
+            assert!(!component.relations.is_empty(), "a component has relations");
         }
         cycles
     }

@@ -147,6 +147,6 @@ fn check_lookups(p: &Protocol, expr: &Expr, role: Option<RoleId>, errors: &mut V
             Some(_) => {}
         }
         // An inner look-up is reported by its own place; aggregates inside one cannot be parsed.
-        debug_assert!(!args.iter().any(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_)))));
+        assert!(!args.iter().any(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_)))));
     }
 }

@@ -33,7 +33,7 @@ impl Columns {
     }
     /// With one more column.
     pub fn with(self, column: usize) -> Columns {
-        debug_assert!(column < Columns::WIDEST);
+        assert!(column < Columns::WIDEST);
         Columns(self.0 | 4 << column)
     }
     /// Without a column.
