@@ -272,15 +272,17 @@ fn repetitions_are_looked_for_where_they_would_show() {
 /// arrives, where equal ones are one fact; unless somebody else minds.
 #[test]
 fn plain_messages_leave_as_often_as_they_are_given() {
-    let lines = |counts: &str| -> Vec<String> {
+    let lines = |second: &str, counts: &str| -> Vec<String> {
         let text = plan(&format!(
             "protocol p; role a; message m(x: u64, y: u64) to a; message d(x: u64) to a; message out(x: u64) to a;
-            at a {{ event f(x: u64); f(x) <= m(x, _); f(x) <= d(x); out(x) @ me <~ f(x); {counts} }}"
+            at a {{ event f(x: u64); f(x) <= m(x, {second}); f(x) <= d(x); out(x) @ me <~ f(x); {counts} }}"
         ));
         text.lines().filter(|l| l.contains("dedup")).map(str::to_owned).collect()
     };
-    assert_eq!(lines(""), ["m(x, y): message; dedup Always", "d(x): message; dedup Always"]);
-    assert_eq!(lines("table t(n: u64); t(count()) <= f(_);"), ["f(x): event; dedup Always"]);
+    assert_eq!(lines("7", ""), ["m(x, y): message; dedup Always", "d(x): message; dedup Always"]);
+    assert_eq!(lines("_", "table t(n: u64); t(count()) <= f(_);"), ["f(x): event; dedup Always"]);
+    // Where columns of a message are dropped, what comes of it is compared instead.
+    assert_eq!(lines("_", ""), ["f(x): event; dedup Always"]);
 }
 
 #[test]
