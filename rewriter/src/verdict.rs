@@ -97,6 +97,11 @@ pub enum Assumption {
         /// The rule's text.
         rule: String,
     },
+    /// A `forget` rule may take rows that were written after its event.
+    Late {
+        /// The rule's text.
+        rule: String,
+    },
     /// Anything else, in words.
     Other(String),
 }
@@ -128,6 +133,10 @@ impl fmt::Display for Assumption {
                 "a crash of `{role}` may take what is volatile of some keys, and `start` come for these, while the others go on"
             ),
             Assumption::Answers { rule } => write!(f, "`{rule}` answers a request once, or always alike"),
+            Assumption::Late { rule } => write!(
+                f,
+                "`{rule}` does no harm when it sees its event late, and reads rows that were written since: `verify` does not try that"
+            ),
             Assumption::Other(text) => f.write_str(text),
         }
     }

@@ -128,7 +128,7 @@ pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
 ) -> Result<(Evidence, Vec<Assumption>), Against> {
-    let assumed = [answers::check(c)?, prompt(c.p, &c.shifted())].concat();
+    let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
     // Most protocols call nobody, and need not be told about it.
     let said = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),
@@ -139,6 +139,18 @@ pub(crate) fn answers(
     let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
     let because = format!("what every cut owes ({})", all.join(", "));
     Ok((Evidence { item: Item { rewrite, name: "owed" }, because, rules: Vec::new() }, assumed))
+}
+
+/// The `forget` rules that get their events late, and then read other rows than they would have.
+fn late(c: &Cutting<'_>) -> Vec<Assumption> {
+    let statics = crate::analysis::sides::statics(c.p);
+    let late = c.rules().filter_map(|(id, deeds, run)| {
+        let rule = &c.p.rules[id.index()];
+        let forgets = run.ticks == Ticks::Late && matches!(rule.head, Head::Delete { forget: true, .. });
+        let reads = || deeds.reads.iter().any(|m| !m.drives(c.p) && !statics.contains(&m.rel));
+        (forgets && reads()).then(|| Assumption::Late { rule: anabranch_dsl::print::rule_text(c.p, rule) })
+    });
+    late.collect()
 }
 
 /// A rule and how it runs.

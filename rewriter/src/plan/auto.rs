@@ -42,12 +42,11 @@ pub fn choose(base: &Protocol) -> Plan {
     plan
 }
 
-/// Whether a step may be taken unasked. That a key comes once, or that no lease hangs on a timer, is for a person to say, who writes a plan.
+/// Whether a step may be taken unasked. That a key comes once, that no lease hangs on a timer, or that newer rows may be forgotten, is for a person to say, who writes a plan.
 pub fn accepts(step: &Justification) -> bool {
-    !step
-        .assumptions
-        .iter()
-        .any(|on_trust| matches!(on_trust, Assumption::Key { .. } | Assumption::Timer { .. }))
+    !step.assumptions.iter().any(|on_trust| {
+        matches!(on_trust, Assumption::Key { .. } | Assumption::Timer { .. } | Assumption::Late { .. })
+    })
 }
 
 fn take(p: &mut Protocol, plan: &mut Plan, rewrite: Rewrite) -> bool {

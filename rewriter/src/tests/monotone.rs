@@ -373,7 +373,11 @@ fn no_table_keeps_an_aggregate() {
 #[test]
 fn forget_rules_may_be_late() {
     let rules = "table notes(t: u64, by: voter); notes(t, v) <= vote(t, v); var low(t: Max<u64>); low(t) <= ask(_, t); forget notes(t, ..) <- new low(b), notes(t, _), if t < b; timer tell(t: u64) every 1s while notes(t, _); told(t) @ sink.at(0) <~ tell(t); reply ask(r, true) <~ ask(r, _);";
-    check(rules, &["notes", "told"]);
+    let late = |rules: &str| {
+        assumed(&check(rules, &["notes", "told"])).iter().any(|a| a.contains("sees its event late"))
+    };
+    assert!(late(rules), "it reads `notes`");
+    assert!(!late(&rules.replace("notes(t, _), if t < b", "for t in 0..b")));
     against(&rules.replace("forget notes", "notes"), &["notes", "told"], "forgets", "notes(t, ..)");
 }
 

@@ -156,7 +156,7 @@ fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
     assumptions.iter().any(|a| match a {
         // Timers here fire whenever they may.
         Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
-        Assumption::Key { .. } => true,
+        Assumption::Key { .. } | Assumption::Late { .. } => true,
         // Which of two answers comes first.
         Assumption::Answers { .. } => compared.contradicts.is_some(),
         Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
