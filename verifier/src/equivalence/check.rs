@@ -884,7 +884,9 @@ pub fn of_sources(
     let shapes = items.shapes(&base);
     let all = Request::of_columns(&base, &|column| schema(&Ty::parse(&column.ty, &base), &shapes));
     let sizes = layout(&base, &wanted.instances, &wanted.partitions);
-    let requests = Requests::new(all, &Constants::of(&base), places(&base, &derived, wanted));
+    let mut constants = Constants::of(&base);
+    items.used_by(&base).into_iter().for_each(|body| constants.tokens(body));
+    let requests = Requests::new(all, &constants, places(&base, &derived, wanted));
     let closed = Closed::with_symbols(&base, items, 0);
     let few = few(&base, &closed.defaults());
     let late = late(&base).map(Arc::new);

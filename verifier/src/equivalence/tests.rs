@@ -244,3 +244,24 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
         assert_eq!(compared(base, &base.replace(from, to)), Judgement::Different, "{base}");
     }
 }
+
+#[test]
+fn constants_are_found_in_products_and_in_the_rust_around() {
+    use check::{Judgement, Wanted, of_sources};
+    let items = crate::eval::Items::of_file(
+        "const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
+    );
+    let program = |condition: &str| {
+        let text = format!(
+            "protocol p; use crate::{{big, NEVER}}; role node; request ask(x: u64) -> (yes: bool) at node;
+             at node {{ reply ask(r, {condition}) <~ ask(r, x); }}"
+        );
+        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+    };
+    let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+    let compared =
+        |base| of_sources(&program(base), &program("false"), &items, &wanted).expect("two programs");
+    assert_eq!(compared("big(x)").judgement(), Judgement::Different);
+    assert_eq!(compared("x > 60 * 1000").judgement(), Judgement::Different);
+    assert_eq!(compared("NEVER").judgement(), Judgement::Matched);
+}

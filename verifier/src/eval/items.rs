@@ -6,7 +6,10 @@
 
 use super::ty::Ty;
 use anabranch_core::data::Schema;
+use anabranch_dsl::check::walk::idents;
 use anabranch_dsl::ir::Protocol;
+use proc_macro2::TokenStream;
+use quote::ToTokens;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -24,7 +27,7 @@ pub struct Written {
     pub own: Option<String>,
 }
 
-/// The items of a file, by name; a method's is `Type::name`.
+/// The items of a file, by name; a method's is `Type::name`. A constant is a function without parameters.
 #[derive(Clone, Debug, Default)]
 pub struct Items {
     types: BTreeMap<String, Fields<syn::Type>>,
@@ -95,6 +98,13 @@ impl Items {
                     self.types.entry(item.ident.to_string()).or_insert(Fields::Enum(variants.collect()));
                 }
                 syn::Item::Fn(item) => self.function(None, &item.sig, &item.block),
+                syn::Item::Const(syn::ItemConst { ident, ty, expr, .. }) => {
+                    self.function(
+                        None,
+                        &syn::parse_quote!(fn #ident() -> #ty),
+                        &syn::parse_quote!({ #expr }),
+                    );
+                }
                 syn::Item::Impl(item) => {
                     let syn::Type::Path(own) = &*item.self_ty else { continue };
                     let Some(own) = own.path.segments.last().map(|s| s.ident.to_string()) else { continue };
@@ -127,6 +137,18 @@ impl Items {
         let full = own.map_or(name.clone(), |own| format!("{own}::{name}"));
         let written = Written { params, output, body: body.clone(), own: own.cloned() };
         self.functions.entry(full).or_insert(written);
+    }
+
+    /// The bodies of the functions and constants that a protocol imports, and of those that these name.
+    pub fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
+        let (mut named, mut bodies) = (BTreeSet::new(), BTreeMap::new());
+        protocol.uses.iter().for_each(|import| idents(&import.0, &mut named));
+        while let Some((name, written)) =
+            self.functions.iter().find(|(name, _)| named.contains(*name) && !bodies.contains_key(name))
+        {
+            idents(bodies.entry(name).or_insert(written.body.to_token_stream()), &mut named);
+        }
+        bodies.into_values().collect()
     }
 
     /// The shapes of all types that are known.

@@ -508,7 +508,8 @@ impl Parser<'_> {
                 return Ok((Tree::Const(Value::Int(n)), Ty::Int(width)));
             }
         }
-        Ok(build(self.constructor(path, &[], want)?, Vec::new()))
+        let constant = path.get_ident().and_then(|name| self.run(&name.to_string(), &[], frame));
+        constant.unwrap_or_else(|| Ok(build(self.constructor(path, &[], want)?, Vec::new())))
     }
 
     fn binary(&self, e: &syn::ExprBinary, want: &Ty, frame: &Frame) -> Parsed {

@@ -118,11 +118,16 @@ impl Constants {
         }
     }
 
-    fn tokens(&mut self, tokens: TokenStream) {
+    /// Adds what some Rust mentions.
+    pub(crate) fn tokens(&mut self, tokens: TokenStream) {
         let all: Vec<TokenTree> = tokens.into_iter().collect();
         let is = |i: usize, c: char| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == c);
+        // Of `60 * 60 * 1000` it is the product that matters.
+        let mut product = None;
         for (i, token) in all.iter().enumerate() {
+            let factor = product.take();
             match token {
+                TokenTree::Punct(_) if is(i, '*') => product = factor,
                 // No rule compares with the template of a `format!`.
                 TokenTree::Group(group) if i > 1 && is(i - 1, '!') && all[i - 2].to_string() == "format" => {
                     self.tokens(group.stream().into_iter().skip(1).collect());
@@ -133,7 +138,8 @@ impl Constants {
                 TokenTree::Literal(literal) => match syn::Lit::new(literal.clone()) {
                     syn::Lit::Int(n) => {
                         if let Ok(n) = n.base10_parse::<i128>() {
-                            self.ints.insert(n);
+                            product = n.checked_mul(factor.unwrap_or(1));
+                            self.ints.extend([n].into_iter().chain(product));
                             // `-5` and `x - 5` look alike here; both numbers may matter.
                             if i > 0 && is(i - 1, '-') {
                                 self.ints.insert(-n);
