@@ -18,8 +18,8 @@ const MARK: &[u8] = b"anabranch kv 2\n";
 const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
 /// Requests that are longer wait for their replies before there are more.
 const AT_ONCE: usize = 4 << 20;
-/// What a restore leaves of a key that it has not finished goes after so many milliseconds.
-const DAY: u64 = 24 * 3600 * 1000;
+/// What a restore leaves of a key that it has not finished goes after so many seconds.
+const DAY: &[u8] = b"86400";
 
 /// A connection to a store.
 pub struct Store {
@@ -78,6 +78,8 @@ impl Store {
         let groups = self.number(&[b"SHARD"], ':')?;
         for group in 0..groups {
             self.next.push(&[b"SHARD", group.to_string().as_bytes()])?;
+            // An idle store has not noticed what has expired, and a restore would remove what has those names then.
+            self.next.push(&[b"DBSIZE"])?;
             self.settle()?;
             let length = self.number(&[b"BACKUP"], '$')?;
             out.write_all(&length.to_le_bytes())?;
@@ -170,7 +172,8 @@ impl Store {
         while self.next.count + self.later.count > 0 {
             for _ in 0..self.send()? {
                 let line = self.line()?;
-                if !line.starts_with(['+', ':']) {
+                // A key may expire before it gets its name.
+                if !line.starts_with(['+', ':']) && line != "-ERR no such key" {
                     return Err(unexpected(&line));
                 }
             }
@@ -219,14 +222,14 @@ fn commands(
     for (number, (op, args)) in parts.enumerate() {
         give(Turn::Next, op, &args)?;
         if number == 0 {
-            give(Turn::Next, Op::PExpireAt, &[aside, row.due.max(now + DAY).to_string().as_bytes()])?;
+            give(Turn::Next, Op::Expire, &[aside, DAY])?;
         }
     }
-    if row.due == 0 {
-        give(Turn::Later, Op::Persist, &[aside])?;
+    match row.due {
+        0 => give(Turn::Later, Op::Persist, &[aside])?,
+        _ => give(Turn::Later, Op::PExpireAt, &[aside, due.as_bytes()])?,
     }
-    give(Turn::Later, Op::Rename, &[aside, key])?;
-    if row.due == 0 { Ok(()) } else { give(Turn::Later, Op::PExpireAt, &[key, due.as_bytes()]) }
+    give(Turn::Later, Op::Rename, &[aside, key])
 }
 
 /// For each slot a number that puts a key there, if it stands between braces.
