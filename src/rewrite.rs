@@ -185,15 +185,18 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
     for step in &derivation.steps {
         for on_trust in &step.justification.assumptions {
             let Assumption::Key { relation, columns, .. } = on_trust else { continue };
-            let Some((p, table)) = with_key(&step.before, step.rewrite.role(), relation, columns) else {
+            let once = step.rewrite.name() == anabranch_rewriter::echo::NAME;
+            let Some((p, table)) = with_key(&step.before, step.rewrite.role(), relation, columns, once)
+            else {
                 continue;
             };
             let wanted = Wanted { budget: wanted.budget / 3, crashes: Some(0), ..wanted.clone() };
             let Ok(checked) = of_sources(&p, &p, items, &wanted) else { continue };
             let Some(why) = checked.breaks.iter().find(|why| why.contains(&table)) else { continue };
             let message = format!(
-                "the result rests on this: {on_trust}; but a run had {}",
-                why.replace(&table, relation)
+                "the result rests on this: {on_trust}; but a run had {}{}",
+                why.replace(&table, relation),
+                if once { " (the last column tells the two times apart)" } else { "" }
             );
             if checked.symbols.is_empty() {
                 return Err(CommandError {
@@ -207,8 +210,15 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
     Ok(())
 }
 
-/// A protocol with a table that keeps all rows of a relation under a key, and the table's name. `None` if the key is all of a row.
-fn with_key(text: &str, role: &str, relation: &str, key: &[String]) -> Option<(Protocol, String)> {
+/// A protocol with a table that keeps all rows of a relation under a key, and the table's name. If a key is to come `once`, equal rows of an
+/// event differ by an id there. `None` if no two rows can have one key.
+fn with_key(
+    text: &str,
+    role: &str,
+    relation: &str,
+    key: &[String],
+    once: bool,
+) -> Option<(Protocol, String)> {
     let p = anabranch_dsl::reparse(text).ok()?;
     let found = p
         .relations
@@ -218,16 +228,20 @@ fn with_key(text: &str, role: &str, relation: &str, key: &[String]) -> Option<(P
     let (table, vars) = (names.fresh("all_rows_ever"), names.columns(&found.columns));
     let (first, rest): (Vec<_>, Vec<_>) =
         found.columns.iter().zip(&vars).partition(|(c, _)| key.contains(&c.name));
-    let typed = |all: &[(&Column, &String)]| {
-        Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0))).join(", ")
-    };
-    let row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str())).join(", ");
-    let (first, values) = (typed(&first), typed(&rest));
+    let typed =
+        |all: &[(&Column, &String)]| Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0)));
+    let mut row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str()));
+    let (first, mut values) = (typed(&first).join(", "), typed(&rest));
+    if once && found.is_event() {
+        row.push("unique()");
+        values.push(format!("{table}_time: Id"));
+    }
+    let (row, values) = (row.join(", "), values.join(", "));
     let text = format!(
         "{text} at {role} {{ table {table}({first} => {values}); {table}({row}) <= {relation}({}); }}",
         vars.join(", ")
     );
-    anabranch_dsl::reparse(&text).ok().filter(|_| !rest.is_empty()).map(|p| (p, table))
+    anabranch_dsl::reparse(&text).ok().filter(|_| !values.is_empty()).map(|p| (p, table))
 }
 
 /// Whether a file is one of this command, as its first line says.

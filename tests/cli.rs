@@ -192,8 +192,18 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
             table a(k: u64 => v: u64); a(k, v) <= clash(_, k), for v in 0..2u64; reply clash(req) <~ clash(req, _); }
         at r { table got(k: u64, v: u64); got(k, v) <= out(k, v); }";
     let plan = "name = 'q'\n[[step]]\nrewrite = 'echo'\nrole = 's'\npart = 'part'\nmove = ['t', 'out']\n";
-    let out =
-        anabranch(&["rewrite", &file(&dir, "p.anabranch", rules), "--plan", &file(&dir, "plan.toml", plan)]);
-    let said = text(&out.stderr);
-    assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{said}");
+    // A key must not come twice with equal rows either.
+    for rules in [
+        rules,
+        &rules.replace("event e(k, v) <= put(_, k, v)", "event e(k: u64, v: u64); e(k, 1) <= put(_, k, _)"),
+    ] {
+        let out = anabranch(&[
+            "rewrite",
+            &file(&dir, "p.anabranch", rules),
+            "--plan",
+            &file(&dir, "plan.toml", plan),
+        ]);
+        let said = text(&out.stderr);
+        assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{said}");
+    }
 }
