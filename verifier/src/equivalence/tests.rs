@@ -249,7 +249,7 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
 fn constants_are_found_in_products_and_in_the_rust_around() {
     use check::{Judgement, Wanted, of_sources};
     let items = crate::eval::Items::of_file(
-        "const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
+        "const _: () = (); const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
     );
     let program = |condition: &str| {
         let text = format!(

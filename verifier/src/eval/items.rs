@@ -98,12 +98,12 @@ impl Items {
                     self.types.entry(item.ident.to_string()).or_insert(Fields::Enum(variants.collect()));
                 }
                 syn::Item::Fn(item) => self.function(None, &item.sig, &item.block),
-                syn::Item::Const(syn::ItemConst { ident, ty, expr, .. }) => {
-                    self.function(
-                        None,
-                        &syn::parse_quote!(fn #ident() -> #ty),
-                        &syn::parse_quote!({ #expr }),
-                    );
+                syn::Item::Const(item) => {
+                    let stmts = vec![syn::Stmt::Expr((*item.expr).clone(), None)];
+                    let (body, output) =
+                        (syn::Block { brace_token: Default::default(), stmts }, Some((*item.ty).clone()));
+                    let written = Written { params: Vec::new(), output, body, own: None };
+                    self.functions.entry(item.ident.to_string()).or_insert(written);
                 }
                 syn::Item::Impl(item) => {
                     let syn::Type::Path(own) = &*item.self_ty else { continue };
