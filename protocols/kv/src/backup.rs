@@ -2,6 +2,7 @@
 
 use crate::commands::Op;
 use crate::kv::{Row, Saved, rows};
+use crate::resp::Replies;
 use crate::slot::{SLOTS, slot};
 use anabranch::Data;
 use anabranch::core::wire::Reader;
@@ -32,20 +33,16 @@ pub struct Store {
 
 #[derive(Default)]
 struct Requests {
-    bytes: Vec<u8>,
+    /// A request is written as a reply is that has an array of byte strings.
+    out: Replies,
     count: usize,
 }
 
 impl Requests {
-    fn push(&mut self, words: &[&[u8]]) -> io::Result<()> {
-        write!(self.bytes, "*{}\r\n", words.len())?;
-        for word in words {
-            write!(self.bytes, "${}\r\n", word.len())?;
-            self.bytes.extend_from_slice(word);
-            self.bytes.extend_from_slice(b"\r\n");
-        }
+    fn push(&mut self, words: &[&[u8]]) {
+        self.out.array(words.len());
+        words.iter().for_each(|word| self.out.bulk(word));
         self.count += 1;
-        Ok(())
     }
 }
 
@@ -55,7 +52,7 @@ impl Store {
         let socket = BufReader::new(TcpStream::connect(address)?);
         let mut store = Store { socket, next: Requests::default(), later: Requests::default() };
         if let Some(password) = password {
-            store.next.push(&[b"AUTH", password])?;
+            store.next.push(&[b"AUTH", password]);
             store.settle()?;
         }
         Ok(store)
@@ -77,9 +74,9 @@ impl Store {
         let mut out = Summed(out, crc32fast::Hasher::new());
         let groups = self.number(&[b"SHARD"], ':')?;
         for group in 0..groups {
-            self.next.push(&[b"SHARD", group.to_string().as_bytes()])?;
+            self.next.push(&[b"SHARD", group.to_string().as_bytes()]);
             // An idle store has not noticed what has expired, and a restore would remove what has those names then.
-            self.next.push(&[b"DBSIZE"])?;
+            self.next.push(&[b"DBSIZE"]);
             self.settle()?;
             let length = self.number(&[b"BACKUP"], '$')?;
             out.write_all(&length.to_le_bytes())?;
@@ -96,7 +93,7 @@ impl Store {
 
     /// Asks what is answered with a number behind this mark.
     fn number(&mut self, words: &[&[u8]], mark: char) -> io::Result<u64> {
-        self.next.push(words)?;
+        self.next.push(words);
         self.send()?;
         let line = self.line()?;
         line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(&line))
@@ -151,8 +148,8 @@ impl Store {
             let aside = format!("{{{}}}restoring:{own}:{number}", tags[slot(&row.key)]);
             commands(&row, aside.as_bytes(), now, |turn, op, args| {
                 let requests = if turn == Turn::Next { &mut self.next } else { &mut self.later };
-                requests.push(&[&[op.name().as_bytes()], args].concat())?;
-                if requests.bytes.len() > AT_ONCE { self.settle() } else { Ok(()) }
+                requests.push(&[&[op.name().as_bytes()], args].concat());
+                if requests.out.bytes.len() > AT_ONCE { self.settle() } else { Ok(()) }
             })?;
             keys += u64::from(row.due == 0 || row.due > now);
         }
@@ -163,7 +160,7 @@ impl Store {
     /// Gives how many replies there will be.
     fn send(&mut self) -> io::Result<usize> {
         let requests = std::mem::replace(&mut self.next, std::mem::take(&mut self.later));
-        self.socket.get_mut().write_all(&requests.bytes).map_err(gone)?;
+        self.socket.get_mut().write_all(&requests.out.bytes).map_err(gone)?;
         Ok(requests.count)
     }
 
