@@ -156,7 +156,9 @@ fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
     assumptions.iter().any(|a| match a {
         // Timers here fire whenever they may.
         Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
-        Assumption::Key { .. } | Assumption::Late { .. } => true,
+        Assumption::Key { .. } => true,
+        // It would cover any difference of a program with such a rule.
+        Assumption::Late { .. } => false,
         // Which of two answers comes first.
         Assumption::Answers { .. } => compared.contradicts.is_some(),
         Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
