@@ -321,10 +321,16 @@ impl Cx<'_> {
                 quote!(if *(#column) == *(#value) { #inner })
             },
         );
-        let prelude = quote! {
-            let mut #olds: __core::store::Few<#row_ty> = ::core::default::Default::default();
-            #first
-            for __gone in self.#net.disappeared() { #push }
+        let declare =
+            quote!(let mut #olds: __core::store::Few<#row_ty> = ::core::default::Default::default(););
+        let fill = quote!(#first for __gone in self.#net.disappeared() { #push });
+        let prelude = if known.is_empty() {
+            // They are the same for every row of the pipeline: the first one that gets here collects them.
+            let filled = self.fresh("filled");
+            self.hoisted.borrow_mut().extend(quote!(#declare let mut #filled = false;));
+            quote!(if !::core::mem::replace(&mut #filled, true) { #fill })
+        } else {
+            quote!(#declare #fill)
         };
         Candidates {
             kind: Loop::Around { prelude, item: quote!(#t), rows: quote!(#olds.iter()) },

@@ -6,7 +6,8 @@ use super::storage::{field, tuple};
 use crate::ir::AggregateFn as F;
 use crate::plan::{AggregateColumn, AggregateSpec, Class, RelIx, Slot, ViewKind};
 use proc_macro2::{Ident, TokenStream};
-use quote::{format_ident, quote};
+use quote::{ToTokens, format_ident, quote};
+use std::collections::BTreeSet;
 
 impl Cx<'_> {
     /// The aggregate of an event or view.
@@ -203,47 +204,55 @@ impl Cx<'_> {
             .filter(|(_, f)| matches!(f.function, F::Index | F::IndexBy))
             .enumerate()
         {
-            let (order, number, place) =
-                (format_ident!("__order{j}"), format_ident!("__number{j}"), syn::Index::from(place));
-            let at = format_ident!("__at{j}");
+            let (all, number, place) =
+                (format_ident!("__numbers{j}"), format_ident!("__number{j}"), syn::Index::from(place));
             let key = match f.function {
                 F::Index => quote!((__core::store::fold::lot(__args.seed, &__k.#place), &__k.#place)),
                 _ => quote!(&__k.#place),
             };
-            orders.push(quote! {
-                let mut #order: ::std::vec::Vec<_> = self.#list.iter().map(|(_, __k)| #key).collect();
-                #order.sort_unstable();
-                #order.dedup();
-                let mut #at = 0;
-            });
-            numbers.push(quote! {
-                #at = __core::code::place_in(&#order, &#key, #at + 1);
-                let #number = #at as u64;
-            });
+            orders.push(quote!(let #all = __core::code::ranks(__list.iter().map(|(_, __k)| #key));));
+            numbers.push(quote!(let #number = #all[__at];));
         }
-        let body = self.attempt(|| {
-            let (results, row) = (results(), self.row(&[], rel, &spec.head));
-            quote! {
-                #(#group_binds)* #results
-                #(let _ = #unused;)*
-                __rows.insert(#row);
+        let body = match &spec.plain {
+            // Nothing needs the group afterwards.
+            Some(slots)
+                if only_numbers(spec) && slots.iter().collect::<BTreeSet<_>>().len() == slots.len() =>
+            {
+                let row = tuple(slots.iter().map(|&slot| match slot.checked_sub(len) {
+                    Some(j) => format_ident!("__number{j}").into_token_stream(),
+                    None => {
+                        let slot = syn::Index::from(slot);
+                        quote!(__group.#slot)
+                    }
+                }));
+                quote!(__rows.insert(#row);)
             }
-        });
+            _ => self.attempt(|| {
+                let (results, row) = (results(), self.row(&[], rel, &spec.head));
+                quote! {
+                    #(#group_binds)* #results
+                    #(let _ = #unused;)*
+                    __rows.insert(#row);
+                }
+            }),
+        };
         // Rows that ascend need not be hashed, here and wherever they lead to.
         let sort = spec.functions.iter().all(|f| f.function != F::Index);
-        let sort = sort
-            .then(|| quote!(self.#list.sort_unstable_by(|__a, __b| ::core::cmp::Ord::cmp(&__a.1, &__b.1));));
+        let sort =
+            sort.then(|| quote!(__list.sort_unstable_by(|__a, __b| ::core::cmp::Ord::cmp(&__a.1, &__b.1));));
         let acc = (!only_numbers(spec))
-            .then(|| quote!(let __acc = self.#groups.get(__group).expect("every group was made");));
+            .then(|| quote!(let __acc = self.#groups.get(&__group).expect("every group was made");));
         quote! {{
+            let mut __list = ::core::mem::take(&mut self.#list);
             #sort
             #(#orders)*
-            let mut __rows: __core::store::EventSet<#row_ty> = ::core::default::Default::default();
-            for (__group, __k) in self.#list.iter() {
+            let mut __rows = __core::store::EventSet::<#row_ty>::with_capacity(__list.len());
+            for (__at, (__group, _)) in __list.drain(..).enumerate() {
                 #(#numbers)*
                 #acc
                 #body
             }
+            self.#list = __list;
             let __rows = __rows.into_rows();
             for __row in __rows { #emit }
         }}

@@ -47,6 +47,8 @@ pub struct Cx<'a> {
     pub blamed: Cell<Option<ir::RuleId>>,
     /// Tables whose buffers the code under construction fills.
     pub buffered: RefCell<BTreeSet<RelIx>>,
+    /// Locals that stand before the outermost loop of the pipeline at hand.
+    pub hoisted: RefCell<TokenStream>,
     next: Cell<usize>,
 }
 
@@ -72,6 +74,7 @@ impl<'a> Cx<'a> {
             exits: RefCell::default(),
             blamed: Cell::new(None),
             buffered: RefCell::default(),
+            hoisted: RefCell::default(),
             next: Cell::new(0),
         }
     }

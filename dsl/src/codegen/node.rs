@@ -249,8 +249,14 @@ impl Cx<'_> {
             }
             kind => {
                 let rest = self.columns_ty(rel, &p.rest);
+                let numbered =
+                    matches!(p.prefix[..], [c] if self.ty(&self.rel(rel).columns[c]).to_string() == "u64");
                 match kind {
                     Kind::One => quote!(__core::store::One<#rest>),
+                    // Not what is durable: a snapshot shares the rows of a `Map`.
+                    Kind::Map if numbered && self.is_table(rel) && !self.rel(rel).durable => {
+                        quote!(__core::store::Ring<#rest>)
+                    }
                     Kind::Map => quote!(__core::store::Map<#prefix, #rest>),
                     _ => quote!(__core::store::Multi<#prefix, #rest>),
                 }

@@ -24,7 +24,8 @@ impl Cx<'_> {
         self.weighted.set(false);
         self.start.set(None);
         self.direct.set(false);
-        out
+        let hoisted = self.hoisted.take();
+        quote!(#hoisted #out)
     }
 
     /// Whether a pipeline inserts into tables, and does so while nothing borrows the node: what it starts from can be
@@ -57,7 +58,7 @@ impl Cx<'_> {
         match &stored.shape {
             Shape::Instances(_) => true,
             Shape::Event { .. } => false,
-            Shape::State { .. } if a.version != Version::Now => false,
+            Shape::State { .. } if a.version != Version::Now => a.version == Version::Old,
             Shape::State { .. } => match stored.door(relation, a.index) {
                 Door::Index(p) => match p.kind {
                     Kind::Set => true,

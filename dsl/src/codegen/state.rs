@@ -456,6 +456,10 @@ impl Cx<'_> {
                     }
                 } else {
                     let (name, rules) = (self.name(rel), self.writers(rel));
+                    let found = quote! {
+                        if #same { return Ok(false); }
+                        return Err(__core::code::conflict_at(#name, &#key, __rules(__rule), #rules));
+                    };
                     let insert = match first.handles.is_empty() {
                         true => quote!(try_insert(#key, #rest)),
                         false => {
@@ -463,13 +467,21 @@ impl Cx<'_> {
                             quote!(try_insert_with(#key, || #rest))
                         }
                     };
-                    quote! {
-                        if let Some(__old) = #storage.#insert {
-                            if #same { return Ok(false); }
-                            return Err(__core::code::conflict_at(#name, &#key, __rules(__rule), #rules));
+                    if first.handles.is_empty() && self.moves_in(rel, first) {
+                        let rest =
+                            tuple(first.rest.iter().map(|&c| syn::Index::from(c)).map(|c| quote!(__row.#c)));
+                        quote! {
+                            if let Some(__old) = #reading.get(&#key) { #found }
+                            self.#stored(&__row);
+                            #storage.insert(#key, #rest);
+                            Ok(true)
                         }
-                        self.#stored(&__row);
-                        Ok(true)
+                    } else {
+                        quote! {
+                            if let Some(__old) = #storage.#insert { #found }
+                            self.#stored(&__row);
+                            Ok(true)
+                        }
                     }
                 }
             }
@@ -483,6 +495,18 @@ impl Cx<'_> {
                 #body
             }
         }
+    }
+
+    /// Whether a new row is moved into the first index after all else is done with it. That takes a second look-up in place of
+    /// a copy, and nothing that follows from the row at once may look for it.
+    fn moves_in(&self, rel: RelIx, first: &Physical) -> bool {
+        let relation = self.rel(rel);
+        let only_adds_up = |p: &Pipeline| {
+            super::accesses(p).next().is_none()
+                && p.tails.iter().all(|t| matches!(t.emit, crate::plan::Emit::Contribute { .. }))
+        };
+        first.rest.iter().any(|&c| !self.is_copy(&relation.columns[c]))
+            && relation.deltas.iter().all(only_adds_up)
     }
 
     /// Whether a row that leaves the first index of a table leaves no other trace.

@@ -60,7 +60,7 @@ pub enum Kind {
     One,
     /// `Map<P, ()>`: the prefix is the row.
     Set,
-    /// `Map<P, S>`: one row for each prefix.
+    /// `Map<P, S>`, or `Ring<S>` under a number: one row for each prefix.
     Map,
     /// `Multi<P, S>`.
     Multi,

@@ -370,10 +370,18 @@ pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
     all
 }
 
-/// Where a key is among others in order. It is likely to be at `guess`.
-#[inline]
-pub fn place_in<K: Ord>(order: &[K], key: &K, guess: usize) -> usize {
-    if order.get(guess) == Some(key) { guess } else { order.binary_search(key).expect("all are in order") }
+/// For each key, how many different ones are less. Fastest where they ascend.
+pub fn ranks<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<u64> {
+    let mut order: Vec<K> = keys.clone().collect();
+    order.sort_unstable();
+    order.dedup();
+    let mut next = 0;
+    let rank = |key: K| {
+        let at = if order.get(next) == Some(&key) { next } else { order.partition_point(|less| *less < key) };
+        next = at + 1;
+        at as u64
+    };
+    keys.map(rank).collect()
 }
 
 /// Two rows for one key.

@@ -17,13 +17,15 @@ struct Slot<A, O> {
 #[derive(Clone, Debug)]
 pub struct Aggregated<G, A, O> {
     groups: Map<G, Slot<A, O>>,
+    /// Without plain columns there is one group at most, which is here instead.
+    only: Option<(G, Slot<A, O>)>,
     dirty: Vec<G>,
     visible: usize,
 }
 
 impl<G, A, O> Default for Aggregated<G, A, O> {
     fn default() -> Self {
-        Aggregated { groups: Map::default(), dirty: Vec::new(), visible: 0 }
+        Aggregated { groups: Map::default(), only: None, dirty: Vec::new(), visible: 0 }
     }
 }
 
@@ -32,12 +34,11 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     #[inline]
     pub fn change(&mut self, group: G, sign: i64) -> &mut A {
         let dirty = &mut self.dirty;
-        let slot = self.groups.get_or_insert_with(group.clone(), || Slot {
-            support: 0,
-            state: A::default(),
-            shown: None,
-            dirty: false,
-        });
+        let empty = || Slot { support: 0, state: A::default(), shown: None, dirty: false };
+        let slot = match size_of::<G>() {
+            0 => &mut self.only.get_or_insert_with(|| (group.clone(), empty())).1,
+            _ => self.groups.get_or_insert_with(group.clone(), empty),
+        };
         if !slot.dirty {
             slot.dirty = true;
             dirty.push(group);
@@ -72,7 +73,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     ) -> Option<(Option<O>, Option<O>)> {
         let mut change = None;
         let visible = &mut self.visible;
-        self.groups.update_or_remove(group, |slot| {
+        let stays = |slot: &mut Slot<A, O>| {
             assert!(slot.support >= 0, "an aggregate lost more than it was given");
             slot.dirty = false;
             let row = if slot.support > 0 { value(&slot.state) } else { None };
@@ -83,17 +84,22 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
                 change = Some((old, row));
             }
             slot.support > 0
-        });
+        };
+        match size_of::<G>() {
+            0 => _ = self.only.take_if(|only| !stays(&mut only.1)),
+            _ => _ = self.groups.update_or_remove(group, stays),
+        }
         change
     }
     /// A group's aggregated columns as settled last.
     #[inline]
     pub fn get(&self, group: &G) -> Option<&O> {
-        self.groups.get(group).and_then(|slot| slot.shown.as_ref())
+        self.only.as_ref().map(|only| &only.1).or_else(|| self.groups.get(group))?.shown.as_ref()
     }
     /// All rows as settled last, in an order that means nothing.
     pub fn iter(&self) -> impl Iterator<Item = (&G, &O)> {
-        self.groups.iter().filter_map(|(group, slot)| Some((group, slot.shown.as_ref()?)))
+        let only = self.only.iter().map(|(group, slot)| (group, slot));
+        only.chain(self.groups.iter()).filter_map(|(group, slot)| Some((group, slot.shown.as_ref()?)))
     }
     /// The number of rows as settled last.
     #[inline]
@@ -108,6 +114,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     /// Forgets everything.
     pub fn clear(&mut self) {
         self.groups.clear();
+        self.only = None;
         self.dirty.clear();
         self.visible = 0;
     }

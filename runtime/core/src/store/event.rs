@@ -31,6 +31,10 @@ impl<R> Default for EventSet<R> {
 }
 
 impl<R: Hash + Ord> EventSet<R> {
+    /// With room for so many rows.
+    pub fn with_capacity(rows: usize) -> Self {
+        EventSet { rows: Vec::with_capacity(rows), ..Self::default() }
+    }
     #[cold]
     fn catch_up(&mut self) {
         let rows = &self.rows;

@@ -156,8 +156,14 @@ pub struct Ends {
 
 impl Ends {
     /// Adds `sign` times x.
+    #[inline]
     pub fn add(&mut self, x: u64, sign: i64) {
-        let (word, bit) = (self.words.entry(x / 64).or_default(), 1 << (x % 64));
+        // Mostly the greatest come and the least go.
+        let word = match if sign > 0 { self.words.last_entry() } else { self.words.first_entry() } {
+            Some(end) if *end.key() == x / 64 => end.into_mut(),
+            _ => self.words.entry(x / 64).or_default(),
+        };
+        let bit = 1 << (x % 64);
         let times = sign + if *word & bit == 0 { 0 } else { self.times.remove(&x).unwrap_or(1) };
         *word = if times == 0 { *word & !bit } else { *word | bit };
         if *word == 0 {

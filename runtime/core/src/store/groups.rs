@@ -23,6 +23,10 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
     pub fn group(&mut self, group: G) -> &mut A {
         use hashbrown::hash_table::Entry;
         let groups = &mut self.groups;
+        // Most aggregates have one group, or get their rows group by group.
+        if let Some(last) = groups.len().checked_sub(1).filter(|&last| groups[last].0 == group) {
+            return &mut self.groups[last].1;
+        }
         let hash = |at: &u32| hash_of(&groups[*at as usize].0);
         let at = match self.index.entry(hash_of(&group), |&at| groups[at as usize].0 == group, hash) {
             Entry::Occupied(found) => *found.get(),

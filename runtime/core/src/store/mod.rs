@@ -18,6 +18,7 @@ pub mod one;
 pub mod pairs;
 pub mod pending;
 pub mod range;
+pub mod ring;
 pub mod timer;
 mod words;
 
@@ -33,6 +34,7 @@ pub use one::One;
 pub use pairs::Pairs;
 pub use pending::Pending;
 pub use range::{RangeSet, Ranges};
+pub use ring::Ring;
 pub use words::keep_secret;
 
 /// A few rows, without an allocation up to two.
