@@ -370,7 +370,8 @@ anabranch::protocol! {
         yields(b) <= audit(b), !paced(_);
         // Behind a slow link something still gets through, and repeats fill it up. His last probe waits there with them.
         event heeded(b => count(a)) <= audit(b), able(a);
-        yields(b) <= audit(b), stood(b, ..), settled(low), next(b, n), if n > low && heeded[b].unwrap_or(0) < b.3;
+        yields(b) <= audit(b), stood(b, ..), settled(low), next(b, n),
+            if n > low && heeded[b].unwrap_or(0) < b.3;
         gave_way(b) <+ yields(b);
         timer retry(b: Ballot) after 500ms while gave_way(b);
         // It may be that no leader does better. One whose ballot outlasts two audits does.
@@ -384,17 +385,16 @@ anabranch::protocol! {
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until
         // he is heard, since he may be dead: then they are here when they are needed.
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
-        event taken(req, c) <= submit(req, c), serving(_);
-        taken(req, c) <= again(req, c), serving(_);
-        event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);
+        event ready(req: Req, v: Value);
+        ready(req, Ok((req, c))) <= again(req, c), serving(_);
         table waiting(req: Req => command: Command);
         view backlog(bytes: u64);
         backlog(sum(c.weight())) <= waiting(_, c);
         waiting(req, c) <= submit(req, c), !serving(_), !old crowded(_);
         redirect submit(req, b.2) <~ submit(req, _), !serving(_), old crowded(_), top(b); // to himself, too: later
         view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
-        on new (waiting(req, c), serving(b)) {
-            ready(b, req, Ok((req, c))) <=;
+        on new (waiting(req, c), serving(_)) {
+            ready(req, Ok((req, c))) <=;
             waiting(req, _) <-;
         }
         on heartbeat(b, _), top(b), if b.2 != me, waiting(req, c) {
@@ -411,11 +411,15 @@ anabranch::protocol! {
         table deaf(=> leader: Ballot, furthest: u64);
         deaf(b, n) <+ unserved(b, n);
         stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
-        event assign(b, index(req), req, v) <= ready(b, req, v);
-        on assign(b, i, req, v), next(b, n) {
-            propose(b, n + i, v) <=;
-            next(b, n + count(req)) <+;
+        event taken(req) <= submit(req, _), serving(_); // commands are long, and stay where they are
+        taken(req) <= ready(req, _);
+        event assign(index(req), req) <= taken(req);
+        on assign(i, req), next(b, n) {
+            propose(b, n + i, Ok((req, c))) <= submit(req, c);
+            propose(b, n + i, v) <= ready(req, v);
         }
+        event assigned(max(i)) <= assign(i, _);
+        next(b, n + i + 1) <+ assigned(i), next(b, n);
 
         // One wish after the other, and for each one member after the other: the next one once the last change holds.
         table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
@@ -440,7 +444,7 @@ anabranch::protocol! {
             let few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
             // Only if a majority of the next ones has just answered: or nobody might ever lead again.
-            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
+            ready(req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
             probe(b, low) @ x <~ settled(low), for x in to.1, if to != m;
@@ -597,7 +601,8 @@ anabranch::protocol! {
         // Stuck: ask one that is ahead; it sends slots, or its state where those are gone. If nobody
         // is, the announcement was lost in crashes, and a new phase 1 finds the value.
         view behind(here) <= kv.next(here), others(_, n), if n > here;
-        view newest(max(slot)) <= log(slot, _);
+        var newest(slot: Max<u64>);
+        newest(max(slot)) <= chosen(slot, _);
         behind(here) <= kv.next(here), newest(s), if s > here;
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;

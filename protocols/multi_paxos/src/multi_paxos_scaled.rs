@@ -240,6 +240,7 @@ anabranch::protocol! {
 
         table stalled(=> settled: u64);
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        event ready(req: Req, v: Value);
         table waiting(req: Req => command: Command);
         view backlog(bytes: u64);
         var furthest(slot: Max<u64>);
@@ -260,15 +261,13 @@ anabranch::protocol! {
         alarm(String::from("commands wait, and no majority of replicas executes them: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
-        event taken(req, c) <= submit(req, c), serving(_);
-        taken(req, c) <= again(req, c), serving(_);
-        event ready(b, req, Ok((req, c))) <= taken(req, c), serving(b);
+        ready(req, Ok((req, c))) <= again(req, c), serving(_);
         backlog(sum(c.weight())) <= waiting(_, c);
         waiting(req, c) <= submit(req, c), !serving(_), !old crowded(_);
         redirect submit(req, b.2) <~ submit(req, _), !serving(_), old crowded(_), top(b);
         view crowded(bytes) <= backlog(bytes), if bytes > keep_bytes;
-        on new (waiting(req, c), serving(b)) {
-            ready(b, req, Ok((req, c))) <=;
+        on new (waiting(req, c), serving(_)) {
+            ready(req, Ok((req, c))) <=;
             waiting(req, _) <-;
         }
 
@@ -282,12 +281,16 @@ anabranch::protocol! {
         furthest(n) <= pace(_, n, _);
         deaf(b, n) <+ unserved(b, n);
         stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
-        event assign(b, index(req), req, v) <= ready(b, req, v);
-        on assign(b, i, req, v), next(b, n) {
-            propose(b, n + i, v) <=;
-            next(b, n + count(req)) <+;
+        event taken(req) <= submit(req, _), serving(_);
+        taken(req) <= ready(req, _);
+        event assign(index(req), req) <= taken(req);
+        on assign(i, req), next(b, n) {
+            propose(b, n + i, Ok((req, c))) <= submit(req, c);
+            propose(b, n + i, v) <= ready(req, v);
         }
 
+        event assigned(max(i)) <= assign(i, _);
+        next(b, n + i + 1) <+ assigned(i), next(b, n);
         event possible(req) <= membership(req, a, r, _),
             if a.iter().max() <= Some(&acceptor.at(acceptor.len() - 1)),
             if r.iter().max() <= Some(&replica.at(replica.len() - 1));
@@ -307,7 +310,7 @@ anabranch::protocol! {
             let to = (m.0, toward(&m.1, &a, c), toward(&m.2, &r, c)),
             let few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
-            ready(b, req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
+            ready(req, Err(Some(to))) <= there(b, all), pacing(rs), if to != m && !few,
                 if bears(&m.1, &to.1, &all) && bears(&m.2, &to.2, &rs);
             remembers(b, 0, _) <-;
             probe(b, low) @ x <~ settled(low), for x in to.1, if to != m;
@@ -469,6 +472,7 @@ anabranch::protocol! {
         table others(by: replica, upto: Max<u64>);
         var past(older: u64, old: u64, last: u64) = (0, 0, 0);
         table late(by: replica);
+        var newest(slot: Max<u64>);
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         table sent(to: replica, upto: u64);
         timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
@@ -514,7 +518,7 @@ anabranch::protocol! {
             for slot in n.max(m.saturating_sub(keep))..m, log(slot, Ok((req, c))), if replica.of(slot) == r,
             proposer(p);
         view behind(here) <= kv.next(here), others(_, n), if n > here;
-        view newest(max(slot)) <= log(slot, _);
+        newest(max(slot)) <= chosen(slot, _);
         behind(here) <= kv.next(here), newest(s), if s > here;
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
