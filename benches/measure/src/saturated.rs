@@ -6,10 +6,14 @@
 //! that the same work costs each of them more.
 //!
 //! **Alone.** So a node of each role is also measured by itself. It has a core that nothing else runs on; all others, and
-//! the clients, run on the remaining cores, unlimited. It keeps its share of a CPU, or gets half or a quarter of that, so
-//! that it is the bottleneck: in a closed loop nearly all operations then wait for it, as they would for the busiest of
-//! many machines. Nothing is replayed or left out: it is the real node in the real deployment, with its sockets. A
-//! deployment with a machine for each node takes as many operations as its dearest node can.
+//! the clients, run on the remaining cores. It keeps its share of a CPU, or gets half or a quarter of that, so that it is
+//! the bottleneck: in a closed loop nearly all operations then wait for it, as they would for the busiest of many machines.
+//! The other instances of its role are held alike: else a majority would leave it behind, and it would skip work. Nothing is
+//! replayed or left out: it is the real node in the real deployment, with its sockets.
+//!
+//! Each way adds something to what a node would cost on a machine of its own: the crowd its cold caches, a very small share the
+//! small batches with which timers do not fire yet. So the lesser cost counts, in all forms. A deployment with a machine for
+//! each node takes as many operations as its dearest node can.
 
 use super::Target;
 use super::cores::Cores;
@@ -144,6 +148,10 @@ pub fn saturated(
     let rest = |one: u32| -> Vec<u32> {
         pids.iter().copied().filter(|&pid| pid != one).chain([std::process::id()]).collect()
     };
+    let nodes: Vec<_> = targets.iter().map(|target| target.nodes()).collect();
+    let with_peers = |form: usize, name: &str| -> Vec<u32> {
+        nodes[form].iter().filter(|node| are_peers(&node.name, name)).map(|node| node.pid).collect()
+    };
     let roles =
         forms.iter().enumerate().flat_map(|(form, f)| (0..f.roles.len()).map(move |role| (form, role)));
     let roles: Vec<(usize, usize)> = roles.collect();
@@ -152,15 +160,17 @@ pub fn saturated(
     for &(form, role) in &roles {
         let RoleCost { dearest, pid, .. } = &forms[form].roles[role];
         cores.alone(*pid, &rest(*pid))?;
+        let held = with_peers(form, dearest);
         let (mut share, mut clients) = (slice.fraction(), clients[form]);
         loop {
             let slice = Slice::of(share).expect("a possible share");
-            hold(&[*pid], Some(slice))?;
+            hold(&held, Some(slice))?;
             let mut load: f64 = 0.0;
             clients = saturation(clients, |clients| {
                 begin(&format!("{dearest} of {} alone, {slice}, {clients} clients", forms[form].target));
                 let run = measure(targets[form], clients, &brief)?;
-                load = load.max(run.nodes.iter().find(|n| n.pid == *pid).map_or(0.0, |n| n.load));
+                load =
+                    run.nodes.iter().filter(|n| held.contains(&n.pid)).fold(load, |most, n| most.max(n.load));
                 Ok::<_, Error>(steady(&run))
             })?;
             if load >= BOTTLENECK * share || share / 2.0 < LEAST {
@@ -170,16 +180,17 @@ pub fn saturated(
             // With half as many clients they wait no longer than before.
             (share, clients) = (share / 2.0, (clients / 2).max(1));
         }
-        hold(&[*pid], None)?;
+        hold(&held, None)?;
     }
     let runs = rounds(roles.len(), plan, |at| {
         let ((form, role), (slice, clients)) = (roles[at], settings[at]);
         let RoleCost { dearest, pid, .. } = &forms[form].roles[role];
         begin(&format!("{dearest} of {} alone, {slice}, {clients} clients", forms[form].target));
         cores.alone(*pid, &rest(*pid))?;
-        hold(&[*pid], Some(slice))?;
+        let held = with_peers(form, dearest);
+        hold(&held, Some(slice))?;
         let run = measure(targets[form], clients, plan)?;
-        hold(&[*pid], None)?;
+        hold(&held, None)?;
         Ok(run)
     })?;
     for ((&(form, role), runs), (slice, _)) in roles.iter().zip(&runs).zip(&settings) {
@@ -193,6 +204,11 @@ pub fn saturated(
     }
     cores.together(&rest(0))?;
     Ok(Saturated { slice: slice.fraction(), forms })
+}
+
+/// Whether two nodes, named `role.instance` or `role.instance.partition`, differ in their instance at most.
+fn are_peers(a: &str, b: &str) -> bool {
+    [0, 2].iter().all(|&at| a.split('.').nth(at) == b.split('.').nth(at))
 }
 
 /// A run's throughput, or none if most clients had fewer than two answers. Before the clients have gathered at the slowest partition, the
@@ -267,9 +283,9 @@ impl Form {
         }
     }
 
-    /// The role whose node costs most, and what that is: alone, or in the crowd.
-    fn busiest(&self, alone: bool) -> Option<(&str, f64)> {
-        let cost = |r: &RoleCost| if alone { r.alone_us } else { Some(r.crowd_us) };
+    /// The role whose node costs most on a machine of its own, and what that is.
+    fn busiest(&self) -> Option<(&str, f64)> {
+        let cost = |r: &RoleCost| Some(r.alone_us?.min(r.crowd_us));
         let costs: Option<Vec<(&str, f64)>> = self.roles.iter().map(|r| Some((&*r.role, cost(r)?))).collect();
         costs?.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))
     }
@@ -282,9 +298,9 @@ impl Saturated {
         median(pairs.map(|(scaled, base)| scaled / base.max(1e-9)).collect()).unwrap_or(0.0)
     }
 
-    /// How much more it takes with a machine for each node, by what the dearest node costs alone.
+    /// How much more it takes with a machine for each node, by what the dearest node costs.
     pub fn corrected(&self, form: &Form) -> Option<f64> {
-        Some(self.forms[0].busiest(true)?.1 / form.busiest(true)?.1.max(1e-9))
+        Some(self.forms[0].busiest()?.1 / form.busiest()?.1.max(1e-9))
     }
 
     /// All figures.
@@ -319,7 +335,7 @@ impl Saturated {
         }
         for form in &self.forms[1..] {
             let (Some(ratio), Some(from), Some(to)) =
-                (self.corrected(form), self.forms[0].busiest(true), form.busiest(true))
+                (self.corrected(form), self.forms[0].busiest(), form.busiest())
             else {
                 let _ = writeln!(out, "\nthis machine has one core: no node can be measured alone");
                 break;
@@ -396,6 +412,12 @@ mod tests {
     }
 
     #[test]
+    fn peers_have_the_same_role_and_partition() {
+        assert!(are_peers("replica.0", "replica.2") && are_peers("acceptor.0.3", "acceptor.1.3"));
+        assert!(!are_peers("replica.0", "proposer.0") && !are_peers("acceptor.0.3", "acceptor.0.4"));
+    }
+
+    #[test]
     fn ratios_are_by_round_and_by_the_dearest_node_alone() {
         let base = form("p", &[10.0, 20.0], &[("c", 4.0, Some(3.0)), ("q", 1.0, Some(0.5))]);
         let scaled = form("s", &[30.0, 60.0], &[("c", 1.0, Some(0.25)), ("q", 1.25, Some(0.5))]);
@@ -403,6 +425,9 @@ mod tests {
         assert_eq!((all.raw(&all.forms[1]), all.corrected(&all.forms[1])), (3.0, Some(6.0)));
         let text = all.text();
         assert!(text.contains("s over p: 3.00× as it ran, 6.00× with a machine for each node"), "{text}");
+        let slowed = form("s", &[30.0, 60.0], &[("c", 1.0, Some(1.5))]);
+        let slowed = Saturated { slice: 0.05, forms: vec![base.clone(), slowed] };
+        assert_eq!(slowed.corrected(&slowed.forms[1]), Some(3.0));
         let one = Saturated { slice: 0.05, forms: vec![base, form("s", &[30.0, 60.0], &[("c", 1.0, None)])] };
         assert_eq!(one.corrected(&one.forms[1]), None);
         assert!(one.text().contains("this machine has one core"));
