@@ -184,21 +184,13 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
 fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
     for step in &derivation.steps {
         for on_trust in &step.justification.assumptions {
-            let Assumption::Key { relation, columns, .. } = on_trust else { continue };
-            let once = step.rewrite.name() == anabranch_rewriter::echo::NAME;
-            let Some((p, table)) = with_key(&step.before, step.rewrite.role(), relation, columns, once)
-            else {
-                continue;
-            };
-            let wanted = Wanted { budget: wanted.budget / 3, crashes: Some(0), ..wanted.clone() };
-            let Ok(checked) = of_sources(&p, &p, items, &wanted) else { continue };
-            let Some(why) = checked.breaks.iter().find(|why| why.contains(&table)) else { continue };
-            let message = format!(
-                "the result rests on this: {on_trust}; but a run had {}{}",
-                why.replace(&table, relation),
-                if once { " (the last column tells the two times apart)" } else { "" }
-            );
-            if checked.symbols.is_empty() {
+            let Assumption::Key { relation, columns, once, .. } = on_trust else { continue };
+            let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
+            // The search at one node gets further.
+            let found = |everywhere| key.broken(&step.before, everywhere, items, wanted);
+            let Some((why, sure)) = found(false).or_else(|| once.then(|| found(true))?) else { continue };
+            let message = format!("the result rests on this: {on_trust}; but a run had {why}");
+            if sure {
                 return Err(CommandError {
                     exit: Exit::Violation,
                     message: message + ": nothing is written",
@@ -210,38 +202,63 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
     Ok(())
 }
 
-/// A protocol with a table that keeps all rows of a relation under a key, and the table's name. If a key is to come `once`, equal rows of an
-/// event differ by an id there. `None` if no two rows can have one key.
-fn with_key(
-    text: &str,
-    role: &str,
-    relation: &str,
-    key: &[String],
+/// An [`Assumption::Key`] of a role.
+struct Key<'a> {
+    role: &'a str,
+    relation: &'a str,
+    columns: &'a [String],
     once: bool,
-) -> Option<(Protocol, String)> {
-    let p = anabranch_dsl::reparse(text).ok()?;
-    let found = p
-        .relations
-        .iter()
-        .find(|r| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role))?;
-    let mut names = Names::of(&p);
-    let (table, vars) = (names.fresh("all_rows_ever"), names.columns(&found.columns));
-    let (first, rest): (Vec<_>, Vec<_>) =
-        found.columns.iter().zip(&vars).partition(|(c, _)| key.contains(&c.name));
-    let typed =
-        |all: &[(&Column, &String)]| Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0)));
-    let mut row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str()));
-    let (first, mut values) = (typed(&first).join(", "), typed(&rest));
-    if once && found.is_event() {
-        row.push("unique()");
-        values.push(format!("{table}_time: Id"));
+}
+
+impl Key<'_> {
+    /// Two rows of one run with the same key, in words, and whether all functions could be run. They are of one node without crashes, or else
+    /// from `everywhere`: a node of a new role then collects them.
+    fn broken(&self, text: &str, everywhere: bool, items: &Items, wanted: &Wanted) -> Option<(String, bool)> {
+        let Key { role, relation, columns, once } = *self;
+        let p = anabranch_dsl::reparse(text).ok()?;
+        let found = p
+            .relations
+            .iter()
+            .find(|r| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role))?;
+        let mut names = Names::of(&p);
+        let [table, time, witness, told] =
+            ["all_rows_ever", "time", "witness", "told"].map(|name| names.fresh(name));
+        let vars = names.columns(&found.columns);
+        let (first, rest): (Vec<_>, Vec<_>) =
+            found.columns.iter().zip(&vars).partition(|(c, _)| columns.contains(&c.name));
+        let typed =
+            |all: &[(&Column, &String)]| Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0)));
+        let mut row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str()));
+        let (first, mut values) = (typed(&first).join(", "), typed(&rest));
+        let mut body = format!("{relation}({})", vars.join(", "));
+        if once {
+            row.push(&time);
+            values.push(format!("{time}: Id"));
+            body += &format!(", let {time} = unique()");
+        }
+        let (row, values) = (row.join(", "), Some(values.join(", ")).filter(|all| !all.is_empty())?);
+        let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
+        let mut wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
+        let (text, hint) = if everywhere {
+            wanted.instances.insert(witness.clone(), 1);
+            let text = format!(
+                "{text} role {witness}; message {told}({first}, {values}) to {witness};
+                 at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
+            );
+            (
+                text,
+                " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)",
+            )
+        } else {
+            wanted.crashes = Some(0);
+            let hint = if once { " (the last column tells the two times apart)" } else { "" };
+            (format!("{text} at {role} {{ {keeps} {body}; }}"), hint)
+        };
+        let p = anabranch_dsl::reparse(&text).ok()?;
+        let checked = of_sources(&p, &p, items, &wanted).ok()?;
+        let why = checked.breaks.iter().find(|why| why.contains(&table))?;
+        Some((why.replace(&table, relation) + hint, checked.symbols.is_empty()))
     }
-    let (row, values) = (row.join(", "), values.join(", "));
-    let text = format!(
-        "{text} at {role} {{ table {table}({first} => {values}); {table}({row}) <= {relation}({}); }}",
-        vars.join(", ")
-    );
-    anabranch_dsl::reparse(&text).ok().filter(|_| !values.is_empty()).map(|p| (p, table))
 }
 
 /// Whether a file is one of this command, as its first line says.

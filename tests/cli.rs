@@ -192,18 +192,35 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
             table a(k: u64 => v: u64); a(k, v) <= clash(_, k), for v in 0..2u64; reply clash(req) <~ clash(req, _); }
         at r { table got(k: u64, v: u64); got(k, v) <= out(k, v); }";
     let plan = "name = 'q'\n[[step]]\nrewrite = 'echo'\nrole = 's'\npart = 'part'\nmove = ['t', 'out']\n";
-    // A key must not come twice with equal rows either.
-    for rules in [
-        rules,
-        &rules.replace("event e(k, v) <= put(_, k, v)", "event e(k: u64, v: u64); e(k, 1) <= put(_, k, _)"),
-    ] {
-        let out = anabranch(&[
-            "rewrite",
-            &file(&dir, "p.anabranch", rules),
-            "--plan",
-            &file(&dir, "plan.toml", plan),
-        ]);
+    let rewrite = |rules: &str| {
+        anabranch(&["rewrite", &file(&dir, "p.anabranch", rules), "--plan", &file(&dir, "plan.toml", plan)])
+    };
+    let with = |rule: &str| {
+        rules.replace("event e(k, v) <= put(_, k, v)", &format!("event e(k: u64, v: u64); {rule}"))
+    };
+    let first = "table had(k: u64); had(k) <= put(_, k, _); e(k, 1) <= put(_, k, _), !old had(k)";
+    let alone = |rules: String| rules.replace("role r;", "role r; require s.len() == 1;");
+    // A key must not come twice with equal rows either, nor at two instances, nor after a crash again.
+    for rules in
+        [rules.into(), with("e(k, 1) <= put(_, k, _)"), with(&format!("durable {first}")), alone(with(first))]
+    {
+        let out = rewrite(&rules);
         let said = text(&out.stderr);
-        assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{said}");
+        assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{rules}\n{said}");
     }
+    let out = rewrite(&alone(with(&format!("durable {first}"))));
+    assert!(out.status.success(), "{}", text(&out.stderr));
+}
+
+#[test]
+fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
+    let dir = folder("dropped_firing");
+    let rules = "protocol p; role s; request up(b: u64) -> () at s; request put(k: u64) -> (v: u64) at s;
+        at s { var top(b: Max<u64>); top(b) <= up(_, b); reply up(req) <~ up(req, _);
+            table w(k: u64, req: Req); w(k, req) <= put(req, k); timer tm(k: u64) every 1s while w(k, _);
+            on tm(k), w(k, req), top(t) { reply put(req, t) <~; w(k, req) <-; } }";
+    let plan = "name = 'q'\n[[step]]\nrewrite = 'partial'\nrole = 's'\nkey = 'k'\nsequencer = 'first'\n";
+    let out =
+        anabranch(&["rewrite", &file(&dir, "p.anabranch", rules), "--plan", &file(&dir, "plan.toml", plan)]);
+    assert!(out.status.success(), "{}", text(&out.stdout));
 }

@@ -104,6 +104,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     shown.assumptions.push(Assumption::Key {
         relation: s.name(event).to_string(),
         columns: names.clone(),
+        once: true,
         because: "what the part does for it begins once, at any instance and in any incarnation".into(),
     });
     let echoed: Vec<&str> = echoed.into_iter().map(|r| s.name(r)).collect();

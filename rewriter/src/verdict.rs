@@ -74,6 +74,8 @@ pub enum Assumption {
         relation: String,
         /// The determining columns, by name.
         columns: Vec<String>,
+        /// It is an event, and a key comes once: not at two instances, nor after a crash again, nor with an equal row.
+        once: bool,
         /// What it is needed for.
         because: String,
     },
@@ -115,7 +117,7 @@ impl fmt::Display for Assumption {
                 properties.join(", ")
             ),
             Assumption::Pure { function } => write!(f, "`{function}` is pure"),
-            Assumption::Key { relation, columns, because } => {
+            Assumption::Key { relation, columns, because, .. } => {
                 write!(f, "`{relation}` has one row for each ({}), ever: {because}", columns.join(", "))
             }
             Assumption::Timer { name } => {

@@ -181,7 +181,12 @@ fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec
     // One row per key, ever: a table that keeps its rows and has that key, or what a request determines.
     if !Keys::of(s.p).keyed(rel, key, Span::Life) {
         let columns = key.iter().map(|i| relation.columns[*i].name.clone()).collect();
-        out.push(Assumption::Key { relation: relation.name.clone(), columns, because: because.into() });
+        out.push(Assumption::Key {
+            relation: relation.name.clone(),
+            columns,
+            once: false,
+            because: because.into(),
+        });
     }
 }
 

@@ -752,6 +752,17 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
                 .extend(obligations::functions(e).into_iter().map(|function| Assumption::Pure { function }));
         }
     }
+    // What goes to all partitions reaches some of them late.
+    let statics = crate::analysis::sides::statics(p);
+    for Scope { closure, rule, .. } in uses.scopes.iter().filter(|scope| scope.forgets()) {
+        if closure.reads.iter().any(|read| matches!(routings.0.get(&read.rel), Some(Routing::All)))
+            && closure.reads.iter().any(|read| !read.drives(p) && !statics.contains(&read.rel))
+        {
+            assumptions.extend(
+                rule.map(|(_, rule)| Assumption::Late { rule: anabranch_dsl::print::rule_text(p, rule) }),
+            );
+        }
+    }
     for told in p.relations.iter().filter(|r| r.role == Some(uses.role) && r.is_event() && r.durable) {
         let told = &told.name;
         assumptions.insert(Assumption::Other(format!(

@@ -182,12 +182,12 @@ fn heads_lie_where_readers_look() {
 fn forgetting_is_no_obligation() {
     let g = "message m(id: u64, v: u64) to node; message q(v: u64) to node;";
     let table = "table t(k: u64, v: u64); t(k, v) <= m(k, v); out(v) @ p <~ m(k, _), t(k, v), peer(p);";
-    check(
-        &node(g, &format!("{table} forget t(k, v) <- q(x), t(k, v), if v < x;")),
-        "node",
-        "k",
-        Holds(&["m by id", "q to all"]),
-    );
+    let reads_rows = node(g, &format!("{table} forget t(k, v) <- q(x), t(k, v), if v < x;"));
+    check(&reads_rows, "node", "k", Holds(&["m by id", "q to all"]));
+    // One partition may read rows that were written after another has seen `q`.
+    let p = parse(&reads_rows);
+    let assumed = cohash_by(&p, role(&p, "node"), "k").expect("it holds").justification.assumptions;
+    assert!(matches!(assumed[..], [Assumption::Late { .. }]), "{assumed:?}");
     check(&node(g, &format!("{table} forget t(k, _) <- q(k);")), "node", "k", Holds(&["m by id", "q by v"]));
     // Its other atoms must meet.
     let two = format!(

@@ -216,7 +216,7 @@ impl Worlds {
 fn scopes(scope: &Scope) -> (Scope, Scope) {
     let derived = Scope { histories: true, ..scope.clone() };
     let (together, timers) = (scope.together + 1, scope.timers + 1);
-    (Scope { together, timers, copies: MANY, ..derived.clone() }, derived)
+    (Scope { together, timers, copies: MANY, ..derived.clone() }, Scope { spare_idle: true, ..derived })
 }
 
 /// Compares all histories within the scope.

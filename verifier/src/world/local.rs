@@ -96,7 +96,7 @@ pub(crate) struct Step {
 }
 
 /// What one tick hands out.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct TickOut {
     /// The first copy of each message arrives; others may.
     pub sent: Vec<Flight>,

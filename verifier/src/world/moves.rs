@@ -1,6 +1,6 @@
 //! What may happen next, and what it leads to.
 
-use super::local::{Given2, Step};
+use super::local::{Given2, Step, TickOut};
 use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
@@ -344,6 +344,13 @@ impl World {
                 }
                 let given = self.given_of(state, *node, flights, fired, *choice);
                 let step = self.step(&given);
+                let counted = next.firings > state.firings && next.spent != state.spent;
+                if counted
+                    && self.scope.spare_idle
+                    && self.is_as_without_timers(&step, state, *node, flights, *choice)
+                {
+                    next.spent.clone_from(&state.spent);
+                }
                 let state = self.finish(next, *node, &step, *crash)?;
                 Some(Moved { state, must, step: Some(step) })
             }
@@ -384,6 +391,23 @@ impl World {
                 Some(Moved { state: Ok(next), must: quiet, step: None })
             }
         }
+    }
+
+    /// Whether a step comes to the same without the timer rows that it takes.
+    fn is_as_without_timers(
+        &mut self,
+        step: &Step,
+        state: &State,
+        node: u32,
+        flights: &[Flight],
+        choice: u32,
+    ) -> bool {
+        if flights.is_empty() {
+            return step.next == Ok(state.locals[node as usize])
+                && step.ticks.iter().all(|out| *out == TickOut::default());
+        }
+        let without = self.step(&self.given_of(state, node, flights, &[], choice));
+        step.next == without.next && step.ticks == without.ticks
     }
 
     /// A client goes on to its next request.

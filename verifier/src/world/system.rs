@@ -80,6 +80,8 @@ pub struct Scope {
     /// Of these timers so many rows fire after a crash, however many fired before; it waits for those that then fire no more. Clients
     /// repeat requests anew, too: what a crash takes is missed only by what still happens.
     pub anew: BTreeMap<String, u32>,
+    /// Whether these limits leave out rows that fire while something is under way, and change nothing: as at a frozen partition.
+    pub spare_idle: bool,
     /// The role whose nodes crash, with all its parts; any if none is named.
     pub frail: Option<String>,
     /// Whether nodes crash only while nothing is under way.
@@ -114,6 +116,7 @@ impl Default for Scope {
             quiet_timers: true,
             limits: BTreeMap::new(),
             anew: BTreeMap::new(),
+            spare_idle: false,
             frail: None,
             still: false,
             unhurried: false,
