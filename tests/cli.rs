@@ -213,6 +213,29 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
 }
 
 #[test]
+fn the_comparison_ends_on_recursive_types_extreme_constants_and_many_rows() {
+    let dir = folder("extremes");
+    let plan = file(
+        &dir,
+        "plan.toml",
+        "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n",
+    );
+    let most = format!("reply a(r) <~ a(r, n), if n < {};", i128::MAX);
+    for (ty, rules) in [
+        ("Tree", "reply a(r) <~ a(r, _);"),
+        ("i128", &most),
+        ("u64", "table t(x: u64); t(0) <= a(..); t(x + 1) <= t(x), if x < 20000; reply a(r) <~ a(r, _);"),
+    ] {
+        let source = format!(
+            "enum Tree {{ Leaf, Node(Vec<Tree>) }} anabranch::protocol! {{ protocol p; role s; request a(n: {ty}) -> () at s;
+            request b() -> () at s; at s {{ {rules} reply b(r) <~ b(r); }} }}"
+        );
+        let out = anabranch(&["rewrite", &file(&dir, "p.rs", &source), "--plan", &plan]);
+        assert!(out.status.success(), "{ty}: {}", text(&out.stderr));
+    }
+}
+
+#[test]
 fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
     let dir = folder("dropped_firing");
     let rules = "protocol p; role s; request up(b: u64) -> () at s; request put(k: u64) -> (v: u64) at s;

@@ -180,6 +180,7 @@ fn multi_paxos() {
         "amiss",
         "arrived",
         "assign",
+        "assigned",
         "audit",
         "backing_voters",
         "begun",

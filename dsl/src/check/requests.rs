@@ -469,8 +469,11 @@ fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
     let numbers = tests.iter().filter_map(|t| if let Test::Compares(_, n) = t { Some(*n) } else { None });
     let numbers: Vec<i128> = numbers.collect();
     let least = numbers.iter().copied().min().unwrap_or(0).min(0);
-    let around: BTreeSet<i128> =
-        numbers.iter().flat_map(|n| [n - 1, *n, n + 1]).filter(|n| *n >= least).collect();
+    let around: BTreeSet<i128> = numbers
+        .iter()
+        .flat_map(|n| [-1, 0, 1].map(|step| n.saturating_add(step)))
+        .filter(|n| *n >= least)
+        .collect();
     let mut made: BTreeSet<&str> = tests
         .iter()
         .filter_map(|t| if let Test::Made(name) = t { Some(name.as_str()) } else { None })

@@ -600,15 +600,22 @@ fn partitions_call_under_their_own_keys() {
 /// Behind `routed by`, Rust would read an `i32` here, and greater keys would be looked for in the wrong partition.
 #[test]
 fn a_key_has_a_type_of_its_own() {
-    let program = |parsed: &str| {
+    let program = |key: &str| {
         parse(&format!(
             "protocol p; role s; request put(k: u64) -> () at s; request get(name: String) -> (found: bool) at s;
             at s {{ table keys(k: u64); keys(k) <= put(_, k); reply put(r) <~ put(r, _);
-            event e(r: Req, k: u64); e(r, name.{parsed}.unwrap_or(0)) <= get(r, name); reply get(r, true) <~ e(r, k), keys(k); }}"
+            event e(r: Req, k: u64); e(r, {key}) <= get(r, name); reply get(r, true) <~ e(r, k), keys(k); }}"
         ))
     };
     let holds = |p: Protocol| cohash_by(&p, role(&p, "s"), "keys.k").is_ok();
-    assert!(holds(program("parse::<u64>()")) && !holds(program("parse()")));
+    for (typed, untyped) in [
+        ("name.parse::<u64>().unwrap_or(0)", "name.parse().unwrap_or(0)"),
+        ("u64::from(name.is_empty())", "From::from(name.is_empty())"),
+        ("!(if name.is_empty() { 1u64 } else { 0 })", "!(if name.is_empty() { 1 } else { 0 })"),
+    ] {
+        assert!(holds(program(typed)), "{typed}");
+        assert!(!holds(program(untyped)), "{untyped}");
+    }
 }
 
 const KEPT: &str = "durable table t(k: u64 => c: u64); t(k, min(c)) <= ask(_, k, c), !old t(k, _);";

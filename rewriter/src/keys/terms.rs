@@ -89,14 +89,37 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
 /// Whether Rust may take the type of an expression, or of a part of it, from the place where it stands. Then its text is no function of its
 /// variables: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` behind `routed by`.
 fn takes_its_type(e: &syn::Expr) -> bool {
+    /// Whether only literals without a suffix give it a value.
     fn untyped(e: &syn::Expr) -> bool {
-        matches!(bare(e).0, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) if n.suffix().is_empty())
+        let ends_so =
+            |block: &syn::Block| matches!(block.stmts.last(), Some(syn::Stmt::Expr(e, None)) if untyped(e));
+        match bare(e).0 {
+            syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.suffix().is_empty(),
+            syn::Expr::Unary(u) => untyped(&u.expr),
+            syn::Expr::Binary(b) => {
+                untyped(&b.left) && (untyped(&b.right) || matches!(b.op, syn::BinOp::Shr(_)))
+            }
+            syn::Expr::Block(b) => ends_so(&b.block),
+            syn::Expr::If(i) => {
+                ends_so(&i.then_branch) && i.else_branch.iter().all(|other| untyped(&other.1))
+            }
+            syn::Expr::Match(m) => m.arms.iter().all(|arm| untyped(&arm.body)),
+            syn::Expr::Index(i) => {
+                matches!(bare(&i.expr).0, syn::Expr::Array(all) if all.elems.iter().all(untyped))
+            }
+            _ => false,
+        }
     }
     struct Find(bool);
     impl<'a> syn::visit::Visit<'a> for Find {
         fn visit_expr(&mut self, e: &'a syn::Expr) {
             const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
+            const TRAITS: [&str; 7] =
+                ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
             self.0 |= match e {
+                syn::Expr::Path(p) if p.qself.is_none() => {
+                    p.path.segments.iter().any(|part| TRAITS.iter().any(|name| part.ident == name))
+                }
                 syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
                 syn::Expr::MethodCall(m) => m.turbofish.is_none() && OPEN.iter().any(|name| m.method == name),
                 syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),

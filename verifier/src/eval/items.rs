@@ -157,8 +157,34 @@ impl Items {
         all.extend(
             self.types.iter().map(|(name, parts)| (name.clone(), parts.map(&|ty| Ty::of(ty, protocol)))),
         );
+        // Values of a type that holds itself cannot be listed: it counts as not known.
+        let recursive: Vec<String> = all.keys().filter(|name| holds_itself(name, &all)).cloned().collect();
+        all.retain(|name, _| !recursive.contains(name));
         all
     }
+}
+
+fn holds_itself(name: &str, shapes: &BTreeMap<String, Shape>) -> bool {
+    let parts = |name: &str| -> Vec<&Ty> {
+        match shapes.get(name) {
+            Some(Fields::Struct(fields)) => fields.iter().map(|field| &field.1).collect(),
+            Some(Fields::Enum(variants)) => {
+                variants.iter().flat_map(|v| &v.1).map(|field| &field.1).collect()
+            }
+            None => Vec::new(),
+        }
+    };
+    let (mut open, mut seen) = (parts(name), BTreeSet::new());
+    while let Some(ty) = open.pop() {
+        match ty {
+            Ty::Named(other) if other == name => return true,
+            Ty::Named(other) if seen.insert(other) => open.extend(parts(other)),
+            Ty::Tuple(items) => open.extend(items),
+            Ty::Option(item) | Ty::List(item) => open.push(item),
+            _ => {}
+        }
+    }
+    false
 }
 
 /// The shape of a type's values, for making some up. Of a type that is not known only equality is: it has two values.

@@ -29,7 +29,7 @@ impl Pool {
     /// All that is worth trying: constants with their neighbours, and small values of which each instance and each
     /// partition is the place of one.
     pub fn new(constants: &Constants, layout: Arc<Layout>) -> Pool {
-        let near = |n: &i128| [n - 1, *n, n + 1, n + 2];
+        let near = |n: &i128| [-1, 0, 1, 2].map(|step| n.saturating_add(step));
         let mut ints = spread(&layout, 3, |i| i as i128, |n| Value::Int(*n));
         ints.extend(constants.ints.iter().flat_map(near));
         if constants.clock {

@@ -19,6 +19,8 @@ use std::rc::Rc;
 
 /// Ticks after which a macro-step is taken to have no end.
 pub(crate) const ENDLESS: usize = 200;
+/// So many rows of a node's state cost as much as a macro-step with few, and count as one in budgets.
+const ROWS_A_RUN: usize = 200;
 
 /// What is said of such a one.
 pub(crate) fn endless() -> String {
@@ -127,7 +129,7 @@ pub(crate) struct Locals {
     alone: Vec<bool>,
     /// What each timer needs to have rows: those wait from the first tick on.
     timers: Vec<Vec<Vec<RelId>>>,
-    /// Macro-steps that an engine ran.
+    /// Macro-steps that an engine ran; one that leaves many rows counts as several.
     pub runs: usize,
 }
 
@@ -222,6 +224,7 @@ impl World {
             rows.extend(all.iter().map(|row| self.facts.number(*rel, row)));
         }
         rows.sort_unstable();
+        self.locals.runs += rows.len() / ROWS_A_RUN;
         let mut waits: Vec<u32> = waiting.iter().map(|(rel, row)| self.facts.number(*rel, row)).collect();
         waits.sort_unstable();
         let unique = self.locals.all.len() as i128;
