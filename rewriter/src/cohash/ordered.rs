@@ -11,6 +11,8 @@
 //! - *One node sees it, and its order counts.* The sender is `held`, has one receiver, which is not partitioned, and streams in the
 //!   first tick of a macro-step only: a unit of another partition could come before that of a second one.
 //!
+//! Calls and durable events do not wait for a stream. So a role that has any does not count as `held` here.
+//!
 //! A role that takes a stream and sends one would pass on in any order what it got in one.
 
 use super::check::{keeps_apart, refuse, sends};
@@ -20,7 +22,7 @@ use crate::keys::{Closure, Mode, Term};
 use crate::obligations::Deeds;
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::Refusal;
-use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RoleId, Routing, Rule, RuleId};
+use anabranch_dsl::ir::{Call, Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     taken(uses, routings)?;
@@ -44,6 +46,18 @@ fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, Ro
     })
 }
 
+/// What shows a tick of a role outside at once, even if the role is `held`.
+fn unheld(p: &Protocol, role: RoleId) -> Option<&Relation> {
+    p.relations
+        .iter()
+        .find(|r| r.role == Some(role) && (r.call == Some(Call::Made) || r.is_event() && r.durable))
+}
+
+/// Whether nobody hears of a tick of a role before its units are taken.
+fn waits(p: &Protocol, role: RoleId) -> bool {
+    p.role(role).held && unheld(p, role).is_none()
+}
+
 fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let own = inputs(p, uses.role, false).next().map(|own| p.relation(own));
@@ -59,7 +73,7 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             .help("partition a role at the end of the streams, or before it is split by them"));
         }
         // An input beside the stream could see a later unit without an earlier one, unless the sender waits for each.
-        let fine = |r: &Rule| agrees(p, r, routings.0.get(&stream)) && (own.is_none() || p.role(r.role).held);
+        let fine = |r: &Rule| agrees(p, r, routings.0.get(&stream)) && (own.is_none() || waits(p, r.role));
         for rule in p.rules.iter().filter(|r| sends(r, stream) && !fine(r)) {
             let sender = p.role(rule.role);
             let (place, sees) = match own {
@@ -76,7 +90,7 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                 .here("its facts go to several partitions, each at its own time")
                 .note(place, sees)
                 .help(
-                    "partition the sender by the same key first; beside other inputs it must be `held`, too",
+                    "partition the sender by the same key first; beside other inputs it must be `held`, too, without calls or durable events",
                 ));
         }
     }
@@ -84,7 +98,7 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
 }
 
 fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
-    let (p, held) = (uses.p, uses.p.role(uses.role).held);
+    let (p, held) = (uses.p, waits(uses.p, uses.role));
     let Some((_, _, first_to)) = streams(p, uses.role).next() else { return Ok(()) };
     let first = units::first_tick(p, uses.role, |events, id| units::driven(p, events, id));
     let at_once = |rule: &Rule| walk::mentions(rule).iter().any(|m| m.drives(p) && first.contains(&m.rel));
@@ -105,6 +119,12 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                 (receiver.place, "its rules may see in which order keys come".into())
             }
             _ => continue,
+        };
+        let (place, sees) = match unheld(p, uses.role).filter(|_| p.role(uses.role).held) {
+            Some(shows) => {
+                (shows.place, format!("`{}` is not held, and shows which tick came first", shows.name))
+            }
+            None => (place, sees),
         };
         let name = &p.relation(rel).name;
         return Err(refuse(

@@ -381,6 +381,9 @@ fn ordered_inputs() {
     let own = "reply get(r) <~ get(r, k), seen(k);";
     check(&program("", ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ", partitioned, held"), "node", "k", Holds(&["unit by k", "get by k"]));
+    let tells = program(own, ", partitioned, held")
+        .replace("at feeder { ", "at feeder { durable event told(k: u64); told(k) <= feed(k); ");
+    check(&tells, "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ", partitioned"), "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     let alone = program("", "").replace("request get(k: u64) -> () at node;", "");
@@ -418,6 +421,15 @@ fn ordered_outputs() {
     let (holds, refused) = (|| Holds(&["set by k"]), || Refused("ordered", "@ me <~"));
     let (second_tick, second_receiver) = ("m(k) @ me <~ later(k);", "n(k) @ me <~ set(k);");
     check(&program(", held", "", "", across), "node", "k", holds());
+    // What is not held shows outside that one key was set before the other.
+    for (declared, shows) in [
+        ("call store(k: u64) -> () at node;", "store(k) <~ set(k);"),
+        ("", "durable event told(k: u64); told(k) <= set(k);"),
+    ] {
+        let shown =
+            program(", held", "", shows, across).replace("role peer;", &format!("role peer; {declared}"));
+        check(&shown, "node", "k", refused());
+    }
     check(&program(", held", "", second_tick, across), "node", "k", refused());
     check(&program(", held", "", second_tick, by_key), "node", "k", holds());
     check(&program(", held", "", second_receiver, by_key), "node", "k", refused());
