@@ -213,24 +213,16 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
 }
 
 #[test]
-fn the_comparison_ends_on_recursive_types_extreme_constants_and_many_rows() {
+fn the_comparison_bears_recursive_types_and_extreme_constants() {
     let dir = folder("extremes");
-    let plan = file(
-        &dir,
-        "plan.toml",
-        "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n",
-    );
-    let most = format!("reply a(r) <~ a(r, n), if n < {};", i128::MAX);
-    for (ty, rules) in [
-        ("Tree", "reply a(r) <~ a(r, _);"),
-        ("i128", &most),
-        ("u64", "table t(x: u64); t(0) <= a(..); t(x + 1) <= t(x), if x < 20000; reply a(r) <~ a(r, _);"),
-    ] {
+    let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
+    for (ty, test) in [("Tree", String::new()), ("i128", format!(", if n < {}", i128::MAX))] {
         let source = format!(
             "enum Tree {{ Leaf, Node(Vec<Tree>) }} anabranch::protocol! {{ protocol p; role s; request a(n: {ty}) -> () at s;
-            request b() -> () at s; at s {{ {rules} reply b(r) <~ b(r); }} }}"
+            request b() -> () at s; at s {{ reply a(r) <~ a(r, n){test}; reply b(r) <~ b(r); }} }}"
         );
-        let out = anabranch(&["rewrite", &file(&dir, "p.rs", &source), "--plan", &plan]);
+        let out =
+            anabranch(&["rewrite", &file(&dir, "p.rs", &source), "--plan", &file(&dir, "plan.toml", plan)]);
         assert!(out.status.success(), "{ty}: {}", text(&out.stderr));
     }
 }

@@ -758,6 +758,11 @@ pub fn check(
             }
         }
     }
+    // Single requests never meet. Where two were too much to go through, long runs have to do.
+    if free && wanted.requests.is_none() && checked.longest < 2 && checked.long == 0 {
+        let until = checked.looked + wanted.budget / 3;
+        checked.long_runs(worlds((0, 0))?, requests, &roles, wanted, until, false)?;
+    }
     checked.looked += long;
     let answers = |rule: &usize| {
         let request = base.rules[*rule].head.relation().map(|rel| &base.relation(rel).name);

@@ -19,8 +19,10 @@ use std::rc::Rc;
 
 /// Ticks after which a macro-step is taken to have no end.
 pub(crate) const ENDLESS: usize = 200;
-/// So many rows of a node's state cost as much as a macro-step with few, and count as one in budgets.
-const ROWS_A_RUN: usize = 200;
+/// A macro-step that leaves up to so many rows counts as one in budgets.
+const FEW_ROWS: usize = 200;
+/// So many further rows cost as much as another one.
+const ROWS_A_RUN: usize = 10;
 
 /// What is said of such a one.
 pub(crate) fn endless() -> String {
@@ -224,7 +226,7 @@ impl World {
             rows.extend(all.iter().map(|row| self.facts.number(*rel, row)));
         }
         rows.sort_unstable();
-        self.locals.runs += rows.len() / ROWS_A_RUN;
+        self.locals.runs += rows.len().saturating_sub(FEW_ROWS) / ROWS_A_RUN;
         let mut waits: Vec<u32> = waiting.iter().map(|(rel, row)| self.facts.number(*rel, row)).collect();
         waits.sort_unstable();
         let unique = self.locals.all.len() as i128;
