@@ -623,10 +623,18 @@ fn a_key_has_a_type_of_its_own() {
     for (typed, untyped) in [
         ("name.parse::<u64>().unwrap_or(0)", "name.parse().unwrap_or(0)"),
         ("u64::from(name.is_empty())", "From::from(name.is_empty())"),
-        ("!(if name.is_empty() { 1u64 } else { 0 })", "!(if name.is_empty() { 1 } else { 0 })"),
     ] {
         assert!(holds(program(typed)), "{typed}");
         assert!(!holds(program(untyped)), "{untyped}");
+    }
+    // 254 or 255 in the rule, and below 0 in the routing.
+    for (one, typed) in [("1u8", true), ("1", false)] {
+        let key = format!("!(if x {{ {one} }} else {{ 0 }})");
+        let p = parse(&format!(
+            "protocol p; role s; request put(x: bool) -> () at s; request get(k: u8) -> (v: Option<bool>) at s;
+            at s {{ table t(k: u8 => b: bool); t({key}, true) <= put(_, x); reply put(r) <~ put(r, _); reply get(r, t[k]) <~ get(r, k); }}"
+        ));
+        assert_eq!(cohash_by(&p, role(&p, "s"), &format!("put by {key}")).is_ok(), typed, "{key}");
     }
 }
 
