@@ -119,13 +119,18 @@ pub(crate) fn check(
     Ok(justification)
 }
 
+/// Whether rows of a relation are handed to something outside the protocol: calls, and durable events.
+pub(super) fn acts_outside(r: &Relation) -> bool {
+    r.call == Some(Call::Made) || r.is_event() && r.durable
+}
+
 /// Checks that what meets lies together.
 pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justification, Box<Refusal>> {
     whole(uses)?;
     let grounds = rules(uses, routings)?;
     super::ordered::check(uses, routings)?;
     // The outside takes these from each node, and joins them with no row that has a place.
-    let leaves = |r: &&Relation| r.is_alarm() || r.call == Some(Call::Made) || r.is_event() && r.durable;
+    let leaves = |r: &&Relation| r.is_alarm() || acts_outside(r);
     if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
         return Err(refuse("same", told.place, format!("`{}` may get a row in every partition", told.name))
             .here("it rests on what is absent, and a row of one partition is absent in all others")

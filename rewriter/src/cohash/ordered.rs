@@ -15,14 +15,14 @@
 //!
 //! A role that takes a stream and sends one would pass on in any order what it got in one.
 
-use super::check::{keeps_apart, refuse, sends};
+use super::check::{acts_outside, keeps_apart, refuse, sends};
 use super::uses::Uses;
 use crate::analysis::{units, walk};
 use crate::keys::{Closure, Mode, Term};
 use crate::obligations::Deeds;
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::Refusal;
-use anabranch_dsl::ir::{Call, Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
+use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     taken(uses, routings)?;
@@ -48,9 +48,7 @@ fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, Ro
 
 /// What shows a tick of a role outside at once, even if the role is `held`.
 fn unheld(p: &Protocol, role: RoleId) -> Option<&Relation> {
-    p.relations
-        .iter()
-        .find(|r| r.role == Some(role) && (r.call == Some(Call::Made) || r.is_event() && r.durable))
+    p.relations.iter().find(|r| r.role == Some(role) && acts_outside(r))
 }
 
 /// Whether nobody hears of a tick of a role before its units are taken.
