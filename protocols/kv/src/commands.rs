@@ -1,8 +1,6 @@
 //! Commands that go through the log, by name and as bytes.
 
 use crate::resp::{KEY_BYTES, REQUEST_BYTES, Replies, integer};
-use anabranch::Bytes;
-use anabranch::Data;
 use anabranch::core::wire::{Reader, WireError, put_varint};
 
 macro_rules! commands {
@@ -180,11 +178,11 @@ pub fn write(op: Op, args: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 /// Reads a command. `args` is emptied first: one list serves for many commands.
-pub fn read(input: &mut Reader<'_>, args: &mut Vec<Bytes>) -> Result<Op, WireError> {
+pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, WireError> {
     args.clear();
     let (op, ..) = *ALL.get(usize::from(input.byte()?)).ok_or(WireError::Invalid("command"))?;
     for _ in 0..input.length()? {
-        args.push(Bytes::decode(input)?);
+        args.push(input.bytes()?);
     }
     Ok(op)
 }

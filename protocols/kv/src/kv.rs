@@ -11,9 +11,10 @@ use crate::commands::{self, Op};
 use crate::decimal;
 use crate::glob::fits;
 use crate::resp::{REPLIES_BYTES, Replies, integer};
-use crate::sorted::Sorted;
+use crate::sorted::{Place, Sorted};
 use anabranch::Bytes;
 use anabranch::Data;
+use anabranch::core::data::StableHasher;
 use anabranch::core::machine::{Machine, PIECE, whole};
 use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
 use std::borrow::Cow;
@@ -100,27 +101,22 @@ impl Unit {
 
 /// Where a key is: by the stable hash of its bytes, which all replicas agree on. So SCAN's cursor is a place that stays where
 /// it is, whatever comes and goes, and whichever replica answers.
-type Place = (u32, Bytes);
-type Dict<V> = Sorted<Place, V>;
-
-fn place(key: &Bytes) -> Place {
-    (key.route(), key.clone())
+fn place(key: &[u8]) -> Place<'_> {
+    let mut hasher = StableHasher::new(0);
+    hasher.bytes(key);
+    (hasher.finish() & u64::from(u32::MAX), key)
 }
 
-/// The same for what stays: a slice of a batch would hold on to all of it.
-fn lasting(key: &Bytes) -> Place {
-    (key.route(), own(key))
-}
-
-fn own(bytes: &Bytes) -> Bytes {
+/// What stays is a copy: a slice of a batch would hold on to all of it.
+fn own(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
 #[derive(Clone, Debug)]
 enum Value {
     Text(Bytes),
-    Hash(Dict<Bytes>),
-    Set(Dict<()>),
+    Hash(Sorted<Bytes>),
+    Set(Sorted<()>),
 }
 
 impl Value {
@@ -147,15 +143,15 @@ struct Entry {
 pub struct KvStore {
     now: u64,
     changes: u64,
-    keys: Dict<Entry>,
+    keys: Sorted<Entry>,
     /// Keys that go, by when they do.
-    due: Sorted<(u64, Bytes), ()>,
+    due: Sorted<()>,
     /// For what is drawn at random: begins anew with each slot.
     dice: u64,
 }
 
-static NO_FIELDS: Dict<Bytes> = Sorted::new();
-static NO_MEMBERS: Dict<()> = Sorted::new();
+static NO_FIELDS: Sorted<Bytes> = Sorted::new();
+static NO_MEMBERS: Sorted<()> = Sorted::new();
 
 /// Why a command was not done: Redis' own words, which clients know.
 type Refused = Cow<'static, str>;
@@ -190,7 +186,7 @@ impl Machine for KvStore {
 
     /// Whether a key has expired is decided in the order of commands. So if one is due by now, this takes a place there.
     fn ask(&self, command: &Command) -> Option<Outcome> {
-        let is_due = self.due.first().is_some_and(|(first, ())| first.0 <= command.now);
+        let is_due = self.due.first().is_some_and(|(due, _)| due <= command.now);
         let mut reads = true;
         let outcome = each(&command.batch, |op, args, out| {
             // A backup says of each key when it goes.
@@ -236,9 +232,9 @@ impl Machine for KvStore {
         let keys = rows(input).map(|row| {
             let Row { key, value, due, version } = row.ok()?;
             if due != 0 {
-                going.push(((due, key.clone()), ()));
+                going.push((due, key.clone(), ()));
             }
-            Some(((key.route(), key), Entry { value: value.into_value(), due, version }))
+            Some((place(&key).0, key, Entry { value: value.into_value(), due, version }))
         });
         let keys = keys.collect::<Option<_>>()?;
         going.sort_unstable();
@@ -249,15 +245,16 @@ impl Machine for KvStore {
 /// What a row of an image is written to.
 trait Out {
     fn number(&mut self, n: u64);
-    fn bytes(&mut self, bytes: &Bytes);
+    fn bytes(&mut self, bytes: &[u8]);
 }
 
 impl Out for Vec<u8> {
     fn number(&mut self, n: u64) {
         put_varint(n, self);
     }
-    fn bytes(&mut self, bytes: &Bytes) {
-        bytes.encode(self);
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.extend_from_slice(bytes);
     }
 }
 
@@ -269,14 +266,14 @@ impl Out for Length {
     fn number(&mut self, n: u64) {
         self.0 += varint_len(n);
     }
-    fn bytes(&mut self, bytes: &Bytes) {
+    fn bytes(&mut self, bytes: &[u8]) {
         self.0 += varint_len(bytes.len() as u64) + bytes.len();
     }
 }
 
 impl Entry {
     /// As a [`Row`] is encoded, without making one.
-    fn write(&self, key: &Bytes, out: &mut impl Out) {
+    fn write(&self, key: &[u8], out: &mut impl Out) {
         out.bytes(key);
         match &self.value {
             Value::Text(text) => {
@@ -333,30 +330,30 @@ impl Saved {
         match self {
             Saved::Text(text) => Value::Text(text),
             Saved::Hash(rows) => {
-                Value::Hash(rows.into_iter().map(|(field, value)| ((field.route(), field), value)).collect())
+                Value::Hash(rows.into_iter().map(|(field, value)| (place(&field).0, field, value)).collect())
             }
             Saved::Set(rows) => {
-                Value::Set(rows.into_iter().map(|member| ((member.route(), member), ())).collect())
+                Value::Set(rows.into_iter().map(|member| (place(&member).0, member, ())).collect())
             }
         }
     }
 }
 
 /// Has all commands of a batch carried out. What no edge has written ends where it cannot be read, at all replicas alike.
-fn each(batch: &Bytes, mut run: impl FnMut(Op, &[Bytes], &mut Replies)) -> Outcome {
+fn each(batch: &[u8], mut run: impl FnMut(Op, &[&[u8]], &mut Replies)) -> Outcome {
     let (mut out, mut ends, mut args) = (Replies::default(), Vec::new(), Vec::new());
-    let mut input = Reader::shared(batch);
+    let mut input = Reader::new(batch);
     while !input.is_empty() && unit(&mut input, &mut args, &mut out, &mut run).is_ok() {
         ends.push(out.bytes.len() as u64);
     }
     Outcome { replies: out.bytes.into(), ends }
 }
 
-fn unit(
-    input: &mut Reader<'_>,
-    args: &mut Vec<Bytes>,
+fn unit<'a>(
+    input: &mut Reader<'a>,
+    args: &mut Vec<&'a [u8]>,
     out: &mut Replies,
-    run: &mut impl FnMut(Op, &[Bytes], &mut Replies),
+    run: &mut impl FnMut(Op, &[&[u8]], &mut Replies),
 ) -> Result<(), WireError> {
     out.resp3 = input.byte()? != 0;
     for _ in 0..input.varint()? {
@@ -366,15 +363,17 @@ fn unit(
     Ok(())
 }
 
+type Found<'a, V> = Vec<(&'a [u8], &'a V)>;
+
 /// What SCAN and its kin look for.
 struct Filter<'a> {
     count: usize,
-    pattern: Option<&'a Bytes>,
+    pattern: Option<&'a [u8]>,
     kind: Option<Vec<u8>>,
 }
 
 impl Filter<'_> {
-    fn new(options: &[Bytes], of_keys: bool) -> Done<Filter<'_>> {
+    fn new<'a>(options: &[&'a [u8]], of_keys: bool) -> Done<Filter<'a>> {
         let mut filter = Filter { count: 10, pattern: None, kind: None };
         for option in options.chunks(2) {
             let [name, value] = option else { return Err(SYNTAX.into()) };
@@ -392,15 +391,15 @@ impl Filter<'_> {
         Ok(filter)
     }
     /// Some rows from a cursor on, and the next cursor. What is there all the time is found once.
-    fn scan<'a, V: Clone>(&self, dict: &'a Dict<V>, cursor: &Bytes) -> Done<(u32, Vec<(&'a Bytes, &'a V)>)> {
+    fn scan<'a, V: Clone>(&self, dict: &'a Sorted<V>, cursor: &[u8]) -> Done<(u64, Found<'a, V>)> {
         let cursor = integer(cursor).and_then(|n| u32::try_from(n).ok()).ok_or("ERR invalid cursor")?;
-        let (mut found, mut seen, mut last) = (Vec::new(), 0, cursor);
-        for ((hash, key), value) in dict.rows_from((cursor, Bytes::new())) {
+        let (mut found, mut seen, mut last) = (Vec::new(), 0, u64::from(cursor));
+        for ((hash, key), value) in dict.rows_from(last) {
             // Those with one hash have one cursor.
-            if seen >= self.count && *hash != last {
-                return Ok((*hash, found));
+            if seen >= self.count && hash != last {
+                return Ok((hash, found));
             }
-            (seen, last) = (seen + 1, *hash);
+            (seen, last) = (seen + 1, hash);
             if self.pattern.is_none_or(|pattern| fits(pattern, key)) {
                 found.push((key, value));
             }
@@ -410,7 +409,7 @@ impl Filter<'_> {
 }
 
 /// A pattern is compared with all keys, at worst byte by byte with each place in them, and everybody waits.
-fn checked(pattern: &Bytes) -> Done<&Bytes> {
+fn checked(pattern: &[u8]) -> Done<&[u8]> {
     if pattern.len() <= 1024 { Ok(pattern) } else { Err(LONG_PATTERN.into()) }
 }
 
@@ -426,20 +425,20 @@ fn named<'a>(out: &mut Replies, values: impl Iterator<Item = Option<&'a Bytes>>)
 }
 
 /// The reply to a scan, up to its items.
-fn scanned(out: &mut Replies, next: u32, items: usize) {
+fn scanned(out: &mut Replies, next: u64, items: usize) {
     out.array(2);
     out.bulk(next.to_string().as_bytes());
     out.array(items);
 }
 
 /// A row at random: the first one from some place on.
-fn any<V: Clone>(dict: &Dict<V>, dice: u64) -> Option<&Bytes> {
+fn any<V: Clone>(dict: &Sorted<V>, dice: u64) -> Option<&[u8]> {
     round(dict, dice).next()
 }
 
 /// All rows from some place on, and round.
-fn round<V: Clone>(dict: &Dict<V>, dice: u64) -> impl Iterator<Item = &Bytes> {
-    let rows = dict.rows_from((dice as u32, Bytes::new())).chain(dict.iter());
+fn round<V: Clone>(dict: &Sorted<V>, dice: u64) -> impl Iterator<Item = &[u8]> {
+    let rows = dict.rows_from(dice & u64::from(u32::MAX)).chain(dict.iter());
     rows.take(dict.len()).map(|((_, key), _)| key)
 }
 
@@ -473,7 +472,7 @@ impl KvStore {
     }
 
     /// All that is `within` a transaction is done, also if not all can be told: nobody is to try that again.
-    fn run(&mut self, op: Op, args: &[Bytes], out: &mut Replies, within: bool) {
+    fn run(&mut self, op: Op, args: &[&[u8]], out: &mut Replies, within: bool) {
         let done = match op {
             Op::GetEx | Op::SPop if within && out.is_long() => {
                 self.execute(op, args, &mut Replies::default()).and(Err(TOO_LONG.into()))
@@ -489,34 +488,34 @@ impl KvStore {
 
     /// Takes out what is due.
     fn expire(&mut self) {
-        while let Some((first, ())) = self.due.first()
-            && first.0 <= self.now
+        while let Some((due, key)) = self.due.first()
+            && due <= self.now
         {
-            let first = first.clone();
-            self.remove(&first.1);
+            let key = own(key);
+            self.remove(&key);
             // That did it, unless an image was wrong: then this must end all the same.
-            self.due.remove(&first);
+            self.due.remove((due, &key));
         }
     }
 
-    fn entry(&self, key: &Bytes) -> Option<&Entry> {
-        self.keys.get(&place(key))
+    fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        self.keys.get(place(key))
     }
-    fn text(&self, key: &Bytes) -> Done<Option<&Bytes>> {
+    fn text(&self, key: &[u8]) -> Done<Option<&Bytes>> {
         match self.entry(key).map(|entry| &entry.value) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(_) => Err(WRONG_TYPE.into()),
         }
     }
-    fn fields(&self, key: &Bytes) -> Done<&Dict<Bytes>> {
+    fn fields(&self, key: &[u8]) -> Done<&Sorted<Bytes>> {
         match self.entry(key).map(|entry| &entry.value) {
             None => Ok(&NO_FIELDS),
             Some(Value::Hash(fields)) => Ok(fields),
             Some(_) => Err(WRONG_TYPE.into()),
         }
     }
-    fn members(&self, key: &Bytes) -> Done<&Dict<()>> {
+    fn members(&self, key: &[u8]) -> Done<&Sorted<()>> {
         match self.entry(key).map(|entry| &entry.value) {
             None => Ok(&NO_MEMBERS),
             Some(Value::Set(members)) => Ok(members),
@@ -525,40 +524,40 @@ impl KvStore {
     }
 
     /// Writes a key, whatever was there.
-    fn put(&mut self, key: &Bytes, value: Value, due: u64) {
+    fn put(&mut self, key: &[u8], value: Value, due: u64) {
         self.changes += 1;
         let entry = Entry { value, due, version: self.changes };
-        let old = self.keys.insert(lasting(key), entry).map_or(0, |old| old.due);
+        let old = self.keys.insert(place(key), entry).map_or(0, |old| old.due);
         self.reschedule(key, old, due);
     }
-    fn put_text(&mut self, key: &Bytes, text: &Bytes, due: u64) {
+    fn put_text(&mut self, key: &[u8], text: &[u8], due: u64) {
         self.put(key, Value::Text(own(text)), due);
     }
     /// Writes a text that keeps the time when it goes.
-    fn change_text(&mut self, key: &Bytes, text: Bytes) {
+    fn change_text(&mut self, key: &[u8], text: Bytes) {
         let due = self.entry(key).map_or(0, |entry| entry.due);
         self.put(key, Value::Text(text), due);
     }
-    fn remove(&mut self, key: &Bytes) -> Option<Entry> {
-        let old = self.keys.remove(&place(key))?;
+    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let old = self.keys.remove(place(key))?;
         self.changes += 1;
         self.reschedule(key, old.due, 0);
         Some(old)
     }
-    fn reschedule(&mut self, key: &Bytes, old: u64, due: u64) {
+    fn reschedule(&mut self, key: &[u8], old: u64, due: u64) {
         if old == due {
             return;
         }
         if old != 0 {
-            self.due.remove(&(old, key.clone()));
+            self.due.remove((old, key));
         }
         if due != 0 {
-            self.due.insert((due, own(key)), ());
+            self.due.insert((due, key), ());
         }
     }
     /// Changes when a key goes. It must be there.
-    fn set_due(&mut self, key: &Bytes, due: u64) {
-        let Some(entry) = self.keys.get_mut(&place(key)) else { return };
+    fn set_due(&mut self, key: &[u8], due: u64) {
+        let Some(entry) = self.keys.get_mut(place(key)) else { return };
         self.changes += 1;
         entry.version = self.changes;
         let old = std::mem::replace(&mut entry.due, due);
@@ -566,59 +565,52 @@ impl KvStore {
     }
 
     /// A key's value for a change; `empty` if there is none. Whoever may leave it empty removes it.
-    fn open(&mut self, key: &Bytes, empty: Value) -> &mut Value {
+    fn open(&mut self, key: &[u8], empty: Value) -> &mut Value {
         if self.entry(key).is_none() {
-            self.keys.insert(lasting(key), Entry { value: empty, due: 0, version: 0 });
+            self.keys.insert(place(key), Entry { value: empty, due: 0, version: 0 });
         }
         self.changes += 1;
-        let entry = self.keys.get_mut(&place(key)).expect("it is there by now");
+        let entry = self.keys.get_mut(place(key)).expect("it is there by now");
         entry.version = self.changes;
         &mut entry.value
     }
-    fn open_hash(&mut self, key: &Bytes) -> Done<&mut Dict<Bytes>> {
-        match self.open(key, Value::Hash(Dict::new())) {
+    fn open_hash(&mut self, key: &[u8]) -> Done<&mut Sorted<Bytes>> {
+        match self.open(key, Value::Hash(Sorted::new())) {
             Value::Hash(fields) => Ok(fields),
             _ => Err(WRONG_TYPE.into()),
         }
     }
-    fn open_set(&mut self, key: &Bytes) -> Done<&mut Dict<()>> {
-        match self.open(key, Value::Set(Dict::new())) {
+    fn open_set(&mut self, key: &[u8]) -> Done<&mut Sorted<()>> {
+        match self.open(key, Value::Set(Sorted::new())) {
             Value::Set(members) => Ok(members),
             _ => Err(WRONG_TYPE.into()),
         }
     }
 
-    fn set_field(&mut self, key: &Bytes, field: &Bytes, value: Bytes) -> Done<bool> {
-        let fields = self.open_hash(key)?;
-        match fields.get_mut(&place(field)) {
-            Some(old) => {
-                *old = value;
-                Ok(false)
-            }
-            None => Ok(fields.insert(lasting(field), value).is_none()),
-        }
+    fn set_field(&mut self, key: &[u8], field: &[u8], value: Bytes) -> Done<bool> {
+        Ok(self.open_hash(key)?.insert(place(field), value).is_none())
     }
-    fn add_member(&mut self, key: &Bytes, member: &Bytes) -> Done<bool> {
-        Ok(self.open_set(key)?.insert(lasting(member), ()).is_none())
+    fn add_member(&mut self, key: &[u8], member: &[u8]) -> Done<bool> {
+        Ok(self.open_set(key)?.insert(place(member), ()).is_none())
     }
-    fn remove_member(&mut self, key: &Bytes, member: &Bytes) -> Done<bool> {
-        if self.members(key)?.get(&place(member)).is_none() {
+    fn remove_member(&mut self, key: &[u8], member: &[u8]) -> Done<bool> {
+        if self.members(key)?.get(place(member)).is_none() {
             return Ok(false);
         }
         let members = self.open_set(key)?;
-        members.remove(&place(member));
+        members.remove(place(member));
         if members.is_empty() {
             self.remove(key);
         }
         Ok(true)
     }
     /// The union, intersection or difference of sets.
-    fn combine(&self, op: Op, keys: &[Bytes]) -> Done<Dict<()>> {
+    fn combine(&self, op: Op, keys: &[&[u8]]) -> Done<Sorted<()>> {
         // Each once, however often it is named; but the first may be taken from itself.
-        let others: BTreeSet<&Bytes> = keys.iter().skip(1).collect();
+        let others: BTreeSet<&&[u8]> = keys.iter().skip(1).collect();
         let keys = keys.first().into_iter().chain(others);
-        let sets = keys.map(|key| self.members(key)).collect::<Done<Vec<&Dict<()>>>>()?;
-        let mut found = Dict::new();
+        let sets = keys.map(|key| self.members(key)).collect::<Done<Vec<&Sorted<()>>>>()?;
+        let mut found = Sorted::new();
         let union = matches!(op, Op::SUnion | Op::SUnionStore);
         let sources = if union { sets.len() } else { 1 };
         for (place, ()) in sets.iter().take(sources).flat_map(|set| set.iter()) {
@@ -629,14 +621,14 @@ impl KvStore {
                 _ => others.all(|other| other.get(place).is_none()),
             };
             if wanted {
-                found.insert(place.clone(), ());
+                found.insert(place, ());
             }
         }
         Ok(found)
     }
-    fn pop(&mut self, key: &Bytes) -> Done<Option<Bytes>> {
+    fn pop(&mut self, key: &[u8]) -> Done<Option<Bytes>> {
         let dice = self.roll();
-        let Some(member) = any(self.members(key)?, dice).cloned() else { return Ok(None) };
+        let Some(member) = any(self.members(key)?, dice).map(own) else { return Ok(None) };
         self.remove_member(key, &member)?;
         Ok(Some(member))
     }
@@ -651,7 +643,7 @@ impl KvStore {
     }
 
     /// The moment that a time means: `EX` and `PX` from now on, `EXAT` and `PXAT` since 1970.
-    fn moment(&self, op: Op, unit: &[u8], time: &Bytes) -> Done<i64> {
+    fn moment(&self, op: Op, unit: &[u8], time: &[u8]) -> Done<i64> {
         let now = i64::try_from(self.now).unwrap_or(i64::MAX);
         let (scale, from) = match unit {
             b"EX" => (1000, now),
@@ -665,17 +657,17 @@ impl KvStore {
         moment.ok_or_else(|| invalid_time(op))
     }
     /// The same where the time must be positive.
-    fn end(&self, op: Op, unit: &[u8], time: &Bytes) -> Done<u64> {
+    fn end(&self, op: Op, unit: &[u8], time: &[u8]) -> Done<u64> {
         let moment = self.moment(op, unit, time)?;
         if integer(time).is_some_and(|time| time > 0) { Ok(moment as u64) } else { Err(invalid_time(op)) }
     }
 
-    fn set(&mut self, key: &Bytes, value: &Bytes, options: &[Bytes], out: &mut Replies) -> Done {
+    fn set(&mut self, key: &[u8], value: &[u8], options: &[&[u8]], out: &mut Replies) -> Done {
         enum When<'a> {
             Always,
             Absent,
             Present,
-            Equal(&'a Bytes),
+            Equal(&'a [u8]),
         }
         let (mut when, mut get, mut keep, mut due) = (When::Always, false, false, None);
         let mut rest = options.iter();
@@ -698,7 +690,7 @@ impl KvStore {
             When::Always => true,
             When::Absent => old.is_none(),
             When::Present => old.is_some(),
-            When::Equal(expected) => self.text(key)? == Some(expected),
+            When::Equal(expected) => self.text(key)?.is_some_and(|text| text == expected),
         };
         let kept = old.map_or(0, |old| old.due);
         if get && !done && out.is_long() {
@@ -717,14 +709,14 @@ impl KvStore {
         Ok(())
     }
 
-    fn add(&mut self, key: &Bytes, by: i64) -> Done<i64> {
+    fn add(&mut self, key: &[u8], by: i64) -> Done<i64> {
         let old = self.text(key)?.map_or(Some(0), |text| integer(text)).ok_or(NOT_AN_INTEGER)?;
         let sum = old.checked_add(by).ok_or(OVERFLOW)?;
         self.change_text(key, sum.to_string().into());
         Ok(sum)
     }
 
-    fn expire_at(&mut self, key: &Bytes, moment: i64, options: &[Bytes]) -> Done<bool> {
+    fn expire_at(&mut self, key: &[u8], moment: i64, options: &[&[u8]]) -> Done<bool> {
         let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
         for option in options {
             match option.to_ascii_uppercase().as_slice() {
@@ -756,12 +748,12 @@ impl KvStore {
     }
 
     /// What WATCH remembers of a key: 0 while it is absent.
-    fn version(&self, key: &Bytes) -> u64 {
+    fn version(&self, key: &[u8]) -> u64 {
         self.entry(key).map_or(0, |entry| entry.version)
     }
 
     /// Carries out a transaction, unless a key that was watched has changed.
-    fn transact(&mut self, watched: &Bytes, commands: &[Bytes], out: &mut Replies) -> Done {
+    fn transact(&mut self, watched: &[u8], commands: &[&[u8]], out: &mut Replies) -> Done {
         let watched = Vec::<(Bytes, u64)>::decode_all(watched).map_err(|_| MALFORMED)?;
         if watched.iter().any(|(key, version)| self.version(key) != *version) {
             out.null_array();
@@ -770,7 +762,7 @@ impl KvStore {
         out.array(commands.len());
         let mut args = Vec::new();
         for command in commands {
-            match commands::read(&mut Reader::shared(command), &mut args) {
+            match commands::read(&mut Reader::new(command), &mut args) {
                 Ok(op) if !matches!(op, Op::Exec | Op::Versions) => self.run(op, &args, out, true),
                 _ => out.error(MALFORMED),
             }
@@ -779,7 +771,7 @@ impl KvStore {
     }
 
     /// Carries out one command. Either it refuses and has done nothing, or it replies.
-    fn execute(&mut self, op: Op, args: &[Bytes], out: &mut Replies) -> Done {
+    fn execute(&mut self, op: Op, args: &[&[u8]], out: &mut Replies) -> Done {
         match (op, args) {
             _ if op.reads() => self.read(op, args, out)?,
             (Op::Exec, [watched, commands @ ..]) => self.transact(watched, commands, out)?,
@@ -822,13 +814,13 @@ impl KvStore {
                 }
             }
             (Op::MSet, pairs) if pairs.len() % 2 == 0 => {
-                pairs.chunks(2).for_each(|pair| self.put_text(&pair[0], &pair[1], 0));
+                pairs.chunks(2).for_each(|pair| self.put_text(pair[0], pair[1], 0));
                 out.ok();
             }
             (Op::MSetNx, pairs) if pairs.len() % 2 == 0 => {
-                let free = pairs.chunks(2).all(|pair| self.entry(&pair[0]).is_none());
+                let free = pairs.chunks(2).all(|pair| self.entry(pair[0]).is_none());
                 if free {
-                    pairs.chunks(2).for_each(|pair| self.put_text(&pair[0], &pair[1], 0));
+                    pairs.chunks(2).for_each(|pair| self.put_text(pair[0], pair[1], 0));
                 }
                 out.int(free.into());
             }
@@ -848,7 +840,7 @@ impl KvStore {
                 self.change_text(key, sum);
             }
             (Op::Append, [key, more]) => {
-                let text = [bytes(self.text(key)?), &more[..]].concat();
+                let text = [bytes(self.text(key)?), more].concat();
                 out.count(text.len());
                 self.change_text(key, text.into());
             }
@@ -856,7 +848,7 @@ impl KvStore {
                 out.count(keys.iter().filter(|key| self.remove(key).is_some()).count());
             }
             (Op::DelIfEq, [key, expected]) => {
-                let equal = self.text(key)? == Some(expected);
+                let equal = self.text(key)?.is_some_and(|text| text == expected);
                 if equal {
                     self.remove(key);
                 }
@@ -881,11 +873,11 @@ impl KvStore {
             }
             (Op::FlushDb | Op::FlushAll, options) => {
                 let known =
-                    |word: &Bytes| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
+                    |word: &&[u8]| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
                 if options.len() > 1 || !options.iter().all(known) {
                     return Err(SYNTAX.into());
                 }
-                self.keys = Dict::new();
+                self.keys = Sorted::new();
                 self.due = Sorted::new();
                 out.ok();
             }
@@ -920,12 +912,12 @@ impl KvStore {
             (Op::HSet | Op::HMSet, [key, pairs @ ..]) if pairs.len() % 2 == 0 && !pairs.is_empty() => {
                 let mut added = 0;
                 for pair in pairs.chunks(2) {
-                    added += usize::from(self.set_field(key, &pair[0], own(&pair[1]))?);
+                    added += usize::from(self.set_field(key, pair[0], own(pair[1]))?);
                 }
                 if op == Op::HSet { out.count(added) } else { out.ok() }
             }
             (Op::HSetNx, [key, field, value]) => {
-                let free = self.fields(key)?.get(&place(field)).is_none();
+                let free = self.fields(key)?.get(place(field)).is_none();
                 if free {
                     self.set_field(key, field, own(value))?;
                 }
@@ -935,7 +927,7 @@ impl KvStore {
                 let mut gone = 0;
                 if !self.fields(key)?.is_empty() {
                     let fields = self.open_hash(key)?;
-                    gone = names.iter().filter(|name| fields.remove(&place(name)).is_some()).count();
+                    gone = names.iter().filter(|name| fields.remove(place(name)).is_some()).count();
                     if fields.is_empty() {
                         self.remove(key);
                     }
@@ -944,14 +936,14 @@ impl KvStore {
             }
             (Op::HIncrBy, [key, field, by]) => {
                 let by = integer(by).ok_or(NOT_AN_INTEGER)?;
-                let old = self.fields(key)?.get(&place(field)).map_or(Some(0), |value| integer(value));
+                let old = self.fields(key)?.get(place(field)).map_or(Some(0), |value| integer(value));
                 let sum = old.ok_or("ERR hash value is not an integer")?.checked_add(by).ok_or(OVERFLOW)?;
                 self.set_field(key, field, sum.to_string().into())?;
                 out.int(sum);
             }
             (Op::HIncrByFloat, [key, field, by]) => {
                 let by = decimal::parse(by).ok_or(NOT_A_FLOAT)?;
-                let old = self.fields(key)?.get(&place(field)).map_or(Some(0), |value| decimal::parse(value));
+                let old = self.fields(key)?.get(place(field)).map_or(Some(0), |value| decimal::parse(value));
                 let sum = old.ok_or("ERR hash value is not a float")?.checked_add(by).ok_or(OVERFLOW)?;
                 let sum = Bytes::from(decimal::print(sum));
                 out.bulk(&sum);
@@ -996,7 +988,7 @@ impl KvStore {
                 round(members, dice).take(count).for_each(|member| out.bulk(member));
             }
             (Op::SMove, [from, to, member]) => {
-                let there = self.members(from)?.get(&place(member)).is_some();
+                let there = self.members(from)?.get(place(member)).is_some();
                 if self.entry(from).is_some() {
                     self.members(to)?;
                 }
@@ -1020,7 +1012,7 @@ impl KvStore {
     }
 
     /// The same for one that [reads](Op::reads).
-    fn read(&self, op: Op, args: &[Bytes], out: &mut Replies) -> Done {
+    fn read(&self, op: Op, args: &[&[u8]], out: &mut Replies) -> Done {
         match (op, args) {
             (Op::Versions, keys) => keys.iter().for_each(|key| put_varint(self.version(key), &mut out.bytes)),
             // What the edge has answered itself, at its place within a transaction.
@@ -1045,7 +1037,7 @@ impl KvStore {
             (Op::Keys, [pattern]) => {
                 let keys = self.keys.iter().map(|((_, key), _)| key);
                 let pattern = checked(pattern)?;
-                let found: Vec<&Bytes> = keys.filter(|key| fits(pattern, key)).collect();
+                let found: Vec<&[u8]> = keys.filter(|key| fits(pattern, key)).collect();
                 out.array(found.len());
                 found.iter().for_each(|key| out.bulk(key));
             }
@@ -1060,10 +1052,10 @@ impl KvStore {
             }
             (Op::Backup, []) => out.bulk(&self.save()),
             (Op::DbSize, []) => out.count(self.keys.len()),
-            (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(&place(field))),
+            (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(place(field))),
             (Op::HMGet, [key, names @ ..]) => {
                 let fields = self.fields(key)?;
-                named(out, names.iter().map(|name| fields.get(&place(name))))?;
+                named(out, names.iter().map(|name| fields.get(place(name))))?;
             }
             (Op::HGetAll, [key]) => {
                 let fields = self.fields(key)?;
@@ -1084,11 +1076,11 @@ impl KvStore {
                 fields.iter().for_each(|(_, value)| out.bulk(value));
             }
             (Op::HExists, [key, field]) => {
-                out.int(self.fields(key)?.get(&place(field)).is_some().into());
+                out.int(self.fields(key)?.get(place(field)).is_some().into());
             }
             (Op::HLen, [key]) => out.count(self.fields(key)?.len()),
             (Op::HStrLen, [key, field]) => {
-                out.count(self.fields(key)?.get(&place(field)).map_or(0, |value| value.len()));
+                out.count(self.fields(key)?.get(place(field)).map_or(0, |value| value.len()));
             }
             (Op::HScan, [key, cursor, options @ ..]) => {
                 let (next, found) = Filter::new(options, false)?.scan(self.fields(key)?, cursor)?;
@@ -1104,12 +1096,12 @@ impl KvStore {
                 members.iter().for_each(|((_, member), ())| out.bulk(member));
             }
             (Op::SIsMember, [key, member]) => {
-                out.int(self.members(key)?.get(&place(member)).is_some().into());
+                out.int(self.members(key)?.get(place(member)).is_some().into());
             }
             (Op::SMIsMember, [key, names @ ..]) => {
                 let members = self.members(key)?;
                 out.array(names.len());
-                names.iter().for_each(|name| out.int(members.get(&place(name)).is_some().into()));
+                names.iter().for_each(|name| out.int(members.get(place(name)).is_some().into()));
             }
             (Op::SCard, [key]) => out.count(self.members(key)?.len()),
             (Op::SScan, [key, cursor, options @ ..]) => {

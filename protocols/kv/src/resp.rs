@@ -3,7 +3,6 @@
 //! Of a codec, a server needs the reading of one kind of frame. Crates for it give each request as a tree of owned frames,
 //! which would cost more than carrying out most commands; here, words are slices of what was received.
 
-use anabranch::Bytes;
 use std::borrow::Cow;
 use std::io::Write;
 use std::ops::Range;
@@ -222,9 +221,9 @@ impl Replies {
         self.bytes.extend_from_slice(b"\r\n");
     }
     /// A byte string, or null.
-    pub fn maybe(&mut self, bytes: Option<&Bytes>) {
+    pub fn maybe(&mut self, bytes: Option<impl AsRef<[u8]>>) {
         match bytes {
-            Some(bytes) => self.bulk(bytes),
+            Some(bytes) => self.bulk(bytes.as_ref()),
             None => self.null(),
         }
     }

@@ -1,26 +1,133 @@
 //! A sorted map whose growth never stalls and whose copies share what has not changed.
 //!
-//! A node takes a copy of its state for each snapshot, between two ticks. Rows lie in runs of limited length; a copy shares
-//! them, and whoever changes a row copies its run first.
+//! A node takes a copy of its state for each snapshot, between two ticks. This is a B+ tree: a copy shares its nodes, and whoever
+//! changes a row first copies those on the way to it. A node goes when it is empty; none are merged.
 
-use std::collections::BTreeMap;
+use anabranch::Bytes;
+use std::slice::Iter;
 use std::sync::Arc;
 
-/// Rows at which a run is split.
-const FULL: usize = 256;
+/// The most rows of a node.
+const FULL: usize = 32;
+
+/// What rows are sorted by: a number, and a name for those with the same. So most comparisons follow no pointer.
+pub type Place<'a> = (u64, &'a [u8]);
 
 /// The map.
 #[derive(Clone, Debug)]
-pub struct Sorted<K, V> {
-    /// Each with its least possible key, which says nothing for the first. None is empty.
-    runs: Vec<(K, Arc<BTreeMap<K, V>>)>,
+pub struct Sorted<V> {
+    root: Option<Arc<Node<V>>>,
     len: usize,
 }
 
-impl<K, V> Sorted<K, V> {
+/// None is empty.
+#[derive(Clone, Debug)]
+enum Node<V> {
+    Leaf(Vec<Row<V>>),
+    /// Each child has its least possible place, which says nothing for the first.
+    Inner(Vec<Child<V>>),
+}
+
+type Child<V> = Row<Arc<Node<V>>>;
+
+#[derive(Clone, Debug)]
+struct Row<T> {
+    number: u64,
+    name: Bytes,
+    value: T,
+}
+
+impl<T> Row<T> {
+    fn place(&self) -> Place<'_> {
+        (self.number, &self.name)
+    }
+}
+
+/// Where a row is, or would be. One after the other: the processor then fetches several at a time, which it cannot in a binary search.
+fn find<T>(rows: &[Row<T>], (number, name): Place) -> Result<usize, usize> {
+    let less = rows.iter().take_while(|row| row.number < number).count();
+    let same = rows[less..].iter().take_while(|row| row.number == number).count();
+    let found = rows[less..less + same].binary_search_by(|row| row.name[..].cmp(name));
+    found.map(|at| less + at).map_err(|at| less + at)
+}
+
+/// The child that has a place, if any has.
+fn child<V>(children: &[Child<V>], place: Place) -> usize {
+    find(&children[1..], place).map_or_else(|at| at, |at| at + 1)
+}
+
+/// Adds a row, and gives the upper half of the rows if they have become too many.
+fn add<T>(rows: &mut Vec<Row<T>>, at: usize, row: Row<T>) -> Option<Vec<Row<T>>> {
+    // Most memory of a store with short values is in rows: so they do not grow by doubling.
+    if rows.len() == rows.capacity() {
+        rows.reserve_exact(rows.len().clamp(1, FULL / 4));
+    }
+    rows.insert(at, row);
+    (rows.len() >= FULL).then(|| {
+        let upper = rows.split_off(FULL / 2);
+        rows.shrink_to(FULL * 3 / 4);
+        upper
+    })
+}
+
+fn take<T>(rows: &mut Vec<Row<T>>, at: usize) -> T {
+    let row = rows.remove(at);
+    if rows.len() < rows.capacity() / 4 {
+        rows.shrink_to_fit();
+    }
+    row.value
+}
+
+impl<V: Clone> Node<V> {
+    fn into_child(self) -> Child<V> {
+        let (number, name) = match &self {
+            Node::Leaf(rows) => (rows[0].number, rows[0].name.clone()),
+            Node::Inner(children) => (children[0].number, children[0].name.clone()),
+        };
+        Row { number, name, value: Arc::new(self) }
+    }
+
+    /// Gives the value before; or else the node that was split off, if one was.
+    fn insert(&mut self, place: Place, value: V) -> Result<V, Option<Node<V>>> {
+        match self {
+            Node::Leaf(rows) => match find(rows, place) {
+                Ok(at) => Ok(std::mem::replace(&mut rows[at].value, value)),
+                Err(at) => {
+                    let row = Row { number: place.0, name: Bytes::copy_from_slice(place.1), value };
+                    Err(add(rows, at, row).map(Node::Leaf))
+                }
+            },
+            Node::Inner(children) => {
+                let at = child(children, place);
+                let inserted = Arc::make_mut(&mut children[at].value).insert(place, value);
+                inserted.map_err(|upper| add(children, at + 1, upper?.into_child()).map(Node::Inner))
+            }
+        }
+    }
+
+    /// Gives the value, and whether it was the last one here.
+    fn remove(&mut self, place: Place) -> Option<(V, bool)> {
+        match self {
+            Node::Leaf(rows) => {
+                let at = find(rows, place).ok()?;
+                Some((take(rows, at), rows.is_empty()))
+            }
+            Node::Inner(children) => {
+                let at = child(children, place);
+                let (value, was_last) = Arc::make_mut(&mut children[at].value).remove(place)?;
+                if was_last {
+                    take(children, at);
+                }
+                Some((value, children.is_empty()))
+            }
+        }
+    }
+}
+
+impl<V> Sorted<V> {
     /// Without rows.
-    pub const fn new() -> Sorted<K, V> {
-        Sorted { runs: Vec::new(), len: 0 }
+    pub const fn new() -> Sorted<V> {
+        Sorted { root: None, len: 0 }
     }
     /// The number of rows.
     pub fn len(&self) -> usize {
@@ -32,85 +139,140 @@ impl<K, V> Sorted<K, V> {
     }
 }
 
-impl<K, V> Default for Sorted<K, V> {
-    fn default() -> Sorted<K, V> {
+impl<V> Default for Sorted<V> {
+    fn default() -> Sorted<V> {
         Sorted::new()
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Sorted<K, V> {
-    /// The run that has a key, if any has.
-    fn run(&self, key: &K) -> usize {
-        self.runs.partition_point(|(least, _)| least <= key).saturating_sub(1)
-    }
-    /// The value under a key.
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.runs.get(self.run(key))?.1.get(key)
-    }
-    /// The value under a key, to be changed.
-    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let run = self.run(key);
-        Arc::make_mut(&mut self.runs.get_mut(run)?.1).get_mut(key)
-    }
-    /// Puts a value under a key and gives the one before.
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let run = self.run(&key);
-        if self.runs.is_empty() {
-            self.runs.push((key.clone(), Arc::default()));
+impl<V: Clone> Sorted<V> {
+    /// The value at a place.
+    pub fn get(&self, place: Place) -> Option<&V> {
+        let mut node = self.root.as_deref()?;
+        loop {
+            match node {
+                Node::Leaf(rows) => return Some(&rows[find(rows, place).ok()?].value),
+                Node::Inner(children) => node = &children[child(children, place)].value,
+            }
         }
-        let rows = Arc::make_mut(&mut self.runs[run].1);
-        let old = rows.insert(key, value);
-        if old.is_none() {
-            self.len += 1;
+    }
+    /// The value at a place, to be changed.
+    pub fn get_mut(&mut self, place: Place) -> Option<&mut V> {
+        let mut node = self.root.as_mut()?;
+        loop {
+            match Arc::make_mut(node) {
+                Node::Leaf(rows) => return find(rows, place).ok().map(|at| &mut rows[at].value),
+                Node::Inner(children) => {
+                    let at = child(children, place);
+                    node = &mut children[at].value;
+                }
+            }
         }
-        if rows.len() > FULL {
-            let middle = rows.keys().nth(FULL / 2).expect("it has more rows").clone();
-            let upper = rows.split_off(&middle);
-            self.runs.insert(run + 1, (middle, Arc::new(upper)));
+    }
+    /// Puts a value at a place and gives the one before.
+    pub fn insert(&mut self, place: Place, value: V) -> Option<V> {
+        let root = self.root.get_or_insert_with(|| Arc::new(Node::Leaf(Vec::new())));
+        match Arc::make_mut(root).insert(place, value) {
+            Ok(old) => return Some(old),
+            Err(None) => {}
+            Err(Some(upper)) => {
+                let lower = Row { number: 0, name: Bytes::new(), value: root.clone() };
+                *root = Arc::new(Node::Inner(vec![lower, upper.into_child()]));
+            }
         }
-        old
+        self.len += 1;
+        None
     }
     /// Takes a row out.
-    pub fn remove(&mut self, key: &K) -> Option<V> {
-        let run = self.run(key);
-        let rows = Arc::make_mut(&mut self.runs.get_mut(run)?.1);
-        let old = rows.remove(key)?;
-        if rows.is_empty() {
-            self.runs.remove(run);
+    pub fn remove(&mut self, place: Place) -> Option<V> {
+        let (value, was_last) = Arc::make_mut(self.root.as_mut()?).remove(place)?;
+        self.root.take_if(|_| was_last);
+        while let Some(Node::Inner(children)) = self.root.as_deref()
+            && let [only] = &children[..]
+        {
+            self.root = Some(only.value.clone());
         }
         self.len -= 1;
-        Some(old)
+        Some(value)
     }
-    /// The first row.
-    pub fn first(&self) -> Option<(&K, &V)> {
-        self.runs.first()?.1.first_key_value()
+    /// The first place.
+    pub fn first(&self) -> Option<Place<'_>> {
+        let mut node = self.root.as_deref()?;
+        loop {
+            match node {
+                Node::Leaf(rows) => return Some(rows[0].place()),
+                Node::Inner(children) => node = &children[0].value,
+            }
+        }
     }
     /// All rows in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.runs.iter().flat_map(|(_, rows)| rows.iter())
+    pub fn iter(&self) -> Rows<'_, V> {
+        self.rows_from(0)
     }
-    /// The rows from a key on.
-    pub fn rows_from(&self, key: K) -> impl Iterator<Item = (&K, &V)> {
-        let runs = self.runs.get(self.run(&key)..).unwrap_or_default();
-        runs.iter().flat_map(move |(_, rows)| rows.range(key.clone()..))
+    /// The rows from a number on.
+    pub fn rows_from(&self, number: u64) -> Rows<'_, V> {
+        let mut rows = Rows { above: Vec::new(), leaf: [].iter() };
+        self.root.iter().for_each(|root| rows.descend(root, number));
+        rows
     }
 }
 
-/// Rows that come in order, as those of an image do, are not looked for: they make one run after the other.
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Sorted<K, V> {
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Sorted<K, V> {
-        let (mut sorted, mut rows) = (Sorted::<K, V>::new(), rows.into_iter().fuse());
-        loop {
-            // With room for more.
-            let run: BTreeMap<K, V> = rows.by_ref().take(FULL * 3 / 4).collect();
-            let Some((least, _)) = run.first_key_value() else { return sorted };
-            let last = sorted.runs.last().and_then(|(_, before)| before.last_key_value());
-            if last.is_none_or(|(last, _)| last < least) {
-                sorted.len += run.len();
-                sorted.runs.push((least.clone(), Arc::new(run)));
-            } else {
-                run.into_iter().for_each(|(key, value)| drop(sorted.insert(key, value)));
+/// Rows in order.
+pub struct Rows<'a, V> {
+    /// On the way to the leaf: the children that come later.
+    above: Vec<Iter<'a, Child<V>>>,
+    leaf: Iter<'a, Row<V>>,
+}
+
+impl<'a, V> Rows<'a, V> {
+    fn descend(&mut self, node: &'a Node<V>, number: u64) {
+        match node {
+            Node::Leaf(rows) => self.leaf = rows[find(rows, (number, &[])).unwrap_or_else(|at| at)..].iter(),
+            Node::Inner(children) => {
+                let at = child(children, (number, &[]));
+                self.above.push(children[at + 1..].iter());
+                self.descend(&children[at].value, number);
             }
         }
+    }
+}
+
+impl<'a, V> Iterator for Rows<'a, V> {
+    type Item = (Place<'a>, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(row) = self.leaf.next() {
+                return Some((row.place(), &row.value));
+            }
+            match self.above.last_mut()?.next() {
+                Some(child) => self.descend(&child.value, 0),
+                None => drop(self.above.pop()),
+            }
+        }
+    }
+}
+
+/// Rows that come in order, as those of an image do, are not looked for: they make one leaf after the other.
+impl<V: Clone> FromIterator<(u64, Bytes, V)> for Sorted<V> {
+    fn from_iter<I: IntoIterator<Item = (u64, Bytes, V)>>(rows: I) -> Sorted<V> {
+        let (mut leaves, mut others) = (Vec::<Vec<Row<V>>>::new(), Vec::new());
+        for (number, name, value) in rows {
+            let row = Row { number, name, value };
+            match leaves.last_mut() {
+                Some(leaf) if leaf.last().is_some_and(|last| last.place() >= row.place()) => others.push(row),
+                Some(leaf) if leaf.len() < FULL * 3 / 4 => leaf.push(row),
+                _ => leaves.push_mut(Vec::with_capacity(FULL * 3 / 4)).push(row),
+            }
+        }
+        leaves.last_mut().into_iter().for_each(Vec::shrink_to_fit);
+        let len = leaves.iter().map(Vec::len).sum();
+        let mut level: Vec<_> = leaves.into_iter().map(|leaf| Node::Leaf(leaf).into_child()).collect();
+        while level.len() > 1 {
+            level = level.chunks(FULL * 3 / 4).map(|some| Node::Inner(some.to_vec()).into_child()).collect();
+        }
+        let mut sorted = Sorted { root: level.pop().map(|root| root.value), len };
+        others.into_iter().for_each(|row| drop(sorted.insert((row.number, &row.name), row.value)));
+        sorted
     }
 }

@@ -1,10 +1,11 @@
 //! The store as a machine: the same at every replica, and whenever it is saved, loaded or copied.
 
 use anabranch::Bytes;
+use anabranch::Data;
 use anabranch::core::machine::{Machine, PIECE};
 use anabranch_kv::commands::Op;
 use anabranch_kv::kv::{Command, KvStore, Unit};
-use anabranch_kv::sorted::Sorted;
+use anabranch_kv::sorted::{Place, Sorted};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Numbers that repeat with their seed.
@@ -117,16 +118,26 @@ fn a_large_store_gives_its_image_in_short_pieces() {
     }
 }
 
+/// In the order of the numbers. Some leaves have one number, and some numbers several leaves.
+fn place(n: u64) -> Place<'static> {
+    (n / 50, &[b'x'; 50][..n as usize % 50])
+}
+
+fn row<'a>((place, value): (&Place<'a>, &'a u64)) -> (Place<'a>, &'a u64) {
+    (*place, value)
+}
+
 #[test]
 fn a_sorted_map_is_made_of_rows_in_any_order() {
     let mut dice = Dice(4);
     let rising: Vec<(u64, u64)> = (0..5000).map(|n| (2 * n, n)).collect();
     let mixed: Vec<(u64, u64)> = (0..5000).map(|n| (dice.below(12_000), n)).collect();
     for rows in [vec![], rising.clone(), [&rising[..], &mixed].concat(), [&mixed[..], &rising].concat()] {
-        let map: Sorted<u64, u64> = rows.iter().copied().collect();
-        let twin: BTreeMap<u64, u64> = rows.into_iter().collect();
-        assert!(map.len() == twin.len() && map.iter().eq(twin.iter()));
-        assert!((0..12_000).all(|key| map.get(&key) == twin.get(&key)));
+        let rows = rows.into_iter().map(|(key, value)| (place(key), value));
+        let map: Sorted<u64> = rows.clone().map(|((n, name), value)| (n, name.into(), value)).collect();
+        let twin: BTreeMap<Place, u64> = rows.collect();
+        assert!(map.len() == twin.len() && map.iter().eq(twin.iter().map(row)));
+        assert!((0..12_000).map(place).all(|key| map.get(key) == twin.get(&key)));
     }
 }
 
@@ -231,32 +242,43 @@ fn patterns() {
 #[test]
 fn a_sorted_map_is_as_a_btree_map() {
     let (mut dice, mut map, mut twin) = (Dice(3), Sorted::new(), BTreeMap::new());
-    let mut copies: Vec<(Sorted<u64, u64>, BTreeMap<u64, u64>)> = Vec::new();
+    let mut copies: Vec<(Sorted<u64>, BTreeMap<Place, u64>)> = Vec::new();
     for step in 0..100_000 {
         // It grows, and then shrinks to nothing.
-        let (key, grows) = (dice.below(5000), step < 60_000);
+        let (key, grows) = (place(dice.below(5000)), step < 60_000);
         match dice.below(4) {
-            0 if grows => assert_eq!(map.remove(&key), twin.remove(&key)),
+            0 if grows => assert_eq!(map.remove(key), twin.remove(&key)),
             _ if grows => assert_eq!(map.insert(key, step), twin.insert(key, step)),
             _ => {
-                let first = map.first().map(|(key, _)| *key);
-                assert_eq!(first, twin.first_key_value().map(|(key, _)| *key));
-                let key = if step % 2 == 0 { first.unwrap_or(0) } else { key };
-                assert_eq!(map.remove(&key), twin.remove(&key));
+                let first = twin.first_key_value().map(|(key, _)| *key);
+                assert_eq!(map.first(), first);
+                let key = first.filter(|_| step % 2 == 0).unwrap_or(key);
+                assert_eq!(map.remove(key), twin.remove(&key));
             }
         }
-        assert_eq!((map.len(), map.get(&key)), (twin.len(), twin.get(&key)));
-        if let Some(value) = map.get_mut(&key) {
+        assert_eq!((map.len(), map.get(key)), (twin.len(), twin.get(&key)));
+        if let Some(value) = map.get_mut(key) {
             *value += 1;
             twin.entry(key).and_modify(|value| *value += 1);
         }
-        if step % 5000 == 0 {
+        if step % 1000 == 0 {
             copies.push((map.clone(), twin.clone()));
-            assert!(map.rows_from(key).eq(twin.range(key..)));
+            assert!(map.rows_from(key.0).eq(twin.range((key.0, &[][..])..).map(row)));
         }
     }
     assert!(map.is_empty() && map.first().is_none());
-    assert!(copies.iter().all(|(map, twin)| map.iter().eq(twin.iter())));
+    assert!(copies.iter().all(|(map, twin)| map.iter().eq(twin.iter().map(row))));
+}
+
+/// Cursors and images outlast versions of the program, and replicas of two versions must draw alike.
+#[test]
+fn keys_stand_in_the_order_of_their_routes() {
+    let (mut store, mut keys) = (KvStore::default(), KEYS);
+    keys.iter().for_each(|key| drop(ask(&mut store, 0, Op::Set, &[key, ""])));
+    keys.sort_by_key(|key| Bytes::from(*key).route());
+    let cursor = Bytes::from(keys[4]).route().to_string();
+    let found = ask(&mut store, 0, Op::Scan, &[&cursor]);
+    assert_eq!(found.lines().skip(5).step_by(2).collect::<Vec<_>>(), keys[4..]);
 }
 
 #[test]
