@@ -215,12 +215,15 @@ fn usual_layout(protocol: &dyn Protocol) -> Layout {
     let requests = protocol.requests();
     let ir = anabranch_dsl::parse_str(protocol.text()).protocol;
     let together = |role: RoleId| ir.as_ref().is_some_and(|ir| ir.has_peers(role));
-    let size = |role: usize| {
+    let wanted = |role: usize| {
         let mut taken = requests.iter().filter(|r| usize::from(r.role) == role).peekable();
         let alone = taken.peek().is_some() && !together(RoleId(role as u32)) && taken.all(|r| r.by.is_none());
-        let wanted = if alone { 1 } else { 3 };
-        ir.as_ref().map_or(wanted, |ir| ir.permitted_instances(protocol.roles()[role], wanted))
+        if alone { 1 } else { 3 }
     };
+    let permitted =
+        ir.as_ref().map(|ir| ir.permitted_instances(&BTreeMap::new(), |role| wanted(role.index())));
+    let permitted = permitted.unwrap_or_default();
+    let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
     let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
     // A protocol may insist on one of some role, or of those that take requests.
     let fits = |layout: &Layout| protocol.check(layout, &BTreeMap::new()).is_empty();

@@ -212,6 +212,27 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     assert!(out.status.success(), "{}", text(&out.stderr));
 }
 
+/// With one instance the two would be alike, and nobody may run that.
+#[test]
+fn nothing_is_compared_in_a_size_that_is_not_permitted() {
+    let dir = folder("required");
+    let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
+    let rewrite = |require: &str, more: &[&str]| {
+        let rules = format!(
+            "protocol p; role s; role t; require {require}; request a() -> () at s; request b() -> () at s;
+            at s {{ reply a(r) <~ a(r); reply b(r) <~ b(r); }}"
+        );
+        let (rules, plan) = (file(&dir, "p.anabranch", &rules), file(&dir, "plan.toml", plan));
+        let out = anabranch(&[&["rewrite", &rules, "--plan", &plan], more].concat());
+        text(&out.stdout) + &text(&out.stderr)
+    };
+    assert!(rewrite("s.len() == 1 && t.len() - 2 == s.len()", &[]).contains("looked at: 1 s, 3 t;"));
+    assert!(rewrite("s.len() > 20", &[]).contains("`require` takes 21 instances of `s`"));
+    assert!(rewrite("s.len() < s.len()", &[]).contains("no numbers of instances were found"));
+    rewrite("s.len() > 20", &["--check", "none", "--out", dir.to_str().expect("text")]);
+    assert!(std::fs::read_to_string(dir.join("q.toml")).expect("it was written").contains("instances = 21"));
+}
+
 #[test]
 fn the_comparison_bears_recursive_types_and_extreme_constants() {
     let dir = folder("extremes");

@@ -1,20 +1,54 @@
 //! How many instances of a role `require` permits, for tools that choose.
 
-use crate::ir::{Constant, Expr, Head, Protocol, RoleId};
+use crate::check::walk::idents;
+use crate::ir::{Constant, Head, Protocol, RoleId};
+use std::collections::{BTreeMap, BTreeSet};
 use syn::{BinOp, Expr as E, Lit};
 
+/// How many instances there are, by role.
+type Instances = BTreeMap<String, u32>;
+
+/// More instances of a role are not looked for, nor more choices tried.
+const MOST: u32 = 1024;
+const TRIES: u32 = 100_000;
+
 impl Protocol {
-    /// As many instances as wanted, or the first number that every `require ROLE.len() == 1;` permits.
-    pub fn permitted_instances(&self, role: &str, wanted: u32) -> u32 {
-        let mut numbers = [wanted].into_iter().chain(1..=wanted.max(16));
-        numbers
-            .find(|n| self.requires.iter().all(|require| permits(self, require, role, *n)))
-            .unwrap_or(wanted)
+    /// The instances that are given, and for each other role that is no part as many as wanted, or else the least number with which
+    /// no `require` is false. Earlier roles have their wish first. If there is no such choice, all have theirs.
+    pub fn permitted_instances(&self, given: &Instances, wanted: impl Fn(RoleId) -> u32) -> Instances {
+        let mut named = BTreeSet::new();
+        self.requires.iter().for_each(|require| idents(&require.tokens.0, &mut named));
+        let named: BTreeSet<&str> = named.iter().filter_map(|name| self.whole_named(name)).collect();
+        let roles = self.roles.iter().zip(0..).filter(|(role, _)| role.part_of.is_none());
+        let wishes = roles.map(|(role, id)| (role.name.clone(), wanted(RoleId(id))));
+        let wishes: Vec<_> = wishes.filter(|(name, _)| !given.contains_key(name)).collect();
+        let open: Vec<_> = wishes.iter().filter(|(name, _)| named.contains(name.as_str())).collect();
+        let mut chosen = given.clone();
+        Search { p: self, requires: self.parsed_requires(), tries: TRIES }.choose(&open, &mut chosen);
+        wishes.into_iter().chain(chosen).collect()
+    }
+
+    /// The text of a `require` that is false with these instances. One that takes more than their numbers, the defaults of params and arithmetic says nothing here.
+    pub fn forbids(&self, instances: &Instances) -> Option<String> {
+        let is_false = |(e, _): &(E, String)| value(self, e, instances) == Some(0);
+        self.parsed_requires().into_iter().find(is_false).map(|(_, text)| text)
     }
 
     /// The least number of instances above one that is permitted, if there is any.
     pub fn several_instances(&self, role: &str) -> u32 {
-        (2..=16).find(|n| self.permitted_instances(role, *n) == *n).unwrap_or(1)
+        let with = |n: u32| self.permitted_instances(&[(role.to_owned(), n)].into(), |_| 1);
+        (2..=16).find(|n| self.forbids(&with(*n)).is_none()).unwrap_or(1)
+    }
+
+    fn parsed_requires(&self) -> Vec<(E, String)> {
+        let all = self.requires.iter().map(|require| &require.tokens.0);
+        all.filter_map(|tokens| Some((syn::parse2(tokens.clone()).ok()?, tokens.to_string()))).collect()
+    }
+
+    /// Parts have as many instances as their whole.
+    fn whole_named(&self, role: &str) -> Option<&str> {
+        let at = self.roles.iter().position(|known| known.name == role)?;
+        Some(&self.role(self.family(RoleId(at as u32))).name)
     }
 
     /// Whether the instances of a role send to each other, so that one alone does not show what the rules do.
@@ -29,14 +63,34 @@ impl Protocol {
     }
 }
 
-/// What depends on anything but this role's length and the defaults of params says nothing here.
-fn permits(p: &Protocol, require: &Expr, role: &str, n: u32) -> bool {
-    syn::parse2(require.tokens.0.clone()).ok().and_then(|e| value(p, &e, role, n.into())) != Some(0)
+struct Search<'p> {
+    p: &'p Protocol,
+    requires: Vec<(E, String)>,
+    tries: u32,
 }
 
-/// The value of an expression if a role has `n` instances, where that decides it. False is 0.
-fn value(p: &Protocol, e: &E, role: &str, n: i64) -> Option<i64> {
-    let of = |e: &E| value(p, e, role, n);
+impl Search<'_> {
+    /// Adds numbers for the open roles, or nothing if there are none.
+    fn choose(&mut self, open: &[&(String, u32)], chosen: &mut Instances) -> bool {
+        if self.tries == 0 || self.requires.iter().any(|(e, _)| value(self.p, e, chosen) == Some(0)) {
+            return false;
+        }
+        let [(role, wanted), later @ ..] = open else { return true };
+        let found = [*wanted].into_iter().chain(1..=MOST).any(|n| {
+            self.tries = self.tries.saturating_sub(1);
+            chosen.insert(role.clone(), n);
+            self.choose(later, chosen)
+        });
+        if !found {
+            chosen.remove(role);
+        }
+        found
+    }
+}
+
+/// The value of an expression, where these instances decide it. False is 0.
+fn value(p: &Protocol, e: &E, instances: &Instances) -> Option<i64> {
+    let of = |e: &E| value(p, e, instances);
     match e {
         E::Path(name) => match p.params.iter().find(|param| name.path.is_ident(&param.name))?.default {
             Some(Constant::Rust(ref default)) => default.0.to_string().parse().ok(),
@@ -45,8 +99,11 @@ fn value(p: &Protocol, e: &E, role: &str, n: i64) -> Option<i64> {
         E::Paren(inner) => of(&inner.expr),
         E::Lit(syn::ExprLit { lit: Lit::Int(number), .. }) => number.base10_parse().ok(),
         E::Unary(syn::ExprUnary { op: syn::UnOp::Not(_), expr, .. }) => Some((of(expr)? == 0).into()),
-        E::MethodCall(call) if call.method == "len" => {
-            matches!(&*call.receiver, E::Path(path) if path.path.is_ident(role)).then_some(n)
+        E::Cast(cast) => of(&cast.expr),
+        E::MethodCall(call) => {
+            let E::Path(role) = &*call.receiver else { return None };
+            let n = i64::from(*instances.get(p.whole_named(&role.path.get_ident()?.to_string())?)?);
+            (call.method == "len").then_some(n).or((call.method == "majority").then_some(n / 2 + 1))
         }
         E::Binary(both) => {
             let (a, b) = (of(&both.left), of(&both.right));
@@ -61,6 +118,8 @@ fn value(p: &Protocol, e: &E, role: &str, n: i64) -> Option<i64> {
                 BinOp::Le(_) => (a? <= b?).into(),
                 BinOp::Lt(_) => (a? < b?).into(),
                 BinOp::Add(_) => a?.checked_add(b?)?,
+                BinOp::Sub(_) => a?.checked_sub(b?)?,
+                BinOp::Div(_) => a?.checked_div(b?)?,
                 BinOp::Mul(_) => a?.checked_mul(b?)?,
                 BinOp::Rem(_) => a?.checked_rem(b?)?,
                 _ => return None,
@@ -73,11 +132,15 @@ fn value(p: &Protocol, e: &E, role: &str, n: i64) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn each_role_takes_its_share_of_a_requirement() {
+    fn instances_are_chosen_together() {
         for (require, permitted) in [
             ("a.len() == 1 && b.len() == 2", [1, 2]),
             ("4 <= a.len() && (a.len() % 2 == 1)", [5, 3]),
-            ("a.len() == 1 || b.len() == 1", [3, 3]),
+            ("a.len() == 1 || b.len() == 1", [3, 1]),
+            ("a.len() == 2 * b.len()", [2, 1]),
+            ("b.len() - 1 > a.len()", [3, 5]),
+            ("a.majority() >= 3 && b.len() / 2 == 50", [4, 100]),
+            ("a.len() > b.len() && b.len() > a.len()", [3, 3]),
             ("a.len() >= 3 * f + 1", [4, 3]),
             ("!(b.len() > 2)", [3, 1]),
         ] {
@@ -86,7 +149,9 @@ mod tests {
             ))
             .protocol
             .unwrap();
-            assert_eq!(["a", "b"].map(|role| p.permitted_instances(role, 3)), permitted, "{require}");
+            let found = p.permitted_instances(&Default::default(), |_| 3);
+            assert_eq!([found["a"], found["b"]], permitted, "{require}");
+            assert_eq!(p.forbids(&found).is_some(), require.ends_with("&& b.len() > a.len()"), "{require}");
         }
     }
 }

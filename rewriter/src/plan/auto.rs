@@ -14,7 +14,7 @@
 //! It knows no costs. An optimizer that does would also make a [`Plan`].
 
 use super::traffic::{Traffic, asked, broadcasts};
-use super::{Plan, Rewrite, Size, Step, carry_out};
+use super::{Plan, Rewrite, Step, carry_out};
 use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::{Assumption, Cut, Justification, Moved, cohash, explain};
 use anabranch_dsl::fresh::Names;
@@ -180,9 +180,9 @@ fn partition(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
 
 /// A deployment to try it on: one instance of what clients call, several of the rest.
 fn sizes(p: &Protocol, plan: &mut Plan) {
-    for (n, role) in p.roles.iter().enumerate().filter(|(_, r)| r.part_of.is_none()) {
-        let size: &mut Size = plan.roles.entry(role.name.clone()).or_default();
-        let wanted = if asked(p, RoleId(n as u32)) { 1 } else { INSTANCES };
-        size.instances = Some(p.permitted_instances(&role.name, wanted));
+    for (role, n) in
+        p.permitted_instances(&Default::default(), |role| if asked(p, role) { 1 } else { INSTANCES })
+    {
+        plan.roles.entry(role).or_default().instances = Some(n);
     }
 }

@@ -88,18 +88,17 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
         false => "durability = \"off\"\n".into(),
     });
+    let planned = |role: &str| plan.roles.get(role).copied().unwrap_or_default();
+    let wanted = |role| planned(&protocol.role(role).name).instances.unwrap_or(1);
+    let instances = protocol.permitted_instances(&Default::default(), wanted);
     for role in &protocol.roles {
-        let size = plan.roles.get(&role.name).copied().unwrap_or_default();
         let _ = match role.part_of {
-            None => {
-                let instances = protocol.permitted_instances(&role.name, size.instances.unwrap_or(1));
-                writeln!(out, "\n[roles.{}]\ninstances = {instances}", role.name)
-            }
+            None => writeln!(out, "\n[roles.{}]\ninstances = {}", role.name, instances[&role.name]),
             Some(_) if role.partitioned => writeln!(out, "\n[roles.{}]", role.name),
             Some(_) => continue,
         };
         if role.partitioned {
-            let _ = writeln!(out, "partitions = {}", size.partitions.unwrap_or(PARTITIONS));
+            let _ = writeln!(out, "partitions = {}", planned(&role.name).partitions.unwrap_or(PARTITIONS));
         }
     }
     let open: Vec<_> = protocol.params.iter().filter(|param| param.default.is_none()).collect();

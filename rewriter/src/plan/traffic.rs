@@ -145,7 +145,8 @@ impl<'p> Traffic<'p> {
 
     /// How many instances of a role to reckon with.
     fn instances(&self, role: RoleId) -> i64 {
-        self.p.permitted_instances(&self.p.role(self.p.family(role)).name, INSTANCES).into()
+        let permitted = self.p.permitted_instances(&Default::default(), |_| INSTANCES);
+        permitted[&self.p.role(self.p.family(role)).name].into()
     }
 }
 

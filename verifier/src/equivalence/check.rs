@@ -505,7 +505,7 @@ pub fn check(
         found.and_then(|r| r.role).map_or(0, RoleId::index)
     };
     let roles: Vec<usize> = requests.all.iter().map(|r| place(&r.name)).collect();
-    let sizes = sizes(wanted, &base, &derived);
+    let sizes = sizes(wanted, &base, &derived)?;
     let sized = |size: &BTreeMap<String, u32>, base: &System, derived: &System| {
         let sized =
             |system: &System| system.clone().sized(layout(&system.protocol, size, &wanted.partitions));
@@ -557,7 +557,7 @@ pub fn check(
         ];
         let mut until = 0;
         for (size, reading, in_turns, share) in kinds {
-            let size = each_role(wanted, &base, &derived, &|_| size);
+            let size = each_role(wanted, &base, &derived, &|_| size).unwrap_or_else(|_| sizes[0].clone());
             let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
             until += share * sixteenth;
             checked.long_runs(pair, requests, &roles, wanted, until, in_turns)?;

@@ -37,12 +37,9 @@ pub struct Weather {
 /// The size in which a protocol is tried: one instance of what takes requests, two of the rest; parts have as many as their
 /// whole. Partitioned roles have two partitions.
 pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTreeMap<String, u32>) -> Layout {
-    let family = |role: usize| p.family(RoleId(role as u32)).index();
-    let size = |role: usize| {
-        let given = instances.get(&p.roles[role].name).or(instances.get(&p.roles[family(role)].name));
-        let usual = if takes(p, family(role)) { 1 } else { 2 };
-        given.copied().unwrap_or_else(|| p.permitted_instances(&p.roles[family(role)].name, usual))
-    };
+    let all = p.permitted_instances(instances, |role| if takes(p, role.index()) { 1 } else { 2 });
+    let whole = |role: usize| &p.role(p.family(RoleId(role as u32))).name;
+    let size = |role: usize| *all.get(&p.roles[role].name).unwrap_or(&all[whole(role)]);
     let mut layout = Layout::of(&(0..p.roles.len()).map(size).collect::<Vec<u32>>());
     for (role, size) in p.roles.iter().zip(&mut layout.roles) {
         if role.partitioned {
@@ -69,29 +66,43 @@ fn takes(p: &Protocol, whole: usize) -> bool {
 
 /// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, and two of those that take requests alone. What is
 /// asked for stays.
-pub fn sizes(wanted: &Wanted, base: &Protocol, derived: &Protocol) -> Vec<BTreeMap<String, u32>> {
+pub fn sizes(
+    wanted: &Wanted,
+    base: &Protocol,
+    derived: &Protocol,
+) -> Result<Vec<BTreeMap<String, u32>>, String> {
     let each = |size: &dyn Fn(bool) -> u32| each_role(wanted, base, derived, size);
-    let mut all = vec![each(&|takes| if takes { 1 } else { 2 })];
-    for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })] {
+    let mut all = vec![each(&|takes| if takes { 1 } else { 2 })?];
+    for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })].into_iter().flatten() {
         if !all.contains(&other) {
             all.push(other);
         }
     }
-    all
+    Ok(all)
 }
 
-/// A size for each role, by whether it takes requests.
+/// Nothing is seen of more instances of a role than these.
+const MOST_INSTANCES: u32 = 16;
+
+/// A size for each role, by whether it takes requests; or why there is none. What is said of a size that the protocol never runs in is no verdict.
 pub fn each_role(
     wanted: &Wanted,
     base: &Protocol,
     derived: &Protocol,
     size: &dyn Fn(bool) -> u32,
-) -> BTreeMap<String, u32> {
-    let roles = [base, derived].into_iter().flat_map(|p| p.roles.iter().enumerate().map(move |r| (p, r)));
-    let whole = roles.filter(|(_, (_, role))| role.part_of.is_none());
-    let all =
-        whole.map(|(p, (i, role))| (role.name.clone(), p.permitted_instances(&role.name, size(takes(p, i)))));
-    all.chain(wanted.instances.clone()).collect()
+) -> Result<BTreeMap<String, u32>, String> {
+    let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
+    let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
+    // Whoever names sizes may have named params, too.
+    if let Some(require) = base.forbids(&all).filter(|_| wanted.instances.is_empty()) {
+        return Err(format!("no numbers of instances were found with which `require {require}` holds"));
+    }
+    match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !wanted.instances.contains_key(*role)) {
+        Some((role, n)) => Err(format!(
+            "`require` takes {n} instances of `{role}`, and at most {MOST_INSTANCES} can be compared"
+        )),
+        None => Ok(all),
+    }
 }
 
 /// The names of a protocol's timers.
