@@ -5,7 +5,7 @@ use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Protocol};
+use anabranch_dsl::ir::{Column, Protocol, Relation};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
@@ -186,9 +186,11 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
         for on_trust in &step.justification.assumptions {
             let Assumption::Key { relation, columns, once, .. } = on_trust else { continue };
             let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
-            // The search at one node gets further.
-            let found = |everywhere| key.broken(&step.before, everywhere, items, wanted);
-            let Some((why, sure)) = found(false).or_else(|| once.then(|| found(true))?) else { continue };
+            let found = key.broken(&step.before, items, wanted).map_err(|why| CommandError {
+                exit: Exit::Vacuous,
+                message: format!("the result rests on this: {on_trust}; and that cannot be tried: {why}\n  help: {UNCHECKED}"),
+            })?;
+            let Some((why, sure)) = found else { continue };
             let message = format!("the result rests on this: {on_trust}; but a run had {why}");
             if sure {
                 return Err(CommandError {
@@ -211,15 +213,20 @@ struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// Two rows of one run with the same key, in words, and whether all functions could be run. They are of one node without crashes, or else
-    /// from `everywhere`: a node of a new role then collects them.
-    fn broken(&self, text: &str, everywhere: bool, items: &Items, wanted: &Wanted) -> Option<(String, bool)> {
+    /// Two rows of one run with the same key, in words, and whether all functions could be run.
+    fn broken(
+        &self,
+        text: &str,
+        items: &Items,
+        wanted: &Wanted,
+    ) -> std::result::Result<Option<(String, bool)>, String> {
         let Key { role, relation, columns, once } = *self;
-        let p = anabranch_dsl::reparse(text).ok()?;
-        let found = p
-            .relations
-            .iter()
-            .find(|r| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role))?;
+        let parse = |text: &str| {
+            anabranch_dsl::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
+        };
+        let p = parse(text)?;
+        let here = |r: &&Relation| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role);
+        let found = p.relations.iter().find(here).ok_or_else(|| format!("`{role}` has no `{relation}`"))?;
         let mut names = Names::of(&p);
         let [table, time, witness, told] =
             ["all_rows_ever", "time", "witness", "told"].map(|name| names.fresh(name));
@@ -236,28 +243,36 @@ impl Key<'_> {
             values.push(format!("{time}: Id"));
             body += &format!(", let {time} = unique()");
         }
-        let (row, values) = (row.join(", "), Some(values.join(", ")).filter(|all| !all.is_empty())?);
+        if values.is_empty() {
+            return Ok(None);
+        }
+        let (row, values) = (row.join(", "), values.join(", "));
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
-        let mut wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
-        let (text, hint) = if everywhere {
-            wanted.instances.insert(witness.clone(), 1);
-            let text = format!(
-                "{text} role {witness}; message {told}({first}, {values}) to {witness};
-                 at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
-            );
-            (
-                text,
-                " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)",
-            )
-        } else {
-            wanted.crashes = Some(0);
-            let hint = if once { " (the last column tells the two times apart)" } else { "" };
-            (format!("{text} at {role} {{ {keeps} {body}; }}"), hint)
+        let wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
+        let search = |more: String, wanted: Wanted, hint: &str| {
+            let p = parse(&format!("{text} {more}"))?;
+            let checked = of_sources(&p, &p, items, &wanted)?;
+            let why = checked.breaks.iter().find(|why| why.contains(&table));
+            Ok(why.map(|why| (why.replace(&table, relation) + hint, checked.symbols.is_empty())))
         };
-        let p = anabranch_dsl::reparse(&text).ok()?;
-        let checked = of_sources(&p, &p, items, &wanted).ok()?;
-        let why = checked.breaks.iter().find(|why| why.contains(&table))?;
-        Some((why.replace(&table, relation) + hint, checked.symbols.is_empty()))
+        // The search at one node, without crashes, gets further.
+        let hint = if once { " (the last column tells the two times apart)" } else { "" };
+        let alone = search(
+            format!("at {role} {{ {keeps} {body}; }}"),
+            Wanted { crashes: Some(0), ..wanted.clone() },
+            hint,
+        );
+        if !once || alone != Ok(None) {
+            return alone;
+        }
+        search(
+            format!(
+                "role {witness}; message {told}({first}, {values}) to {witness};
+                 at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
+            ),
+            Wanted { instances: [(witness.clone(), 1)].into(), ..wanted },
+            " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)",
+        )
     }
 }
 
