@@ -92,7 +92,16 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
         further.insert(0, last.trim().to_owned());
     }
     let of = |key: &str| {
-        Start::of(p, uses, &Key::parse(p, uses.role, key)).ok_or_else(|| {
+        let parsed = Key::parse(p, uses.role, key);
+        if syn::parse_str(&parsed.expression).is_ok_and(|e| crate::keys::takes_its_type(&e)) {
+            let message = format!(
+                "the type of `{}` depends on where it stands, so senders might get another value than rules",
+                parsed.expression
+            );
+            return Err(check::refuse("key", role.place, message)
+                .help("say it, here and in the rules: `parse::<u64>()`, `u64::from(x)`, `1u64`"));
+        }
+        Start::of(p, uses, &parsed).ok_or_else(|| {
             let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
             check::refuse("key", role.place, message).help(
                 "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none; further keys, behind a comma, are plain columns",

@@ -634,7 +634,8 @@ fn a_key_has_a_type_of_its_own() {
             "protocol p; role s; request put(x: bool) -> () at s; request get(k: u8) -> (v: Option<bool>) at s;
             at s {{ table t(k: u8 => b: bool); t({key}, true) <= put(_, x); reply put(r) <~ put(r, _); reply get(r, t[k]) <~ get(r, k); }}"
         ));
-        assert_eq!(cohash_by(&p, role(&p, "s"), &format!("put by {key}")).is_ok(), typed, "{key}");
+        let refusal = cohash_by(&p, role(&p, "s"), &format!("put by {key}")).err();
+        assert_eq!(refusal.map(|refusal| refusal.item), (!typed).then_some("key"), "{key}");
     }
 }
 

@@ -18,6 +18,8 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use terms::takes_its_type;
+
 use crate::dependencies::{Dependencies, kept};
 use anabranch_dsl::ir::{
     Aggregate, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Version,

@@ -88,7 +88,7 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
 
 /// Whether Rust may take the type of an expression, or of a part of it, from the place where it stands. Then its text is no function of its
 /// variables: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` behind `routed by`.
-fn takes_its_type(e: &syn::Expr) -> bool {
+pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
     /// Whether only literals without a suffix give it a value.
     fn untyped(e: &syn::Expr) -> bool {
         let ends_so =
