@@ -598,6 +598,23 @@ fn nobody_waits_for_the_word_of_a_node_that_speculates_no_more() {
     }
 }
 
+/// Nodes would judge by numbers that they are going to use again.
+#[test]
+fn a_thread_is_undone_when_all_nodes_go_back_to_copies() {
+    let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
+    let restart_all = |town: &mut Town, incarnation| {
+        (0..3).for_each(|node| _ = town.kill(node));
+        (0..3).for_each(|node| restart(town, node, incarnation, Vec::new(), Vec::new()));
+        town.pass(2000);
+    };
+    restart_all(&mut town, 3);
+    note(&mut town, 0);
+    assert!(answers(&mut town, 0)[0].outcome.is_ok());
+    restart_all(&mut town, 2);
+    (0..2).for_each(|client| town.clients[client].barrier(1));
+    assert_eq!((passed(&mut town, 0), passed(&mut town, 1)), (vec![(1, false)], vec![(1, true)]));
+}
+
 /// What it asked for because of an answer is undone with the answer, wherever it asked.
 #[test]
 fn what_came_of_a_quick_answer_is_lost_with_it() {

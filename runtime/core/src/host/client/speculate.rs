@@ -102,6 +102,13 @@ impl<S: Sock> Client<S> {
         Ok(())
     }
 
+    /// Nodes run on earlier copies of their folders. They will have the same incarnations and records once more, with other things in them.
+    pub(super) fn went_back(&mut self) {
+        if self.thread.as_ref().is_some_and(|thread| !thread.on.is_empty()) {
+            self.lose();
+        }
+    }
+
     /// Something is lost that an answer rested on: whatever is open may have been asked for nothing.
     fn lose(&mut self) {
         let Some(thread) = &mut self.thread else { return };

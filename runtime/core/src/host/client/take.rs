@@ -153,6 +153,9 @@ impl<S: Sock> Client<S> {
         let session = self.session;
         let remote = self.remotes[node].as_mut().expect("it answered");
         if remote.boot.is_some_and(|boot| boot != welcome.boot) {
+            if welcome.incarnation <= remote.incarnation {
+                self.went_back();
+            }
             self.lost(node, now);
         }
         let remote = self.remotes[node].as_mut().expect("it answered");
