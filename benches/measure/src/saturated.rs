@@ -21,6 +21,7 @@ use super::interleave::{Plan, measure};
 use super::report::{Measurement, NodeFigures, median};
 use super::slice::{Slice, Slices};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::{Error, Result};
 
@@ -28,6 +29,8 @@ use std::io::{Error, Result};
 const MOST_CLIENTS: usize = 1 << 16;
 /// What more clients must bring, at least.
 const GROWTH: f64 = 1.05;
+/// If they bring this, it is no noise.
+const PLAIN: f64 = 1.25;
 /// The least share that a node is given of its own core: with less, protocols' timers would fire while it waits.
 const LEAST: f64 = 0.01;
 /// A node is the bottleneck if it uses so much of its share.
@@ -83,29 +86,37 @@ pub struct Saturated {
 
 /// The fewest clients that bring the most throughput, as far as halving and doubling their number tells. More than twice
 /// as many are never tried: in a closed loop they would only wait, and what waits too long is repeated by timers, which
-/// would then be what is measured. So a step that brings no growth is measured once more, since it may have been disturbed.
+/// would then be what is measured.
+///
+/// One measurement may be off by more than a step brings, in either direction. So where growth is not plain, both numbers are measured
+/// in turns until there are three of each, and medians decide.
 pub fn saturation<E>(
     first: usize,
     mut throughput: impl FnMut(usize) -> std::result::Result<f64, E>,
 ) -> std::result::Result<usize, E> {
-    let (mut best, mut most) = (first, throughput(first)?);
-    // The first number may already be too great.
-    while best > 1 {
-        let found = throughput(best / 2)?;
-        if found * GROWTH < most {
-            break;
+    let mut found = BTreeMap::<usize, Vec<f64>>::new();
+    let mut grows = |fewer: usize| {
+        let mut of = |clients: usize, runs: usize| {
+            let known = found.entry(clients).or_default();
+            if known.len() < runs {
+                known.push(throughput(clients)?);
+            }
+            Ok(median(known.clone()).unwrap_or(0.0))
+        };
+        for (runs, enough) in [(1, PLAIN), (2, PLAIN), (3, GROWTH)] {
+            if of(fewer, runs)? * enough < of(2 * fewer, runs)? {
+                return Ok(true);
+            }
         }
-        (best, most) = (best / 2, most.max(found));
+        Ok(false)
+    };
+    let mut best = first;
+    while best * 2 <= MOST_CLIENTS && grows(best)? {
+        best *= 2;
     }
-    while best * 2 <= MOST_CLIENTS {
-        let mut found = throughput(best * 2)?;
-        if found <= most * GROWTH {
-            found = throughput(best * 2)?;
-        }
-        if found <= most * GROWTH {
-            break;
-        }
-        (best, most) = (best * 2, found);
+    // The first number may already be too great.
+    while best <= first && best > 1 && !grows(best / 2)? {
+        best /= 2;
     }
     Ok(best)
 }
@@ -374,9 +385,9 @@ mod tests {
     #[test]
     fn clients_are_as_many_as_bring_throughput() {
         let flat = |most: f64| move |clients: usize| (clients as f64).min(most);
-        assert_eq!(found(flat(1000.0)), (1024, 10));
-        assert_eq!(found(flat(16.0)), (16, 4));
-        assert_eq!(found(flat(4.0)), (4, 6), "the first number was too great");
+        assert_eq!(found(flat(1000.0)), (1024, 12));
+        assert_eq!(found(flat(16.0)), (16, 7));
+        assert_eq!(found(flat(4.0)), (4, 13), "the first number was too great");
         // Past the peak it falls, and nobody goes far there.
         let mut most = 0;
         let peak = saturation(16, |clients| {
@@ -384,14 +395,16 @@ mod tests {
             Ok::<_, Infallible>(if clients <= 256 { clients as f64 } else { 1e4 / clients as f64 })
         });
         assert_eq!((peak, most), (Ok(256), 512));
-        // One measurement that was disturbed does not end it.
-        let mut disturbed = false;
-        let found = saturation(16, |clients| {
-            let first = clients == 64 && !disturbed;
-            disturbed |= first;
-            Ok::<_, Infallible>(if first { 1.0 } else { flat(500.0)(clients) })
-        });
-        assert_eq!(found, Ok(512));
+        // One measurement that was disturbed does not end it, be it too low or too high.
+        for off in [0.0, 3.0] {
+            let mut disturbed = false;
+            let found = saturation(16, |clients| {
+                let first = clients == 64 && !disturbed;
+                disturbed |= first;
+                Ok::<_, Infallible>(flat(500.0)(clients) * if first { off } else { 1.0 })
+            });
+            assert_eq!(found, Ok(512), "{off}");
+        }
         // It never stops to grow, but clients do.
         assert_eq!(saturation(16, |clients| Ok::<_, Infallible>(clients as f64)), Ok(MOST_CLIENTS));
     }
