@@ -234,7 +234,8 @@ fn multi_paxos() {
         "owing",
     ];
     // Pieces that make up a whole image do not come by chance either.
-    let images = ["give", "image", "images", "jump", "kv.load", "kv.save", "kv.saved", "unwanted"];
+    let images =
+        ["assembled", "give", "image", "images", "jump", "kv.load", "kv.save", "kv.saved", "unwanted"];
     let idle = [&leading[..], &lost, &rare, &images].concat();
     compare(multi_paxos::multi_paxos::protocol(), &[2, 3, 3], 15, 60, &idle);
 }

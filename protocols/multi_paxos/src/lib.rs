@@ -544,7 +544,7 @@ anabranch::protocol! {
         // A tick has all its outcomes in memory, and hears nobody. So slots that came too early come again in their turn.
         chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
             log(later, v);
-        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+        chosen(slot, v) @ me <~ jump(n, _), log(slot, v), if slot >= n && slot - n < at_once.max(1);
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         view weight(bytes: u64);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);
@@ -618,8 +618,11 @@ anabranch::protocol! {
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
             chosen(slot, v) @ r <~ !covered(r, from), for slot in from..end, log(slot, v);
             sent(r, end) <+ !covered(r, from);
-            kv.save(r) <= !log(from, _);
+            part((me, n, 1), 0, Bytes::new(), m) @ r <~ !log(from, _), members(m);
         }
+        // Whoever makes an image is silent for a while. So he first offers one, by an empty piece: else the other would ask the
+        // next replica meanwhile, and none would answer clients.
+        kv.save(r) <= go_on(r, _, 0);
 
         // An image may be of any length. It goes in pieces, each asked for when the one before is there: so it holds nothing
         // else up, and little of it is under way. Whoever is no longer asked for more drops it.
@@ -635,14 +638,15 @@ anabranch::protocol! {
         timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
         images(r, ..) <- unwanted(r, _);
 
-        // Of several images the last one that begins is taken.
+        // Of several images the last one that begins is taken, and of several offers the first.
         var coming(of: Image, have: u64) = (Image::default(), 0);
         table pieces(at: u64 => bytes: Bytes);
         view comes(have) <= coming(of, have), kv.next(here), if have < of.2 && of.1 > here;
         timer broken(have: u64) after 5s while comes(have);
         coming(Image::default(), 0) <+ broken(_), !taken(_);
         event fits(of, at, bytes, m) <= part(of, at, bytes, m), old coming(now, have), kv.next(here),
-            if of.1 > here && (at == 0 || now == of && at == have);
+            if of.1 > here && (at == 0 || now == of && at == have),
+            if !bytes.is_empty() || have == now.2 || now.1 <= here;
         event taken(max((of, at, bytes, m))) <= fits(of, at, bytes, m);
         on taken(p), let end = p.1 + p.2.len() as u64 {
             pieces(at, _) <- pieces(at, _), if p.1 == 0;
@@ -650,13 +654,16 @@ anabranch::protocol! {
             coming(p.0, end) <+;
             go_on(me, p.0.1, end) @ p.0.0 <~ if end < p.0.2;
             latest(p.3) <= if end >= p.0.2;          // then they are known when slots behind it are executed
-            jump(p.0.1) <+ if end >= p.0.2;
+            assembled(p.0.1) <+ if end >= p.0.2;
         }
-        event jump(upto: u64);
-        event image(collect((at, bytes))) <= jump(_), pieces(at, bytes);
-        kv.load(n, whole(&all)) <= jump(n), image(all);
-        on jump(n) {
-            pieces(at, _) <- pieces(at, _);
+        // It is loaded a tick later, into the memory that the pieces had.
+        event assembled(upto: u64);
+        event image(collect((at, bytes))) <= assembled(_), pieces(at, bytes);
+        pieces(at, _) <- assembled(_), pieces(at, _);
+        event jump(upto: u64, state: Bytes);
+        jump(n, whole(&all)) <+ assembled(n), image(all);
+        on jump(n, state) {
+            kv.load(n, state) <=;
             log(slot, _) <- log(slot, _), if slot < n;
             changes(slot, _) <- changes(slot, _), if slot < n;
         }

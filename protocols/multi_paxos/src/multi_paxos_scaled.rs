@@ -482,8 +482,9 @@ anabranch::protocol! {
         var coming(of: Image, have: u64) = (Image::default(), 0);
         table pieces(at: u64 => bytes: Bytes);
         timer broken(have: u64) after 5s while comes(have);
-        event jump(upto: u64);
-        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+        event assembled(upto: u64);
+        event jump(upto: u64, state: Bytes);
+        chosen(slot, v) @ me <~ jump(n, _), log(slot, v), if slot >= n && slot - n < at_once.max(1);
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);
         view oldest(min(slot)) <= log(slot, _);
@@ -530,9 +531,10 @@ anabranch::protocol! {
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
             chosen(slot, v) @ r <~ !covered(r, from), for slot in from..end, log(slot, v);
             sent(r, end) <+ !covered(r, from);
-            kv.save(r) <= !log(from, _);
+            part((me, n, 1), 0, Bytes::new(), m) @ r <~ !log(from, _), members(m);
         }
 
+        kv.save(r) <= go_on(r, _, 0);
         event wants(r, n => min(at)) <= go_on(r, n, at);
         give(r, n, state, m, 0) <= kv.saved(r, n, state), members(m);
         give(r, n, state, m, at) <= wants(r, n, at), old images(r, n, state, m, _), !kv.saved(r, ..);
@@ -545,7 +547,8 @@ anabranch::protocol! {
         view comes(have) <= coming(of, have), kv.next(here), if have < of.2 && of.1 > here;
         coming(Image::default(), 0) <+ broken(_), !taken(_);
         event fits(of, at, bytes, m) <= part(of, at, bytes, m), old coming(now, have), kv.next(here),
-            if of.1 > here && (at == 0 || now == of && at == have);
+            if of.1 > here && (at == 0 || now == of && at == have),
+            if !bytes.is_empty() || have == now.2 || now.1 <= here;
         event taken(max((of, at, bytes, m))) <= fits(of, at, bytes, m);
         on taken(p), let end = p.1 + p.2.len() as u64 {
             pieces(at, _) <- pieces(at, _), if p.1 == 0;
@@ -553,13 +556,14 @@ anabranch::protocol! {
             coming(p.0, end) <+;
             go_on(me, p.0.1, end) @ p.0.0 <~ if end < p.0.2;
             latest(p.3) <= if end >= p.0.2;
-            jump(p.0.1) <+ if end >= p.0.2;
+            assembled(p.0.1) <+ if end >= p.0.2;
         }
 
-        event image(collect((at, bytes))) <= jump(_), pieces(at, bytes);
-        kv.load(n, whole(&all)) <= jump(n), image(all);
-        on jump(n) {
-            pieces(at, _) <- pieces(at, _);
+        event image(collect((at, bytes))) <= assembled(_), pieces(at, bytes);
+        pieces(at, _) <- assembled(_), pieces(at, _);
+        jump(n, whole(&all)) <+ assembled(n), image(all);
+        on jump(n, state) {
+            kv.load(n, state) <=;
             log(slot, _) <- log(slot, _), if slot < n;
             changes(slot, _) <- changes(slot, _), if slot < n;
         }

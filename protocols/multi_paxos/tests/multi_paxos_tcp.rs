@@ -367,3 +367,8 @@ fn a_leader_that_gets_no_commands_is_replaced() {
 fn a_leader_behind_a_slow_link_gives_way() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/slow_leader.transcript");
 }
+
+#[test]
+fn one_replica_makes_an_image_at_a_time() {
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/one_image.transcript");
+}
