@@ -635,6 +635,7 @@ fn a_key_has_a_type_of_its_own() {
             at s {{ table t(k: u8 => b: bool); t({key}, true) <= put(_, x); reply put(r) <~ put(r, _); reply get(r, t[k]) <~ get(r, k); }}"
         ));
         let refusal = cohash_by(&p, role(&p, "s"), &format!("put by {key}")).err();
+        assert_eq!(refusal.is_none(), typed, "{key}");
         assert_eq!(
             refusal.is_some_and(|refusal| refusal.diagnostic.message.contains("depends on where it stands")),
             !typed,
