@@ -363,7 +363,7 @@ fn unit<'a>(
     Ok(())
 }
 
-type Found<'a, V> = Vec<(&'a [u8], &'a V)>;
+type Found<'a, V> = Vec<(&'a Bytes, &'a V)>;
 
 /// What SCAN and its kin look for.
 struct Filter<'a> {
@@ -432,12 +432,12 @@ fn scanned(out: &mut Replies, next: u64, items: usize) {
 }
 
 /// A row at random: the first one from some place on.
-fn any<V: Clone>(dict: &Sorted<V>, dice: u64) -> Option<&[u8]> {
+fn any<V: Clone>(dict: &Sorted<V>, dice: u64) -> Option<&Bytes> {
     round(dict, dice).next()
 }
 
 /// All rows from some place on, and round.
-fn round<V: Clone>(dict: &Sorted<V>, dice: u64) -> impl Iterator<Item = &[u8]> {
+fn round<V: Clone>(dict: &Sorted<V>, dice: u64) -> impl Iterator<Item = &Bytes> {
     let rows = dict.rows_from(dice & u64::from(u32::MAX)).chain(dict.iter());
     rows.take(dict.len()).map(|((_, key), _)| key)
 }
@@ -491,7 +491,7 @@ impl KvStore {
         while let Some((due, key)) = self.due.first()
             && due <= self.now
         {
-            let key = own(key);
+            let key = key.clone();
             self.remove(&key);
             // That did it, unless an image was wrong: then this must end all the same.
             self.due.remove((due, &key));
@@ -613,22 +613,22 @@ impl KvStore {
         let mut found = Sorted::new();
         let union = matches!(op, Op::SUnion | Op::SUnionStore);
         let sources = if union { sets.len() } else { 1 };
-        for (place, ()) in sets.iter().take(sources).flat_map(|set| set.iter()) {
-            let mut others = sets.iter().skip(1);
+        for ((hash, member), ()) in sets.iter().take(sources).flat_map(|set| set.iter()) {
+            let (place, mut others) = ((hash, &member[..]), sets.iter().skip(1));
             let wanted = match op {
                 _ if union => true,
                 Op::SInter | Op::SInterStore => others.all(|other| other.get(place).is_some()),
                 _ => others.all(|other| other.get(place).is_none()),
             };
             if wanted {
-                found.insert(place, ());
+                found.insert_shared((hash, member), ());
             }
         }
         Ok(found)
     }
     fn pop(&mut self, key: &[u8]) -> Done<Option<Bytes>> {
         let dice = self.roll();
-        let Some(member) = any(self.members(key)?, dice).map(own) else { return Ok(None) };
+        let Some(member) = any(self.members(key)?, dice).cloned() else { return Ok(None) };
         self.remove_member(key, &member)?;
         Ok(Some(member))
     }
@@ -1037,7 +1037,7 @@ impl KvStore {
             (Op::Keys, [pattern]) => {
                 let keys = self.keys.iter().map(|((_, key), _)| key);
                 let pattern = checked(pattern)?;
-                let found: Vec<&[u8]> = keys.filter(|key| fits(pattern, key)).collect();
+                let found: Vec<&Bytes> = keys.filter(|key| fits(pattern, key)).collect();
                 out.array(found.len());
                 found.iter().for_each(|key| out.bulk(key));
             }

@@ -261,7 +261,7 @@ impl Session {
                 self.out.simple("RESET");
             }
             (b"EXEC", []) => self.exec(),
-            (b"EXEC", _) if self.transaction.is_some() => {
+            (b"EXEC", _) => {
                 self.discard();
                 self.out.error("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command");
             }
@@ -439,7 +439,11 @@ impl Session {
                     }
                     Err(why) => out.error(why),
                 },
-                (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => out.ok(),
+                (b"SETINFO", [_, _]) => out.ok(),
+                (b"NO-EVICT" | b"NO-TOUCH", [how]) => match how.to_ascii_uppercase().as_slice() {
+                    b"ON" | b"OFF" => out.ok(),
+                    _ => out.error("ERR syntax error"),
+                },
                 _ => out.error(&unknown_part(name, what)),
             },
             (b"COMMAND", []) => describe(&names(), out),

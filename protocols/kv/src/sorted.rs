@@ -88,18 +88,18 @@ impl<V: Clone> Node<V> {
     }
 
     /// Gives the value before; or else the node that was split off, if one was.
-    fn insert(&mut self, place: Place, value: V) -> Result<V, Option<Node<V>>> {
+    fn insert(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Result<V, Option<Node<V>>> {
         match self {
             Node::Leaf(rows) => match find(rows, place) {
                 Ok(at) => Ok(std::mem::replace(&mut rows[at].value, value)),
                 Err(at) => {
-                    let row = Row { number: place.0, name: Bytes::copy_from_slice(place.1), value };
+                    let row = Row { number: place.0, name: name(), value };
                     Err(add(rows, at, row).map(Node::Leaf))
                 }
             },
             Node::Inner(children) => {
                 let at = child(children, place);
-                let inserted = Arc::make_mut(&mut children[at].value).insert(place, value);
+                let inserted = Arc::make_mut(&mut children[at].value).insert(place, name, value);
                 inserted.map_err(|upper| add(children, at + 1, upper?.into_child()).map(Node::Inner))
             }
         }
@@ -171,8 +171,15 @@ impl<V: Clone> Sorted<V> {
     }
     /// Puts a value at a place and gives the one before.
     pub fn insert(&mut self, place: Place, value: V) -> Option<V> {
+        self.insert_named(place, || Bytes::copy_from_slice(place.1), value)
+    }
+    /// The same with a name that may be shared.
+    pub fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
+        self.insert_named((number, name), || name.clone(), value)
+    }
+    fn insert_named(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Option<V> {
         let root = self.root.get_or_insert_with(|| Arc::new(Node::Leaf(Vec::new())));
-        match Arc::make_mut(root).insert(place, value) {
+        match Arc::make_mut(root).insert(place, name, value) {
             Ok(old) => return Some(old),
             Err(None) => {}
             Err(Some(upper)) => {
@@ -196,11 +203,11 @@ impl<V: Clone> Sorted<V> {
         Some(value)
     }
     /// The first place.
-    pub fn first(&self) -> Option<Place<'_>> {
+    pub fn first(&self) -> Option<(u64, &Bytes)> {
         let mut node = self.root.as_deref()?;
         loop {
             match node {
-                Node::Leaf(rows) => return Some(rows[0].place()),
+                Node::Leaf(rows) => return Some((rows[0].number, &rows[0].name)),
                 Node::Inner(children) => node = &children[0].value,
             }
         }
@@ -238,12 +245,12 @@ impl<'a, V> Rows<'a, V> {
 }
 
 impl<'a, V> Iterator for Rows<'a, V> {
-    type Item = (Place<'a>, &'a V);
+    type Item = ((u64, &'a Bytes), &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(row) = self.leaf.next() {
-                return Some((row.place(), &row.value));
+                return Some(((row.number, &row.name), &row.value));
             }
             match self.above.last_mut()?.next() {
                 Some(child) => self.descend(&child.value, 0),
@@ -272,7 +279,7 @@ impl<V: Clone> FromIterator<(u64, Bytes, V)> for Sorted<V> {
             level = level.chunks(FULL * 3 / 4).map(|some| Node::Inner(some.to_vec()).into_child()).collect();
         }
         let mut sorted = Sorted { root: level.pop().map(|root| root.value), len };
-        others.into_iter().for_each(|row| drop(sorted.insert((row.number, &row.name), row.value)));
+        others.into_iter().for_each(|row| drop(sorted.insert_shared((row.number, &row.name), row.value)));
         sorted
     }
 }

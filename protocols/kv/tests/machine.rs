@@ -127,6 +127,10 @@ fn row<'a>((place, value): (&Place<'a>, &'a u64)) -> (Place<'a>, &'a u64) {
     (*place, value)
 }
 
+fn plain<'a>(((number, name), value): ((u64, &'a Bytes), &'a u64)) -> (Place<'a>, &'a u64) {
+    ((number, name), value)
+}
+
 #[test]
 fn a_sorted_map_is_made_of_rows_in_any_order() {
     let mut dice = Dice(4);
@@ -136,7 +140,7 @@ fn a_sorted_map_is_made_of_rows_in_any_order() {
         let rows = rows.into_iter().map(|(key, value)| (place(key), value));
         let map: Sorted<u64> = rows.clone().map(|((n, name), value)| (n, name.into(), value)).collect();
         let twin: BTreeMap<Place, u64> = rows.collect();
-        assert!(map.len() == twin.len() && map.iter().eq(twin.iter().map(row)));
+        assert!(map.len() == twin.len() && map.iter().map(plain).eq(twin.iter().map(row)));
         assert!((0..12_000).map(place).all(|key| map.get(key) == twin.get(&key)));
     }
 }
@@ -251,7 +255,7 @@ fn a_sorted_map_is_as_a_btree_map() {
             _ if grows => assert_eq!(map.insert(key, step), twin.insert(key, step)),
             _ => {
                 let first = twin.first_key_value().map(|(key, _)| *key);
-                assert_eq!(map.first(), first);
+                assert_eq!(map.first().map(|(number, name)| (number, &name[..])), first);
                 let key = first.filter(|_| step % 2 == 0).unwrap_or(key);
                 assert_eq!(map.remove(key), twin.remove(&key));
             }
@@ -263,11 +267,11 @@ fn a_sorted_map_is_as_a_btree_map() {
         }
         if step % 1000 == 0 {
             copies.push((map.clone(), twin.clone()));
-            assert!(map.rows_from(key.0).eq(twin.range((key.0, &[][..])..).map(row)));
+            assert!(map.rows_from(key.0).map(plain).eq(twin.range((key.0, &[][..])..).map(row)));
         }
     }
     assert!(map.is_empty() && map.first().is_none());
-    assert!(copies.iter().all(|(map, twin)| map.iter().eq(twin.iter().map(row))));
+    assert!(copies.iter().all(|(map, twin)| map.iter().map(plain).eq(twin.iter().map(row))));
 }
 
 /// Cursors and images outlast versions of the program, and replicas of two versions must draw alike.
