@@ -200,8 +200,9 @@ fn the_library_is_right_and_formatted() {
         let printed = print(&found.outcome.protocol.expect("no errors"));
         assert_eq!(print(&parse(&printed)), printed);
     }
-    let example = |name| read(&tests.join(format!("../../examples/{name}/src/lib.rs"))).expect("an example");
-    let text = text + &example("ledger") + &example("membership");
+    let users = ["examples/ledger", "examples/membership", "protocols/two_pc", "protocols/multi_paxos"];
+    let text = text
+        + &users.map(|user| read(&tests.join(format!("../../{user}/src/lib.rs"))).expect("a crate")).concat();
     for (name, module) in LIBRARY {
         assert!(text.contains(&format!("use module {name}(")), "`{name}` is not tried");
         assert_eq!(fmt::format_body(module).unwrap(), *module, "{name}");

@@ -15,8 +15,8 @@
 //! **Answers do not wait for the replica's disk.** What it answers is chosen, so a majority of acceptors has it on theirs; and these keep it until
 //! a majority of replicas has executed it durably. A replica that forgets an answer comes to the same one again.
 //!
-//! **Before an election** a proposer asks the acceptors whether they still hear the leader (the pre-vote of Ongaro: *Consensus: bridging theory and
-//! practice*, 2014, 9.6). That only decides when a ballot begins, so safety does not rest on it.
+//! **Before an election** a proposer asks the acceptors whether they still hear the leader (the library's `pre_vote`).
+//! That only decides when a ballot begins, so safety does not rest on it.
 //!
 //! # Members
 //! Not every seat of a deployment decides, but the *members*: some acceptors and some replicas. The log says who: a change is a value
@@ -157,8 +157,9 @@ anabranch::protocol! {
     message outbid(ballot: Ballot) to proposer;
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
     message alive(beat: Beat) to acceptor;
-    message canvass(by: proposer, since: Beat) to acceptor;
-    message vacant(since: Beat, by: acceptor) to proposer;
+    use module pre_vote(proposer, acceptor, Beat, heartbeat, witnessed, misses, deserted, asks = voter,
+            enough = members[].map_or(1, |now| majority(&now.1)), abstains = abstains, canvass = canvass,
+            vacant = vacant);
     message chosen(slot: u64, value: Value) to replica;
     message progress(by: replica, upto: u64) to replica;
     message pace(by: replica, upto: u64, members: Members) to proposer;
@@ -190,12 +191,8 @@ anabranch::protocol! {
         outbid(top) @ b.2 <~ bid(b), promised(top), if b < top;
 
         // To a proposer that hears no leader it passes on a later heartbeat, or says that there was none.
-        var witnessed(beat: Max<Beat>);
         witnessed(beat) <= alive(beat);
-        on canvass(p, since), witnessed(beat) {
-            heartbeat(beat.0, beat.1) @ p <~ if beat > since;
-            vacant(since, me) @ p <~ if beat <= since, !absent(_);
-        }
+        abstains() <= absent(_);
 
         // Each vote travels by itself; the count tells the proposer when it has them all. A ballot is promised once.
         event raised(b) <= phase1a(b), promised(b), old promised(p), if p < b;
@@ -268,12 +265,8 @@ anabranch::protocol! {
         event misses(beat) <= election(beat), !heartbeat(..);
         misses((t, 0)) <= silence(t);
         // He stands if a majority of acceptors misses the leader, too: so one that is cut off deposes nobody.
-        canvass(me, since) @ a <~ misses(since), members(m), for a in m.1;
-        table vacancies(since: Beat, by: acceptor);
-        vacancies(since, a) <= vacant(since, a);
-        vacancies(..) <- misses(_);
-        use module quorum(vacancies, acceptor, (since), deserted,
-                enough = members[].map_or(1, |now| majority(&now.1))) as canvassing;
+        view voter(who: acceptor);
+        voter(a) <= members(m), for a in m.1;
         event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
         event stand(t) <= free(t, beat), if beat.0 == t;
         // Another one who does not get through may have tried again meanwhile: a round is left out for that.
@@ -571,11 +564,10 @@ anabranch::protocol! {
         pace(me, n, m) @ p <~ told(n), members(m), proposer(p);
 
         // Without its disk it says nothing of the kind until it has executed again what it may have said that it had.
-        durable table lost(life: Id);
+        use module retry((life: Id), lost, recall, recovered, pause = 100ms, longest = 1s);
         lost(unique()) <= replaced();
-        timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
-        lost(life) <- resume(life, high), kv.next(n), if n >= high;
+        event recovered(life) <= resume(life, high), kv.next(n), if n >= high;
         view alarm(why: String);
         alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);

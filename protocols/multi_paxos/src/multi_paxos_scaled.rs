@@ -9,12 +9,12 @@
 //!    - event: `propose` crosses, and nothing else
 //!    - key: every rule of the part is about one (b, slot)
 //!    - echo: the part hears of phase2b, stale, which answer it
-//!    - durable: `mine` is lost in a crash, so the parts share fate
+//!    - durable: `pre_vote_vacancies` is lost in a crash, so the parts share fate
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot
 //!    - independent: the sequencer has `phase1a`, `remember`, `probe`, `adopt`, `alive`, `canvass`, `rejoin`,
-//!      `confirm`, `promised`, `floor`, `witnessed`, `lost`, `back`, `alarm`, `recall`, `bid`, `raised`,
-//!      `absent`, `rejoined`, `replaced`, and reads nothing that lies in partitions
+//!      `confirm`, `witnessed`, `abstains`, `promised`, `floor`, `lost`, `back`, `alarm`, `recall`, `bid`,
+//!      `raised`, `absent`, `rejoined`, `replaced`, and reads nothing that lies in partitions
 //!    - replicated: partitions read `promised`, `floor`, which only grows, and change nothing of it
 //!    - outputs: on `raised` each partition does what belongs to its rows; nothing of it is durable but
 //!      forgetting
@@ -123,21 +123,20 @@ anabranch::protocol! {
     message reports_part_rows(number: u64, part: u64, b: Ballot, count: u64) to arbiter, once;
 
     at proposer {
+        table pre_vote_vacancies(since: Beat, by: acceptor);
         durable var top(ballot: Max<Ballot>);
         var mine(ballot: Ballot) = Ballot::default();
         var heard(beat: Max<Beat>);
-        view follows(beat) <= heard(beat), top(t), if beat.0 == t;
-        view doubts(t) <= heard(beat), top(t), if beat.0 != t;
-        view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
-        heard((b, n)) <= heartbeat(b, n);
-        top(b) <= heartbeat(b, _);
-        top(b) <= outbid(b);
-
         var beats(n: u64) = 0;
         timer election(beat: Beat) every 250ms..3s jitter 100ms while follows(beat);
         timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
         timer pulse(b: Ballot) every 50ms while leading(b);
-        table vacancies(since: Beat, by: acceptor);
+        view voter(who: acceptor);
+        canvass(me, since) @ a <~ misses(since), voter(a);
+        pre_vote_vacancies(since, a) <= vacant(since, a);
+        pre_vote_vacancies(..) <- misses(_);
+        view pre_vote_quorum_voters(since => count(m)) <= pre_vote_vacancies(since, m);
+
         timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
         table unled(=> since: Beat);
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
@@ -151,6 +150,15 @@ anabranch::protocol! {
         table losses(ballot: Ballot, life: Id);
         var newest(members: Max<Members>);
         durable var members(now: Max<Members>);
+        view deserted(since) <= pre_vote_quorum_voters(since, n),
+            if n >= members[].map_or(1, |now| majority(&now.1));
+        view follows(beat) <= heard(beat), top(t), if beat.0 == t;
+        view doubts(t) <= heard(beat), top(t), if beat.0 != t;
+        view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
+        heard((b, n)) <= heartbeat(b, n);
+        top(b) <= heartbeat(b, _);
+        top(b) <= outbid(b);
+
         table discord(by: replica);
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
@@ -166,12 +174,7 @@ anabranch::protocol! {
 
         event misses(beat) <= election(beat), !heartbeat(..);
         misses((t, 0)) <= silence(t);
-        canvass(me, since) @ a <~ misses(since), members(m), for a in m.1;
-        vacancies(since, a) <= vacant(since, a);
-        vacancies(..) <- misses(_);
-        view canvassing_voters(since => count(m)) <= vacancies(since, m);
-        view deserted(since) <= canvassing_voters(since, n),
-            if n >= members[].map_or(1, |now| majority(&now.1));
+        voter(a) <= members(m), for a in m.1;
         event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
         event stand(t) <= free(t, beat), if beat.0 == t;
         stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t;
@@ -501,9 +504,10 @@ anabranch::protocol! {
         event told(n) <= gossip(), kv.next(n), !lost(_);
         progress(me, n) @ r <~ told(n), replica(r), if r != me;
         pace(me, n, m) @ p <~ told(n), members(m), proposer(p);
+        lost(life) <- recovered(life);
         lost(unique()) <= replaced();
         forgot(life) @ p <~ recall(life), proposer(p);
-        lost(life) <- resume(life, high), kv.next(n), if n >= high;
+        event recovered(life) <= resume(life, high), kv.next(n), if n >= high;
         alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
         others(r, n) <= progress(r, n);
@@ -650,9 +654,15 @@ anabranch::protocol! {
     }
 
     at arbiter {
+        var witnessed(beat: Max<Beat>);
+        view abstains();
+        on canvass(p, since), witnessed(beat) {
+            heartbeat(beat.0, beat.1) @ p <~ if beat > since;
+            vacant(since, me) @ p <~ if beat <= since, !abstains();
+        }
+
         durable var promised(ballot: Max<Ballot>);
         durable var floor(slot: Max<u64>);
-        var witnessed(beat: Max<Beat>);
         durable table lost(life: Id);
         durable table back(life: Id);
         view alarm(why: String);
@@ -668,11 +678,7 @@ anabranch::protocol! {
         promised(b) <= bid(b), !absent(_);
         outbid(top) @ b.2 <~ bid(b), promised(top), if b < top;
         witnessed(beat) <= alive(beat);
-        on canvass(p, since), witnessed(beat) {
-            heartbeat(beat.0, beat.1) @ p <~ if beat > since;
-            vacant(since, me) @ p <~ if beat <= since, !absent(_);
-        }
-
+        abstains() <= absent(_);
         event raised(b) <= phase1a_now(b), promised(b), old promised(p), if p < b;
 
         event rejoin_now(life: Id, ballot: Ballot, upto: u64);

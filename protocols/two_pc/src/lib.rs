@@ -36,11 +36,9 @@ anabranch::protocol! {
     at coordinator {
         table active(txn: Id => req: Req);            // lost in a crash: presumed aborted
         table yes(txn: Id, by: participant);
-        durable table owed(txn: Id, to: participant); // committed, not yet acknowledged
         event begin(txn: Id, req: Req, payload: Bytes);
         event end(txn: Id, ok: bool);
         timer overdue(txn: Id) after patience while active(txn, _);
-        timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
 
         // An id of our own: a second attempt must not meet the first one's decisions.
         begin(unique(), req, payload) <= commit(req, payload);
@@ -68,9 +66,11 @@ anabranch::protocol! {
         ghost table refused(txn: Id);                 // for the invariant only
         refused(txn) <= end(txn, false);
 
-        // Forgetting, retries, and answers to those in doubt (none while it is open: they ask again).
-        owed(txn, by) <- ack(txn, by);
+        // A commit is `owed`, durably, until it is acknowledged.
+        use module retry((txn: Id, to: participant), owed, nag, done = ack);
         decide(me, txn, true) @ p <~ nag(txn, p);
+
+        // Answers to those in doubt (none while it is open: they ask again).
         event settled(txn, p) <= inquire(txn, p), !active(txn, _);
         decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);
         decide(me, txn, false) @ p <~ settled(txn, p), !owed(txn, p);

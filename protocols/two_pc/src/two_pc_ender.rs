@@ -191,7 +191,7 @@ anabranch::protocol! {
             owed(txn, p) <= participant(p), if ok;
         }
 
-        owed(txn, by) <- ack(txn, by);
+        owed(txn, to) <- ack(txn, to);
 
         timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
         decide(me, txn, true) @ p <~ nag(txn, p);

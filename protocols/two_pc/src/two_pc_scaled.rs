@@ -72,7 +72,6 @@ anabranch::protocol! {
     at coordinator {
         table active(txn: Id => req: Req);
         table yes(txn: Id, by: participant);
-        durable table owed(txn: Id, to: participant) routed by txn;
         event begin(txn: Id, req: Req, payload: Bytes);
         begin(unique(), req, payload) <= commit(req, payload);
         on begin(txn, req, payload) {
@@ -90,16 +89,19 @@ anabranch::protocol! {
         timer overdue(txn: Id) after patience while active(txn, _);
         end(txn, false) <= overdue(txn), !unanimous(txn);
         event decided(txn, ok, req) <= end(txn, ok), active(txn, req);
+
+        ghost table refused(txn: Id);
+        durable table owed(txn: Id, to: participant) routed by txn;
         on decided(txn, ok, req) {
             owed(txn, p) <= participant(p), if ok;
             active(txn, _) <-;
             yes(txn, _) <-;
         }
 
-        timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
-        ghost table refused(txn: Id);
         refused(txn) <= end(txn, false);
-        owed(txn, by) <- ack(txn, by);
+        owed(txn, to) <- ack(txn, to);
+
+        timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
         decide(me, txn, true) @ p <~ nag(txn, p);
         event settled(txn, p) <= inquire(txn, p), !active(txn, _);
         decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);

@@ -28,7 +28,9 @@ pub const LIBRARY: &[(&str, &str)] = &[
     ("failure_detector", include_str!("../../../library/failure_detector.anabranch")),
     ("gossip", include_str!("../../../library/gossip.anabranch")),
     ("pick", include_str!("../../../library/pick.anabranch")),
+    ("pre_vote", include_str!("../../../library/pre_vote.anabranch")),
     ("quorum", include_str!("../../../library/quorum.anabranch")),
+    ("retry", include_str!("../../../library/retry.anabranch")),
     ("sessions", include_str!("../../../library/sessions.anabranch")),
     ("transactions", include_str!("../../../library/transactions.anabranch")),
     ("turns", include_str!("../../../library/turns.anabranch")),
@@ -112,6 +114,9 @@ pub(super) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
     for d in diagnostics {
         if d.code == "missing-event" && used.iter().any(|u| foreign(u, d.primary.0)) {
             d.help = Some("the module expects an event: declare it with `event`".into());
+        }
+        if d.code == "routing" && used.iter().any(|u| foreign(u, d.primary.0)) {
+            d.help = Some("that would have to stand in the module's text: leave the role whole and let `anabranch rewrite` partition it, or use a copy of the module".into());
         }
         let mut open = vec![d.primary.0];
         let mut seen: Vec<(usize, usize)> = Vec::new();
