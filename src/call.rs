@@ -50,12 +50,15 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let outcome = runtime.block_on(async {
         // A client gives nodes that are silent a second, and then goes on without them.
         let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
-        let client = match Client::connect_within(protocol, &deployment, patience, args.at).await {
+        let mut client = match Client::connect_within(protocol, &deployment, patience).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return Ok(Err(CallError::NotSent(error.to_string())));
             }
             client => client.map_err(|e| CommandError::failure(e.to_string()))?,
         };
+        if let Some(instance) = args.at {
+            client = client.at(instance);
+        }
         if args.trace {
             eprintln!("traced: anabranch trace {} {:016x}", args.deployment.display(), client.session());
         }

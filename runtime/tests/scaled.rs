@@ -1,6 +1,7 @@
 //! A scaled protocol written by hand over TCP: a part, partitions, routed messages and requests.
 
 use anabranch::Exit;
+use anabranch::client::CallError;
 use anabranch::core::data::Data;
 use anabranch::core::id::Req;
 use anabranch::core::node::{Layout, NodeIndex, Outbox, Protocol, Seat, Setup, TickArgs};
@@ -10,6 +11,7 @@ use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 anabranch::protocol! {
     /// Work that is given out, done by everyone, and reported, each piece in one partition.
@@ -189,7 +191,7 @@ fn a_partition_restarts_by_itself() {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");
         let layout = cluster.deployment().layout();
         cluster.restart(layout.index(Seat { role: 2, instance: 0, partition: 1 })).expect("restart");
-        cluster.wait_ready(std::time::Duration::from_secs(20)).expect("all meet");
+        cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
         for payload in 0..10 {
             assert!(client.begin(payload).await.is_ok());
         }
@@ -342,7 +344,7 @@ fn rows_move_only_if_none_can_have_been_cut_off() {
     let _ = std::fs::remove_dir_all(&folder);
     let mut cutting = deployment(2, 2).durable_in(&folder);
     cutting.durability = anabranch::deploy::Durability::Speculative;
-    cutting.syncs.cut_off = Some(std::time::Duration::from_secs(60));
+    cutting.syncs.cut_off = Some(Duration::from_secs(60));
     let start = |deployment: &Deployment| LocalCluster::start(protocol(), deployment.clone()).expect("start");
     let mut cluster = start(&cutting);
     cluster.crash(NodeIndex(cutting.layout().nodes() - 1));
@@ -396,4 +398,37 @@ fn fingerprints_know_how_a_protocol_is_scaled() {
         infos.iter().map(|r| (r.whole, r.partitioned)).collect::<Vec<_>>(),
         [(None, false), (Some(0), true), (None, true)]
     );
+}
+
+anabranch::protocol! {
+    protocol names;
+    role site;
+    request who() -> (it: site) at site;
+    at site {
+        reply who(req, me) <~ who(req);
+    }
+}
+
+#[test]
+fn a_client_names_an_instance_and_its_time_limit() {
+    let protocol: Arc<dyn Protocol> = Arc::new(names::protocol());
+    let deployment = Deployment::local(protocol.as_ref(), &[3]);
+    let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    runtime.block_on(async {
+        let client = names::Client::connect(cluster.deployment()).await.expect("connect");
+        let patient = client.with_timeout(Duration::MAX);
+        for instance in [1, 1, 2, 2, 0, 0] {
+            assert_eq!(patient.at(instance).who().await.map(|site| site.index()), Ok(instance.into()));
+        }
+        assert!(
+            matches!(patient.at(3).who().await, Err(CallError::NotSent(why)) if why.contains("no instance 3"))
+        );
+        cluster.crash(NodeIndex(1));
+        assert!(
+            client.with_timeout(Duration::from_millis(50)).at(1).who().await.is_err(),
+            "no other one is asked"
+        );
+    });
+    cluster.stop();
 }

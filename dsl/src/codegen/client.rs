@@ -42,6 +42,26 @@ pub fn client(protocol: &Protocol) -> TokenStream {
             }
         })
     });
+    // A request of the same name goes first: `client.0` has these, too.
+    let is_free = |name: &str| {
+        !protocol.relations.iter().any(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)))
+    };
+    let at = is_free("at").then(|| {
+        quote! {
+            /// A client over the same connections that asks the instance with this number, unless a key chooses one.
+            pub fn at(&self, __instance: u32) -> Client {
+                Client(self.0.clone().at(__instance))
+            }
+        }
+    });
+    let with_timeout = is_free("with_timeout").then(|| {
+        quote! {
+            /// A client over the same connections whose calls wait for so long.
+            pub fn with_timeout(&self, __timeout: ::core::time::Duration) -> Client {
+                Client(self.0.clone().with_timeout(__timeout))
+            }
+        }
+    });
     quote! {
         /// A typed client: each request's outcome is an answer, a refusal, or unknown.
         #[derive(Clone)]
@@ -53,6 +73,8 @@ pub fn client(protocol: &Protocol) -> TokenStream {
             {
                 ::anabranch::client::Client::connect(protocol(), __deployment).await.map(Client)
             }
+            #at
+            #with_timeout
             #(#methods)*
         }
     }

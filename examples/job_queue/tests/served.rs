@@ -40,7 +40,7 @@ fn who_is_too_slow_loses_the_job() {
         // A worker that drops its call, runs out of time or dies waits no longer, and gets no job.
         let hold = Duration::from_secs(60);
         let workers = async |n| while client.stats(mail()).await.expect("an answer").workers != n {};
-        let patient = Client(client.0.clone().with_timeout(Duration::from_hours(1)));
+        let patient = client.with_timeout(Duration::from_hours(1));
         let none_waits = async || tokio::time::timeout(hold, workers(0)).await.expect("the worker is missed");
         tokio::select! {
             _ = patient.lease(mail(), hold) => panic!("there is no job"),
@@ -48,7 +48,7 @@ fn who_is_too_slow_loses_the_job() {
         }
         assert_eq!(client.stats(mail()).await.expect("an answer").workers, 0, "before its next request");
 
-        let hasty = Client(client.0.clone().with_timeout(Duration::from_millis(20)));
+        let hasty = client.with_timeout(Duration::from_millis(20));
         assert!(matches!(hasty.lease(mail(), hold).await, Err(CallError::Unknown(_))));
         none_waits().await;
 

@@ -206,7 +206,7 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
 /// A client that waits longer than a leader does before it refuses a change of members.
 async fn patient(cluster: &LocalCluster) -> Client {
     let client = Client::connect(cluster.deployment()).await.expect("connect");
-    Client(client.0.with_timeout(Duration::from_secs(60)))
+    client.with_timeout(Duration::from_secs(60))
 }
 
 /// With one acceptor down, a fourth that does not run would leave two of four.
@@ -345,7 +345,7 @@ fn what_waits_for_a_leader_is_bounded() {
     cluster.restart(NodeIndex(0)).expect("starts");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
-        let hasty = Client(client.0.clone().with_timeout(Duration::from_millis(50)));
+        let hasty = client.with_timeout(Duration::from_millis(50));
         for n in 0..10 {
             assert!(hasty.submit(Command::Put("k".into(), number(n))).await.is_err());
         }

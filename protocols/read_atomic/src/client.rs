@@ -157,7 +157,7 @@ impl Client {
 
     /// The same connections, for whoever does not wait long.
     fn briefly(&self) -> read_atomic::Client {
-        read_atomic::Client(self.shims.0.clone().with_timeout(BRIEF))
+        self.shims.with_timeout(BRIEF)
     }
 
     /// Whether the shim of a transaction has not answered.

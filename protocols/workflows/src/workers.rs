@@ -229,7 +229,7 @@ pub(crate) async fn work(
     let ((stops, stopping), (ends, ended)) = (watch::channel(false), oneshot::channel());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let talk = async move {
-        let client = Client(Client::connect(&deployment).await?.0.with_timeout(SILENT));
+        let client = Client::connect(&deployment).await?.with_timeout(SILENT);
         let (mut nodes, most) = (JoinSet::new(), deployment.limits.frame_bytes / 2);
         for (node, lane) in lanes(&deployment) {
             let (client, worker, functions) = (client.clone(), worker.clone(), functions.clone());

@@ -8,6 +8,7 @@ use crate::deploy::Deployment;
 use crate::transport;
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::host::Sock;
+use anabranch_core::host::client::To;
 use anabranch_core::node::{Protocol, RequestInfo};
 use anabranch_core::session::points::Points;
 use anabranch_core::value::Value;
@@ -34,6 +35,8 @@ pub struct Client {
     calls: mpsc::Sender<Ask>,
     requests: Arc<Vec<RequestInfo>>,
     timeout: Duration,
+    /// Whom it asks where no key says so.
+    to: To,
     session: u64,
     /// If it hears answers at once: for as long as this lives it may ask. So none of them gets past a barrier by a handle that was kept.
     pub(super) lease: Option<Weak<()>>,
@@ -55,7 +58,7 @@ enum Ask {
 struct Call {
     tag: u16,
     args: Bytes,
-    route: Option<u64>,
+    to: To,
     timeout: Duration,
     answer: oneshot::Sender<Result<Bytes, CallError<Bytes>>>,
 }
@@ -99,16 +102,12 @@ impl Client {
     }
 
     /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during the first second.
-    /// Requests go to the instance `only`, also if it is down, unless a key or a redirect chooses another.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         patience: Duration,
-        only: Option<u32>,
     ) -> Result<Client, ConnectError> {
-        let mut core = Core { patience, ..Core::new(protocol, deployment)? };
-        core.client.turn_to(only);
-        Client::connected(protocol, core).await
+        Client::connected(protocol, Core { patience, ..Core::new(protocol, deployment)? }).await
     }
 
     async fn connected(protocol: &dyn Protocol, core: Core<Tokio>) -> Result<Client, ConnectError> {
@@ -139,7 +138,7 @@ impl Client {
             closed: false,
         };
         tokio::spawn(task.run());
-        Client { calls, requests, timeout, session, lease: None }
+        Client { calls, requests, timeout, to: To::Any, session, lease: None }
     }
 
     /// Another client, with a session of its own, which hears answers at once though they may be taken back.
@@ -150,7 +149,7 @@ impl Client {
             );
         }
         let core = self.ask(Ask::Speculate).await??;
-        Ok(Client::begin(core, self.requests.clone(), self.timeout, None))
+        Ok(Client { to: self.to, ..Client::begin(core, self.requests.clone(), self.timeout, None) })
     }
 
     /// Has work ask through a handle that is good until the work is done.
@@ -182,6 +181,13 @@ impl Client {
         self
     }
 
+    /// Has calls go to the instance with this number, and wait for it if it is down. A request `by` a key still goes to the key's instance, and
+    /// redirects are followed.
+    pub fn at(mut self, instance: u32) -> Client {
+        self.to = To::Instance(instance);
+        self
+    }
+
     /// The session's number: `Req::session` of all its requests.
     pub fn session(&self) -> u64 {
         self.session
@@ -201,7 +207,7 @@ impl Client {
             ));
         }
         let (answer, answered) = oneshot::channel();
-        let call = Call { tag, args, route, timeout: self.timeout, answer };
+        let call = Call { tag, args, to: route.map_or(self.to, To::Key), timeout: self.timeout, answer };
         if self.calls.send(Ask::Call(call)).await.is_err() {
             return Err(CallError::NotSent("the client's runtime has ended".into()));
         }
@@ -354,7 +360,7 @@ impl Task {
         {
             self.token += 1;
             self.waiting.insert(self.token, call.answer);
-            self.core.client.submit(call.tag, &call.args, call.route, self.token, call.timeout, now);
+            self.core.client.submit(call.tag, &call.args, call.to, self.token, call.timeout, now);
         }
         before < self.token
     }

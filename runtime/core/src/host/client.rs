@@ -116,6 +116,8 @@ struct Pending {
     tag: u16,
     /// Where it is, or waits to go.
     node: u32,
+    /// The instance that its caller has named.
+    named: Option<u32>,
     sent: bool,
     resend: bool,
     watched: bool,
@@ -160,8 +162,6 @@ pub struct Client<S> {
     /// By role: the instance that last seemed to be in charge.
     preferred: Vec<u32>,
     turn: u32,
-    /// The instance that is asked, if that is not left to the client.
-    only: Option<u32>,
     /// Requests that have ended since this was emptied.
     pub done: Vec<Completion>,
     /// If it speculates.
@@ -171,6 +171,26 @@ pub struct Client<S> {
     house_at: Duration,
     /// How often it looks after its connections.
     pub pace: Pace,
+}
+
+/// Longer than anybody waits, and short enough to be added to any clock.
+const FOR_EVER: Duration = Duration::from_hours(100 * 365 * 24);
+
+/// Which instance is asked first. It may redirect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum To {
+    /// The client chooses.
+    Any,
+    /// The one that a key belongs to, by the route of the `by` argument.
+    Key(u64),
+    /// This one. If it is down, the request waits for it.
+    Instance(u32),
+}
+
+impl From<Option<u64>> for To {
+    fn from(route: Option<u64>) -> To {
+        route.map_or(To::Any, To::Key)
+    }
 }
 
 /// The end of a request.
@@ -267,8 +287,8 @@ impl<S: Sock> Client<S> {
             open: 0,
             usual: Duration::ZERO,
             alarms: Alarms::default(),
-            turn: 0,
-            only: None,
+            // So that instance 0 is next.
+            turn: u32::MAX,
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -303,7 +323,6 @@ impl<S: Sock> Client<S> {
             alarms: Alarms::default(),
             preferred: self.preferred.clone(),
             turn: self.turn,
-            only: self.only,
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -316,12 +335,6 @@ impl<S: Sock> Client<S> {
     pub fn begin_with(&mut self, instances: Vec<u32>) {
         self.turn = instances.iter().sum();
         self.preferred = instances;
-    }
-
-    /// Has requests that may go to any instance go to this one, and wait for it if it is down. Without one, the next goes to the first that can be
-    /// reached.
-    pub fn turn_to(&mut self, instance: Option<u32>) {
-        (self.only, self.turn) = (instance, u32::MAX);
     }
 
     /// Lets nodes be of other versions, by fingerprint, as far as they know the requests of this one.
@@ -481,12 +494,12 @@ impl<S: Sock> Client<S> {
         self.remotes.len()
     }
 
-    /// Queues a request; its completion carries the token. `route` is the route of the `by` argument.
+    /// Queues a request; its completion carries the token.
     pub fn submit(
         &mut self,
         tag: u16,
         args: &[u8],
-        route: Option<u64>,
+        to: impl Into<To>,
         token: u64,
         timeout: Duration,
         now: Duration,
@@ -514,9 +527,16 @@ impl<S: Sock> Client<S> {
             let why = "the arguments do not fit the request".to_string();
             return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
         };
-        let node = match route {
-            Some(route) if kind.by => self.node(role, instance_of(route as u32, instances), partition),
-            _ if let Some(only) = self.only => self.node(role, only % instances, partition),
+        let to = to.into();
+        let node = match to {
+            To::Key(route) if kind.by => self.node(role, instance_of(route as u32, instances), partition),
+            To::Instance(instance) if instance < instances => self.node(role, instance, partition),
+            To::Instance(instance) => {
+                let why = format!(
+                    "there is no instance {instance}: the deployment has {instances}, counted from 0"
+                );
+                return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
+            }
             _ if resend => {
                 let last = self.node(role, self.preferred[usize::from(role)], partition);
                 if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition) }
@@ -525,7 +545,7 @@ impl<S: Sock> Client<S> {
         };
         self.open += 1;
         // Later repeats might not be recognised.
-        let patience = if resend { timeout.min(REMEMBERED_FOR / 2) } else { timeout };
+        let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
         let (args, deadline) = (Bytes::copy_from_slice(args), now + patience);
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
         let trace = u128::from(self.session) << 64 | u128::from(number);
@@ -533,6 +553,7 @@ impl<S: Sock> Client<S> {
             token,
             tag,
             node,
+            named: if let To::Instance(instance) = to { Some(instance) } else { None },
             sent: false,
             resend,
             watched,

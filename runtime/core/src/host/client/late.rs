@@ -144,7 +144,7 @@ impl<S: Sock> Client<S> {
 
     fn retry(&mut self, number: u64, now: Duration) {
         let Some(pending) = self.pending_mut(number) else { return };
-        let (tag, was_sent, node) = (pending.tag, pending.sent, pending.node);
+        let (tag, was_sent, node, named) = (pending.tag, pending.sent, pending.node, pending.named);
         if was_sent && !pending.resend {
             return;
         }
@@ -156,7 +156,7 @@ impl<S: Sock> Client<S> {
             let nth = |i: u32| self.node(kind.role, (seat.instance + i) % instances, seat.partition);
             let others = (1..=instances).map(nth);
             let up = |&n: &u32| self.remotes[n as usize].as_ref().is_some_and(Remote::takes);
-            let stays = kind.by || self.only == Some(seat.instance);
+            let stays = kind.by || named == Some(seat.instance);
             let next = if stays { node } else { others.clone().find(up).unwrap_or(node) };
             if next != node {
                 self.tell(number, LEFT);
