@@ -840,6 +840,9 @@ pub struct Verify {
     /// Partitions of each instance of a role, such as ender=2
     #[arg(long, value_name = "ROLE=N,…", value_delimiter = ',', conflicts_with = "deployment")]
     pub partitions: Vec<String>,
+    /// A value for a param, such as patience=20ms; repeat it for several. It goes before that of --deployment
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub param: Vec<String>,
     /// Clients in each run; 8, or 2 in a search, or one or two with --against
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: Option<u32>,
@@ -870,7 +873,7 @@ pub struct Verify {
     /// Search every order of events of a small scope, instead of many seeds of a large one
     #[arg(long)]
     pub exhaustive: bool,
-    /// Exhaustive, or with --against: a request, such as 'put("a", 1)' or 'ack(id1)', with the id of the first answer; repeat it for several. One client asks them in this order; more --clients take turns
+    /// Exhaustive, or with --against: a request, such as 'put("a", 1)' or 'ack(id1)', with the id of the first answer, or 'get("a") at store.1'; repeat it for several. One client asks them in this order; more --clients take turns
     #[arg(long, value_name = "REQUEST", conflicts_with = "requests")]
     pub ask: Vec<String>,
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show

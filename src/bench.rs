@@ -13,6 +13,7 @@ use anabranch_measure::{
     Comparison, Deployed, Plan, Report, Saturated, Shape, Share, Slice, Target, Workload, comparisons,
     saturated,
 };
+use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
@@ -203,10 +204,12 @@ fn default_deployment(
         let same = base.and_then(|base| base.roles.iter().find(|r| r.name == *name));
         same.map_or(if takes(role) { 1 } else { 3 }, |r| r.instances)
     };
-    let sizes: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
+    let wanted: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
+    let rules = rules_of(protocol, &Default::default()).map_err(CommandError::failure)?;
+    let permitted = rules.permitted_instances(&Default::default(), |role| wanted[role.index()]);
+    let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
-    for (role, info) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
-        let _ = info;
+    for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
         for (name, n) in partitions {
             if name.as_ref().is_none_or(|name| *name == role.name) {
                 role.partitions = *n;

@@ -4,7 +4,7 @@ use crate::Protocols;
 use crate::args::{Format, Replay};
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
-use crate::verify::usual_checks;
+use crate::verify::{after_a_while, usual_checks};
 use anabranch_verifier::diagram;
 use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::file::Counterexample;
@@ -24,7 +24,9 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     if file.fingerprint != format!("{:016x}", protocol.fingerprint()) {
         eprintln!("note: `{}` has changed since this run was found", file.protocol);
     }
+    let replaying = after_a_while("still replaying: each tick is interpreted, to name its rules. A run that `verify` has made smaller takes less".into());
     let (outcome, mut trace) = tester.replay(&plan);
+    drop(replaying);
     trace.about.push(format!("found: {}: {}", file.property, file.says.lines().next().unwrap_or_default()));
     if let Some(path) = &args.diagram {
         let html = path.extension().is_some_and(|e| e == "html" || e == "htm");

@@ -156,7 +156,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
             };
             let order = match checked.contradicts.is_some() {
                 true => {
-                    "; it answers some request, or a repeat of it, twice and differently, and which answer comes first was not compared"
+                    "; it may answer some request, or a repeat of it, twice and differently, and which answer comes first was not compared"
                 }
                 false => "",
             };

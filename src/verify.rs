@@ -4,9 +4,9 @@ use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::core::node::{Layout, Protocol};
+use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, parse_param};
 use anabranch_dsl::ir::RoleId;
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
@@ -18,6 +18,7 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::kv::{self, Linearizable};
 use anabranch_verifier::sim::{CheckMaker, Faults, Shape, Tester, Workload};
+use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const SLOW: &str = "still running. Some runs last as long as the longest timer: shorter durations (`[params]` of `--deployment FILE`) or fewer `--seeds` end sooner";
+const SLOW: &str = "still running. A run may last as long as its longest timer, and its shortest fires all the while: durations that are closer together (`--param NAME=VALUE`) or fewer `--seeds` end sooner";
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
@@ -89,9 +90,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     };
     if !args.json {
         eprintln!(
-            "{}: {}, faults {}",
+            "{}: {}{}, faults {}",
             protocol.name(),
             counted(protocol.roles().iter().copied(), &layout),
+            args.param.iter().map(|given| format!(", {given}")).collect::<String>(),
             options.shape.faults
         );
     }
@@ -116,6 +118,11 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     drop(running);
     bar.finish_and_clear();
+    if !args.json && protocol.requests().iter().any(|request| request.gone.is_some()) {
+        eprintln!(
+            "where rules read `gone`, a fifth of the clients go early: their requests are unknown, or not done"
+        );
+    }
     if args.deployment.is_none() && args.nodes.is_empty() {
         let ir = first.ir();
         let alone = ir
@@ -180,14 +187,11 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
     if let Some(path) = &args.deployment {
         let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
         let speculates = deployment.speculates(protocol).contains(&true);
-        return Ok(((*deployment.layout()).clone(), deployment.params.clone(), speculates));
+        return Ok(((*deployment.layout()).clone(), params(args, protocol, deployment.params)?, speculates));
     }
-    let mut layout = usual_layout(protocol);
+    let params = params(args, protocol, BTreeMap::new())?;
+    let mut layout = usual_layout(protocol, &numbers(protocol, &args.nodes)?, &params);
     let infos = protocol.role_infos();
-    let at = |role: &str| protocol.roles().iter().position(|r| *r == role);
-    for (role, n) in numbers(protocol, &args.nodes)? {
-        layout.roles[at(&role).expect("known")].instances = n;
-    }
     let partitions = numbers(protocol, &args.partitions)?;
     for (role, info) in infos.iter().enumerate() {
         if let Some(whole) = info.whole {
@@ -198,7 +202,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
         }
     }
     // A protocol may insist on one partition of some role.
-    let problems = |layout: &Layout| protocol.check(layout, &BTreeMap::new()).len();
+    let problems = |layout: &Layout| protocol.check(layout, &params).len();
     for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles()[*role])) {
         let mut one = layout.clone();
         one.roles[role].partitions = 1;
@@ -206,40 +210,54 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
             layout = one;
         }
     }
-    Ok((layout, BTreeMap::new(), false))
+    Ok((layout, params, false))
+}
+
+/// These params, and those of the command line.
+fn params(
+    args: &Verify,
+    protocol: &dyn Protocol,
+    mut all: BTreeMap<String, Value>,
+) -> Result<BTreeMap<String, Value>> {
+    for given in &args.param {
+        all.extend([parse_param(protocol, given).map_err(|e| CommandError::usage(format!("--param: {e}")))?]);
+    }
+    match protocol.params().iter().find(|param| param.default.is_none() && !all.contains_key(param.name)) {
+        Some(ParamInfo { name, ty, .. }) => Err(CommandError::usage(format!(
+            "the param `{name}: {ty}` has no default\n  help: give it by `--param {name}=VALUE`"
+        ))),
+        None => Ok(all),
+    }
 }
 
 /// How many nodes there are, unless said otherwise: three of each role; but one of a role that takes requests and whose
 /// instances have nothing to do with each other, as neither messages go between them nor keys choose one.
-fn usual_layout(protocol: &dyn Protocol) -> Layout {
+fn usual_layout(
+    protocol: &dyn Protocol,
+    given: &BTreeMap<String, u32>,
+    params: &BTreeMap<String, Value>,
+) -> Layout {
     let requests = protocol.requests();
-    let ir = anabranch_dsl::parse_str(protocol.text()).protocol;
+    let ir = rules_of(protocol, params).ok();
     let together = |role: RoleId| ir.as_ref().is_some_and(|ir| ir.has_peers(role));
     let wanted = |role: usize| {
         let mut taken = requests.iter().filter(|r| usize::from(r.role) == role).peekable();
         let alone = taken.peek().is_some() && !together(RoleId(role as u32)) && taken.all(|r| r.by.is_none());
         if alone { 1 } else { 3 }
     };
-    let permitted =
-        ir.as_ref().map(|ir| ir.permitted_instances(&BTreeMap::new(), |role| wanted(role.index())));
+    let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));
     let permitted = permitted.unwrap_or_default();
     let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
     let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
-    // A protocol may insist on one of some role, or of those that take requests.
-    let fits = |layout: &Layout| protocol.check(layout, &BTreeMap::new()).is_empty();
-    let with_one = |one: usize| {
+    // A `require` that calls functions can only be tried.
+    let with_one = |role: usize| {
         let mut layout = layout.clone();
-        layout.roles[one].instances = 1;
+        layout.roles[role].instances = 1;
         layout
     };
-    if fits(&layout) {
-        return layout;
-    }
-    if let Some(layout) = (0..protocol.roles().len()).map(with_one).find(fits) {
-        return layout;
-    }
-    let takes = |role: usize| requests.iter().any(|r| usize::from(r.role) == role);
-    Layout::of(&(0..protocol.roles().len()).map(|role| if takes(role) { 1 } else { 3 }).collect::<Vec<u32>>())
+    let free = (0..protocol.roles().len()).filter(|role| !given.contains_key(protocol.roles()[*role]));
+    let fits = |layout: &Layout| protocol.check(layout, params).is_empty();
+    [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
 }
 
 /// A name and a number, as in `role=3`.
@@ -290,6 +308,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
     let wanted = Wanted {
         instances: numbers(protocol, &args.nodes)?,
         partitions: numbers(protocol, &args.partitions)?,
+        params: params(args, protocol, BTreeMap::new())?,
         requests: args.requests.unwrap_or(2) as usize,
         asks: args.ask.clone(),
         clients: args.clients.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }) as usize,
@@ -336,8 +355,8 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
     };
     let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
-    let checked =
-        check::of_compiled(base, protocol, &BTreeMap::new(), &wanted).map_err(CommandError::usage)?;
+    let checked = check::of_compiled(base, protocol, &params(args, base, BTreeMap::new())?, &wanted)
+        .map_err(CommandError::usage)?;
     drop(comparing);
     match args.json {
         true => println!("{}", checked.json()),
@@ -352,7 +371,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
 }
 
 /// Says something after ten seconds, unless the result is dropped before.
-fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
+pub(crate) fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
     let (working, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         if ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {

@@ -168,6 +168,64 @@ fn a_request_names_the_id_of_an_earlier_answer() {
     assert!(check(&line("take(id2)"), 2).contains("no earlier one"));
 }
 
+anabranch::protocol! {
+    /// What a site is told second may come first.
+    protocol sites;
+    role site;
+    param spare: u64 = 0;
+    require site.len() as u64 > spare;
+    request add() -> () at site;
+    request remove() -> () at site;
+    message put() to site;
+    message del() to site;
+    at site {
+        table mine();
+        table has();
+        table lacks();
+        on add(req) {
+            mine() <=;
+            put() @ s <~ site(s), if s != me;
+            reply add(req) <~;
+        }
+        del() @ s <~ remove(_), mine(), site(s), if s != me;
+        reply remove(req) <~ remove(req);
+        has() <= put();
+        lacks() <= del();
+        mine() <- remove(_);
+    }
+    never overtaken() <= lacks() at p, !has() at p;
+}
+
+#[test]
+fn a_search_has_a_client_stay_with_one_instance() {
+    let search =
+        |add, remove, code| check(&["verify", "sites", "--exhaustive", "--ask", add, "--ask", remove], code);
+    let said = search("add()", "remove()", 1);
+    assert!(said.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{said}");
+    search("add() at site.1", "remove() at site.1", 1);
+    search("add() at site.1", "remove() at site.0", 0);
+    assert!(search("add() at site.2", "remove()", 2).contains("instance 2 does not take it"));
+    assert!(search("add() at server.0", "remove()", 2).contains("write `at site.0`"));
+}
+
+#[test]
+fn params_of_the_command_line_decide_what_is_required() {
+    let with =
+        |param, code| check(&["verify", "sites", "--exhaustive", "--ask", "add()", "--param", param], code);
+    assert!(with("spare=3", 0).contains("4 site\n"));
+    assert!(with("spare=many", 2).contains("param `spare: u64`"));
+    assert!(with("other=1", 2).contains("has the params `spare`"));
+}
+
+#[test]
+fn replay_names_the_rule_that_deleted_a_row() {
+    let dir = folder("deletions");
+    check(&["verify", "sites", "--faults", "reorder=5,lag=5", "--out", dir.to_str().unwrap()], 1);
+    let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
+    let said = check(&["replay", file.to_str().unwrap()], 1);
+    assert!(said.lines().any(|line| line.contains("gone") && line.contains("mine() <- remove")), "{said}");
+}
+
 #[test]
 fn as_command() {
     let Some(line) = std::env::var_os("ANABRANCH_LINE") else { return };
@@ -180,6 +238,7 @@ fn as_command() {
         brief::protocol(),
         counting::protocol(),
         tokens::protocol(),
+        sites::protocol(),
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));

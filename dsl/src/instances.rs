@@ -1,7 +1,9 @@
 //! How many instances of a role `require` permits, for tools that choose.
 
 use crate::check::walk::idents;
-use crate::ir::{Constant, Head, Protocol, RoleId};
+use crate::ir::{Constant, Head, Param, Protocol, RoleId, Tokens};
+use proc_macro2::Literal;
+use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
 use syn::{BinOp, Expr as E, Lit};
 
@@ -16,9 +18,8 @@ impl Protocol {
     /// The instances that are given, and for each other role that is no part as many as wanted, or else the least number with which
     /// no `require` is false. Earlier roles have their wish first. If there is no such choice, all have theirs.
     pub fn permitted_instances(&self, given: &Instances, wanted: impl Fn(RoleId) -> u32) -> Instances {
-        let mut named = BTreeSet::new();
-        self.requires.iter().for_each(|require| idents(&require.tokens.0, &mut named));
-        let named: BTreeSet<&str> = named.iter().filter_map(|name| self.whole_named(name)).collect();
+        let named: BTreeSet<&str> =
+            self.required_names().iter().filter_map(|name| self.whole_named(name)).collect();
         let roles = self.roles.iter().zip(0..).filter(|(role, _)| role.part_of.is_none());
         let wishes = roles.map(|(role, id)| (role.name.clone(), wanted(RoleId(id))));
         let wishes: Vec<_> = wishes.filter(|(name, _)| !given.contains_key(name)).collect();
@@ -26,6 +27,23 @@ impl Protocol {
         let mut chosen = given.clone();
         Search { p: self, requires: self.parsed_requires(), tries: TRIES }.choose(&open, &mut chosen);
         wishes.into_iter().chain(chosen).collect()
+    }
+
+    /// The names that some `require` speaks of.
+    pub fn required_names(&self) -> BTreeSet<String> {
+        let mut named = BTreeSet::new();
+        self.requires.iter().for_each(|require| idents(&require.tokens.0, &mut named));
+        named
+    }
+
+    /// Gives an integer param another default, by which `require` is judged here.
+    pub fn set_default(&mut self, name: &str, n: i128) {
+        let required = self.required_names().contains(name);
+        let is_it =
+            |param: &&mut Param| required && param.name == name && param.ty.0.to_string() != "Duration";
+        if let Some(param) = self.params.iter_mut().find(is_it) {
+            param.default = Some(Constant::Rust(Tokens(Literal::i128_unsuffixed(n).into_token_stream())));
+        }
     }
 
     /// The text of a `require` that is false with these instances. One that takes more than their numbers, the defaults of params and arithmetic says nothing here.

@@ -78,7 +78,11 @@ impl fmt::Display for Gain {
                 if *messages > 0 {
                     write!(f, ", {messages} of the {of_messages} kinds of messages that it takes or sends")?;
                 }
-                if *between > 0 { write!(f, "; {between} new between the two") } else { Ok(()) }
+                if *between > 0 {
+                    write!(f, "; kinds of messages between the parts: {between}")
+                } else {
+                    Ok(())
+                }
             }
         }
     }

@@ -37,7 +37,7 @@ mod param;
 mod running;
 
 pub use file::{DeployError, DeployErrors};
-pub use param::{duration_text, parse_duration};
+pub use param::{duration_text, parse_duration, parse_param};
 pub use running::Running;
 
 pub use crate::traces::TraceOptions;

@@ -104,6 +104,49 @@ fn a_stale_read_is_found_in_turns() {
     );
 }
 
+/// It takes two requests about one order, and a crash while the second one's answer is on its way.
+#[test]
+fn a_repair_that_is_missing_is_found() {
+    let text = "protocol p; role shop; role depot; role bank;
+        request place(order: u64) -> () at shop;
+        request cancel(order: u64) -> (done: bool) at shop;
+        request look(order: u64) -> (there: bool) at bank;
+        use module deliver(shop, depot, (order: u64, stop: bool), tell, told) as work;
+        use module deliver(depot, shop, (order: u64), report, reported) as news;
+        use module deliver(shop, bank, (order: u64), bill, billed) as money;
+        at shop {
+            durable table placed(order: u64);
+            durable table ended(order: u64);
+            table waiting(order: u64, req: Req);
+            event tell(to: depot, order: u64, stop: bool);
+            event bill(to: bank, order: u64);
+            on place(req, o) { placed(o) <=; tell(d, o, false) <= depot(d); bill(b, o) <= bank(b); reply place(req) <~; }
+            on cancel(req, o), placed(o) { waiting(o, req) <=; tell(d, o, true) <= depot(d); }
+            reply cancel(req, false) <~ cancel(req, o), !placed(o);
+            ended(o) <= reported(_, o);
+            reply cancel(req, true) <~ new (waiting(o, req), ended(o));
+        }
+        at depot {
+            durable table stopped(order: u64, by: shop);
+            event report(to: shop, order: u64);
+            stopped(o, s) <= told(s, o, true);
+            report(s, o) <= new stopped(o, s);
+        }
+        at bank {
+            durable table due(order: u64);
+            due(o) <= billed(_, o);
+            reply look(req, true) <~ look(req, o), due(o);
+            reply look(req, false) <~ look(req, o), !due(o);
+        }";
+    let base = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let text = anabranch_dsl::print::print(&base);
+    let wrong: Vec<&str> = text.lines().filter(|line| !line.contains("<~ news_again")).collect();
+    assert_eq!(wrong.len() + 1, text.lines().count());
+    let wrong = anabranch_dsl::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
+    let checked = of_sources(&base, &wrong, &Items::default(), &Wanted::default()).expect("it runs");
+    assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
+}
+
 /// The comparison goes on with some value, and says so.
 #[test]
 fn what_would_panic_is_named() {

@@ -9,13 +9,15 @@ use super::auto::INSTANCES;
 use crate::Cut;
 use crate::analysis::{local_head, sides, walk};
 use anabranch_dsl::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The relations of a protocol that requests lead to.
 pub struct Traffic<'p> {
     p: &'p Protocol,
     requests: Vec<Asked>,
     statics: BTreeSet<RelId>,
+    /// By role that is no part.
+    instances: BTreeMap<String, u32>,
 }
 
 /// A request, and the relations that it leads to.
@@ -66,7 +68,8 @@ impl<'p> Traffic<'p> {
         let all = (0..p.relations.len() as u32).map(RelId);
         let requests = all.filter(|r| matches!(p.relation(*r).kind, RelationKind::Request(_)));
         let requests = requests.map(|request| Asked::of(p, request)).collect();
-        Traffic { p, requests, statics: sides::statics(p) }
+        let instances = p.permitted_instances(&Default::default(), |_| INSTANCES);
+        Traffic { p, requests, statics: sides::statics(p), instances }
     }
 
     /// How much a cut takes off its role, less what must cross.
@@ -105,7 +108,7 @@ impl<'p> Traffic<'p> {
 
     /// The rules that a cut names.
     pub fn moved(&self, role: RoleId, cut: &Cut) -> BTreeSet<RuleId> {
-        let mut counts = std::collections::BTreeMap::<&str, usize>::new();
+        let mut counts = BTreeMap::<&str, usize>::new();
         let mut out = BTreeSet::new();
         for (id, rule) in self.p.rules_of(role) {
             let Some(rel) = rule.head.relation() else { continue };
@@ -145,8 +148,7 @@ impl<'p> Traffic<'p> {
 
     /// How many instances of a role to reckon with.
     fn instances(&self, role: RoleId) -> i64 {
-        let permitted = self.p.permitted_instances(&Default::default(), |_| INSTANCES);
-        permitted[&self.p.role(self.p.family(role)).name].into()
+        self.instances[&self.p.role(self.p.family(role)).name].into()
     }
 }
 

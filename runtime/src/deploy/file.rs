@@ -445,23 +445,12 @@ impl Parser<'_> {
             None => None,
         };
         for (name, found) in given.into_iter().flatten() {
-            let Some(info) = infos.iter().find(|info| info.name == name.get_ref()) else {
-                let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
-                let help = match names.is_empty() {
-                    true => format!("{} has no params", protocol.name()),
-                    false => format!("{} has the params {}", protocol.name(), list(&names)),
-                };
-                self.error(name.span(), format!("there is no param `{}`", name.get_ref()), Some(help));
-                continue;
-            };
-            match param::value(found.get_ref(), &info.schema, info.ty.trim() == "Duration") {
-                Ok(value) => {
-                    params.insert(info.name.to_string(), value);
-                }
-                Err(mismatch) => {
-                    let message = format!("param `{}: {}`: {}", info.name, info.ty, mismatch.message);
-                    self.error(found.span(), message, mismatch.help);
-                }
+            let info = param::named(protocol, name.get_ref()).map_err(|wrong| (name.span(), wrong));
+            match info
+                .and_then(|info| param::typed(&info, found.get_ref()).map_err(|wrong| (found.span(), wrong)))
+            {
+                Ok(value) => _ = params.insert(name.get_ref().to_string(), value),
+                Err((span, wrong)) => self.error(span, wrong.message, wrong.help),
             }
         }
         for info in infos.iter().filter(|info| info.default.is_none()) {
@@ -669,6 +658,6 @@ fn resolve(text: &str) -> Option<SocketAddr> {
     text.parse().ok().or_else(|| text.to_socket_addrs().ok()?.next())
 }
 
-fn list(names: &[&str]) -> String {
+pub(super) fn list(names: &[&str]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }

@@ -1,6 +1,7 @@
 //! Parameter values in deployment files: TOML to [`Value`], by the parameter's shape.
 
 use anabranch_core::data::Schema;
+use anabranch_core::node::{ParamInfo, Protocol};
 use anabranch_core::value::Value;
 use toml::de::DeValue;
 
@@ -16,6 +17,43 @@ pub fn duration_text(ms: u64) -> String {
     if ms > 0 && ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
 }
 
+/// Reads `NAME=VALUE`. The value is written as in a deployment file, but text and durations need no quotes.
+pub fn parse_param(protocol: &dyn Protocol, given: &str) -> Result<(String, Value), String> {
+    let (name, text) = given.split_once('=').ok_or_else(|| format!("`{given}` is no NAME=VALUE"))?;
+    let (name, text) = (name.trim(), text.trim());
+    let read = named(protocol, name).and_then(|info| {
+        let as_text = || typed(&info, &DeValue::String(text.into()));
+        match DeValue::parse(text) {
+            Ok(found) => typed(&info, found.get_ref()).or_else(|wrong| as_text().map_err(|_| wrong)),
+            Err(_) => as_text(),
+        }
+    });
+    read.map(|value| (name.to_owned(), value)).map_err(|Mismatch { message, help }| {
+        message + &help.map_or(String::new(), |help| format!("\n  help: {help}"))
+    })
+}
+
+/// The parameter with this name.
+pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, Mismatch> {
+    let infos = protocol.params();
+    let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
+    infos.into_iter().find(|info| info.name == name).ok_or_else(|| Mismatch {
+        message: format!("there is no param `{name}`"),
+        help: Some(match names.is_empty() {
+            true => format!("{} has no params", protocol.name()),
+            false => format!("{} has the params {}", protocol.name(), super::file::list(&names)),
+        }),
+    })
+}
+
+/// A TOML value as that of a parameter.
+pub(super) fn typed(info: &ParamInfo, found: &DeValue<'_>) -> Result<Value, Mismatch> {
+    value(found, &info.schema, info.ty.trim() == "Duration").map_err(|wrong| Mismatch {
+        message: format!("param `{}: {}`: {}", info.name, info.ty, wrong.message),
+        ..wrong
+    })
+}
+
 /// What is wrong with a value.
 pub(super) struct Mismatch {
     pub message: String,
@@ -23,7 +61,7 @@ pub(super) struct Mismatch {
 }
 
 /// Converts a TOML value to the parameter's shape. `duration`: the shape is a number of milliseconds.
-pub(super) fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, Mismatch> {
+fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, Mismatch> {
     if duration {
         let text = found
             .as_str()

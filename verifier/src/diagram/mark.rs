@@ -346,12 +346,12 @@ fn tick_title(trace: &Trace, tick: &TickStep, when: &str) -> String {
         }
     };
     part("in", tick.inputs.iter().map(|f| f.to_string()).collect());
-    let derived = tick.derived.iter().map(|d| {
+    let with_rules = |d: &crate::trace::Derived| {
         let rules: Vec<&str> = d.rules.iter().map(|r| r.place.as_str()).collect();
         if rules.is_empty() { d.fact.to_string() } else { format!("{}  [{}]", d.fact, rules.join(", ")) }
-    });
-    part("new", derived.collect());
-    part("gone", tick.gone.iter().map(|f| f.to_string()).collect());
+    };
+    part("new", tick.derived.iter().map(with_rules).collect());
+    part("gone", tick.gone.iter().map(with_rules).collect());
     part("answers", tick.replies.iter().map(|r| r.text.clone()).collect());
     title
 }

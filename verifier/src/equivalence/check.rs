@@ -9,7 +9,7 @@
 //! shows.
 //!
 //! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new, and a tenth
-//! to those that end with the same read twice.
+//! to those that end with the same read twice. If there are timers, another fifth goes to long runs of the long ones, with crashes.
 //!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
 //! are such runs, too, where instances send to each other: what can be gone through has one of them, or two.
@@ -30,12 +30,12 @@ use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, long, som
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
-use crate::explore::command::{dealt, outlast_clients};
+use crate::explore::command::{dealt, have_places, outlast_clients};
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
 use crate::world::flow::draws_apart;
 use crate::world::local::endless;
-use crate::world::system::plain;
+use crate::world::system::{plain, rules_of};
 use crate::world::{Call, Scope, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
@@ -319,6 +319,25 @@ impl Checked {
         self.long += 1;
         self.looked += outcome.looked + FIXED;
         (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
+        Ok(())
+    }
+
+    /// Long runs of some lists, in turn, most with a crash, until so much more was looked at. Where timers are held to a few firings the base
+    /// may leave a client waiting, too: so only here it shows that what a crash took is not repaired.
+    fn repairs(
+        &mut self,
+        pair: &mut Worlds,
+        lists: &[Vec<Call>],
+        more: usize,
+        dice: &mut Dice,
+    ) -> Result<(), String> {
+        let until = self.looked + more;
+        for calls in lists.iter().cycle() {
+            if self.looked >= until || self.different.is_some() {
+                break;
+            }
+            self.long_run(pair, calls.clone(), true, &[], dice)?;
+        }
         Ok(())
     }
 
@@ -620,17 +639,30 @@ pub fn check(
         let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
         scope(clients, plan, &course.weathers(&plan)[0])
     };
-    for size in (0..sizes.len()).filter(|_| !wanted.asks.is_empty()) {
-        let instances = |request: &str| of_layout(size).roles[place(request)].instances;
-        let clients = dealt(&wanted.asks, wanted.clients.unwrap_or(1), instances);
-        let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0)), wanted.budget / 10);
-        let budget = Budget { derived: most, base: most };
-        if checked.different.is_none() {
+    let named = |size: &usize| checked.named && have_places(&wanted.asks, &base, &of_layout(*size));
+    let named: Vec<usize> = (0..sizes.len()).filter(named).collect();
+    if checked.named && named.is_empty() {
+        return Err(
+            "a request names an instance that is not there\n  help: `--nodes ROLE=N` gives more".into()
+        );
+    }
+    for size in named {
+        for clients in dealt(&wanted.asks, wanted.clients.unwrap_or(1), &base, &of_layout(size)) {
+            if checked.different.is_some() {
+                break;
+            }
+            let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0)), wanted.budget / 10);
+            let budget = Budget { derived: most, base: most };
             checked.crashes |= scope.crashes > 0;
             let mut pair = worlds((size, 0))?;
             (pair.base.patience, pair.derived.patience) = (4 * wanted.budget, 4 * wanted.budget);
-            checked.add(&clients, compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?);
+            let compared = compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?;
+            let too_large = compared.open[0];
+            checked.add(&clients, compared);
             checked.saw(&pair);
+            if too_large && clients.len() == 1 && scope.crashes > 0 {
+                checked.repairs(&mut pair, &clients, most, &mut Dice::new(wanted.seed))?;
+            }
         }
     }
     // What could not be gone through, of the base and of the derived protocol.
@@ -710,7 +742,7 @@ pub fn check(
         let (mut pair, mut dice) = (worlds((smallest, 0))?, Dice::new(wanted.seed));
         let (until, mut lists) = (checked.looked + wanted.budget / 5, Vec::new());
         // Once the base is too large to be gone through, long runs have to do.
-        let (mut fits, mut pairs, mut watched) = (ends, false, Vec::new());
+        let (mut fits, mut pairs, mut watched, mut leading) = (ends, false, Vec::new(), Vec::new());
         // Whether all of the base could be seen, so that the list counts.
         let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, calls: &[Call]| {
             (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
@@ -738,6 +770,7 @@ pub fn check(
                 )?;
                 pairs = !pairs;
                 lists = found.deep;
+                leading.extend(lists.iter().cloned());
                 watched.extend(found.watched);
                 lists.retain(|calls| calls.len() > 2);
                 lists.reverse();
@@ -756,6 +789,9 @@ pub fn check(
             if over || !in_all_orders(&mut checked, &mut pair, &calls)? {
                 break;
             }
+        }
+        if ends && wanted.crashes != Some(0) && !timers(&base).is_empty() {
+            checked.repairs(&mut pair, &leading, wanted.budget / 5, &mut dice)?;
         }
     }
     // Single requests never meet. Where two were too much to go through, long runs have to do.
@@ -825,9 +861,7 @@ pub fn of_compiled(
     wanted: &Wanted,
 ) -> Result<Checked, String> {
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
-        let parsed =
-            anabranch_dsl::parse_str(descriptor.text()).protocol.ok_or("the protocol's text is damaged")?;
-        let layout = layout(&parsed, &wanted.instances, &wanted.partitions);
+        let layout = layout(&rules_of(descriptor, params)?, &wanted.instances, &wanted.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         Ok::<System, String>(System::compiled(descriptor, &sizes, params.clone())?.sized(layout))
     };
@@ -854,10 +888,14 @@ fn places(base: &Protocol, derived: &Protocol, wanted: &Wanted) -> Arc<Layout> {
 }
 
 /// Parameters that count to more than small scopes come to, with a number that these reach: `keep = 10_000` slots are never more
-/// than was kept. A program that demands something of its parameters keeps them all.
+/// than was kept. Those that a `require` speaks of stay as they are.
 fn few(p: &Protocol, defaults: &BTreeMap<String, Value>) -> BTreeMap<String, Value> {
     let large = defaults.iter().filter(|(_, value)| matches!(value, Value::Int(n) if *n > 8));
-    large.filter(|_| p.requires.is_empty()).map(|(name, _)| (name.clone(), Value::Int(1))).collect()
+    let required = p.required_names();
+    large
+        .filter(|(name, _)| !required.contains(*name))
+        .map(|(name, _)| (name.clone(), Value::Int(1)))
+        .collect()
 }
 
 /// Worlds that know more states of nodes than this begin anew: each holds a whole engine.

@@ -310,6 +310,7 @@ fn some_or_all_once(worlds: &mut Worlds, budget: Budget, runs: usize, last: bool
             compared.verdict = Verdict::NotMatched { why: "random runs were compared".into() };
         }
         compared.looked += permitted.looked;
+        compared.states.0 += permitted.report.states;
         return Compared { open: [true, true], ..compared };
     }
     let Worlds { base, derived } = worlds;

@@ -93,8 +93,7 @@ pub fn each_role(
 ) -> Result<BTreeMap<String, u32>, String> {
     let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
     let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
-    // Whoever names sizes may have named params, too.
-    if let Some(require) = base.forbids(&all).filter(|_| wanted.instances.is_empty()) {
+    if let Some(require) = base.forbids(&all) {
         return Err(format!("no numbers of instances were found with which `require {require}` holds"));
     }
     match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !wanted.instances.contains_key(*role)) {

@@ -8,13 +8,14 @@ use super::{Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
 use crate::world::ask::replaced;
+use crate::world::system::rules_of;
 use crate::world::{Call, Scope, System, World, told};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Id;
-use anabranch_core::node::Protocol;
+use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{RelationKind, RoleId, Timer};
+use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
 use std::collections::BTreeMap;
 
 /// What is asked for.
@@ -85,8 +86,7 @@ pub struct Told {
 impl Wanted {
     /// A compiled protocol in the wanted size.
     pub fn system(&self, descriptor: &'static dyn Protocol) -> Result<System, String> {
-        let parsed =
-            anabranch_dsl::parse_str(descriptor.text()).protocol.ok_or("the protocol's text is damaged")?;
+        let parsed = rules_of(descriptor, &self.params)?;
         for name in self.instances.keys().chain(self.partitions.keys()) {
             if !parsed.roles.iter().any(|r| r.name == *name) {
                 return Err(format!("there is no role `{name}`"));
@@ -101,49 +101,51 @@ impl Wanted {
     }
 
     /// The clients' scripts: what is asked for, or requests of all kinds in turn, with small arguments that are equal or differ.
-    fn scope(
+    fn scripts(
         &self,
         descriptor: &dyn Protocol,
         equal: bool,
-        instances: impl Fn(usize) -> u32,
-    ) -> Result<Scope, String> {
-        let (requests, mut all) = (descriptor.requests(), asked(descriptor, &self.asks, self.clients)?);
+        system: &System,
+    ) -> Result<Vec<Vec<Vec<Call>>>, String> {
+        let mut all = asked(descriptor, &self.asks, self.clients)?;
         if all.is_empty() {
-            for (number, request) in requests.iter().cycle().take(self.requests).enumerate() {
+            for (number, request) in descriptor.requests().iter().cycle().take(self.requests).enumerate() {
                 let args =
                     request.args.iter().map(|(_, schema)| sample(schema, if equal { 0 } else { number }));
-                all.push(Call { request: request.name.into(), at: 0, args: args.collect() });
+                all.push(Call { request: request.name.into(), at: ANY, args: args.collect() });
             }
         }
-        let role = |name: &str| requests.iter().find(|r| r.name == name).map_or(0, |r| usize::from(r.role));
-        let clients = dealt(&all, self.clients, |request| instances(role(request)));
-        Ok(Scope {
-            clients,
-            crashes: self.crashes,
-            timers: self.timers,
-            limits: self.limits.clone(),
-            repeats: self.repeats,
-            together: self.together,
-            ..Scope::default()
-        })
+        Ok(dealt(&all, self.clients, &system.protocol, &system.layout))
     }
 
-    /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet.
+    /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet; each at different
+    /// instances, then at one.
     pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
-        let layout = self.system(descriptor)?.layout;
-        let [apart, equal] =
-            [false, true].map(|equal| self.scope(descriptor, equal, |role| layout.roles[role].instances));
-        let (apart, equal) = (apart?, equal?);
-        let same = apart.clients == equal.clients;
-        let first = self.search(descriptor, apart)?;
-        if same || first.code == 1 {
-            return Ok(first);
+        let system = self.system(descriptor)?;
+        let mut lists = self.scripts(descriptor, false, &system)?;
+        let equal = self.scripts(descriptor, true, &system)?;
+        if equal != lists {
+            lists.extend(equal);
         }
-        let second = self.search(descriptor, equal)?;
-        let text = format!("{}\n{}", first.text, second.text);
-        // One search that is vacuous takes nothing from the other.
+        let mut all: Vec<Told> = Vec::new();
+        for clients in lists {
+            let scope = Scope {
+                clients,
+                crashes: self.crashes,
+                timers: self.timers,
+                limits: self.limits.clone(),
+                repeats: self.repeats,
+                together: self.together,
+                ..Scope::default()
+            };
+            if all.push_mut(self.search(descriptor, scope)?).code == 1 {
+                break;
+            }
+        }
+        let text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
+        // One search that is vacuous takes nothing from the others.
         let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
-        Ok(Told { text, ..std::cmp::max_by_key(second, first, weight) })
+        Ok(Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") })
     }
 
     fn search(&self, descriptor: &'static dyn Protocol, mut scope: Scope) -> Result<Told, String> {
@@ -159,12 +161,17 @@ impl Wanted {
                 columns.zip(&call.args).map(|(column, arg)| column.1.print(arg, roles)).collect();
             format!("{}({})", call.request, args.join(", "))
         };
+        let place = |call: &Call| {
+            let request = requests.iter().find(|r| r.name == call.request);
+            let free = request.filter(|_| choice(&system.protocol, &system.layout, &call.request) > 1);
+            free.map_or(String::new(), |r| format!(" at {}.{}", roles[usize::from(r.role)], call.at))
+        };
         let asks = |(i, calls): (usize, &Vec<Call>)| {
-            let texts: Vec<String> = match self.asks.is_empty() {
-                true => calls.iter().map(call).collect(),
-                false => self.asks.iter().skip(i).step_by(scope.clients.len()).cloned().collect(),
+            let mut given = self.asks.iter().skip(i).step_by(scope.clients.len());
+            let text = |one: &Call| {
+                given.next().map_or_else(|| call(one), |text| placed(text).0.into()) + &place(one)
             };
-            format!("client.{i} asks {}\n", texts.join(", "))
+            format!("client.{i} asks {}\n", calls.iter().map(text).collect::<Vec<_>>().join(", "))
         };
         let mut asked: String = scope.clients.iter().enumerate().map(asks).collect();
         let late = outlast_clients(&system, &scope);
@@ -228,7 +235,7 @@ pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
 }
 
 /// Requests for so many clients, as they are written on the command line: `put("a", 1)`. `id2` stands for the first id in the answer to the
-/// second of them.
+/// second of them; `at store.1` behind one names the instance.
 ///
 /// # Errors
 /// What is no request of the protocol, and an id that its client has not heard.
@@ -237,9 +244,21 @@ pub fn asked(descriptor: &dyn Protocol, texts: &[String], clients: usize) -> Res
     let stand_in = |serial: usize| Id { route: 0, node: u32::MAX, serial: serial as u64 };
     let (requests, roles, clients) = (descriptor.requests(), descriptor.roles(), clients.max(1));
     let call = |(place, text): (usize, &String)| {
+        let (text, instance) = placed(text);
         let (name, args) = text.split_at(text.find('(').unwrap_or(text.len()));
         let request = requests.iter().find(|r| r.name == name);
         let request = request.ok_or_else(|| format!("there is no request `{name}`"))?;
+        let role = roles[usize::from(request.role)];
+        let number = |instance: &str| instance.strip_prefix(role)?.strip_prefix('.')?.parse::<u16>().ok();
+        let at = match instance {
+            None => ANY,
+            Some(_) if request.by.is_some() => {
+                return Err(format!("`{name}` goes to the instance of its key, so `at` cannot choose one"));
+            }
+            Some(instance) => number(instance).map(u32::from).ok_or_else(|| {
+                format!("`{instance}` is no instance that takes `{name}`: write `at {role}.0`")
+            })?,
+        };
         let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
         let mut args = args.to_string();
         // The parser stops at each `id2`; what only looks like one, in a string, it passes.
@@ -266,20 +285,51 @@ pub fn asked(descriptor: &dyn Protocol, texts: &[String], clients: usize) -> Res
             }
             _ => None,
         };
-        Ok(Call { request: name.into(), at: 0, args: replaced(&args, &mut heard).columns().to_vec() })
+        Ok(Call { request: name.into(), at, args: replaced(&args, &mut heard).columns().to_vec() })
     };
     texts.iter().enumerate().map(call).collect()
 }
 
-/// Requests dealt out in turn to so many clients, and to the `instances` that take each of them.
-pub(crate) fn dealt(calls: &[Call], clients: usize, instances: impl Fn(&str) -> u32) -> Vec<Vec<Call>> {
-    let mut all = vec![Vec::new(); clients.clamp(1, calls.len().max(1))];
-    let places = all.len();
-    for (number, call) in calls.iter().enumerate() {
-        let at = number as u32 % instances(&call.request).max(1);
-        all[number % places].push(Call { at, ..call.clone() });
-    }
-    all
+/// A request, and the instance that is named behind it.
+fn placed(text: &str) -> (&str, Option<&str>) {
+    let end = text.rfind(')').map_or(text.len(), |at| at + 1);
+    text[end..]
+        .trim()
+        .strip_prefix("at ")
+        .map_or((text, None), |instance| (&text[..end], Some(instance.trim())))
+}
+
+/// In [`Call::at`], until it is [`dealt`]: no instance is named.
+const ANY: u32 = u32::MAX;
+
+/// Among how many instances a client chooses for a request.
+fn choice(p: &Rules, layout: &Layout, request: &str) -> u32 {
+    let free = |r: &&Relation| {
+        r.name == request && matches!(&r.kind, RelationKind::Request(request) if request.by.is_none())
+    };
+    p.relations.iter().find(free).and_then(|r| r.role).map_or(1, |role| layout.roles[role.index()].instances)
+}
+
+/// Whether there are the instances that requests name.
+pub(crate) fn have_places(calls: &[Call], p: &Rules, layout: &Layout) -> bool {
+    calls.iter().all(|call| call.at == ANY || call.at < choice(p, layout, &call.request))
+}
+
+/// Requests dealt out in turn to so many clients. They go to the instances in turn; if that is something else, also all to the first.
+pub(crate) fn dealt(calls: &[Call], clients: usize, p: &Rules, layout: &Layout) -> Vec<Vec<Vec<Call>>> {
+    let places = clients.clamp(1, calls.len().max(1));
+    let among = |most: u32| {
+        let mut all = vec![Vec::new(); places];
+        for (number, call) in calls.iter().enumerate() {
+            let turn = number as u32 % choice(p, layout, &call.request).clamp(1, most);
+            all[number % places]
+                .push(Call { at: if call.at == ANY { turn } else { call.at }, ..call.clone() });
+        }
+        all
+    };
+    let mut both = vec![among(u32::MAX), among(1)];
+    both.dedup();
+    both
 }
 
 /// The exit code of a search.

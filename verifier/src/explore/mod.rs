@@ -90,8 +90,7 @@ impl Default for Options {
 }
 
 /// What to try where a search does not end.
-pub const ENDLESS: &str =
-    "Where rules count the firings of a timer there is no end of states: bound them by `--firings TIMER=N`.";
+pub const ENDLESS: &str = "Fewer nodes, requests, crashes or `--timers` make fewer states. If rules count the firings of a timer that no `--firings TIMER=N` bounds, there is no end of them.";
 
 /// What ended a search before everything was seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -77,8 +77,8 @@ pub struct Interp {
     origins: Option<[Origins; 2]>,
 }
 
-/// Rows, each with a rule that gave it.
-pub type Origins = BTreeSet<(RuleId, crate::engine::Row)>;
+/// Rows, each with a rule that gave or deleted it; `None` for `_` in a deletion.
+pub type Origins = BTreeSet<(RuleId, Vec<Option<Value>>)>;
 
 /// Durable machines at some moment.
 #[derive(Clone, Default)]
@@ -200,7 +200,7 @@ impl Interp {
         self.origins = Some(Default::default());
     }
 
-    /// What gave the rows of the last tick: `<=` in it, and `<+` in the one before.
+    /// What gave the rows of the last tick: `<=` in it, and `<+` and `<-` in the one before.
     pub fn origins(&self) -> &Origins {
         static NONE: Origins = Origins::new();
         self.origins.as_ref().map_or(&NONE, |[now, _]| now)
@@ -287,14 +287,13 @@ impl Engine for Interp {
         if let Some([now, next]) = &mut self.origins {
             *now = std::mem::take(next);
             for (id, rule) in program.protocol.rules_of(program.role) {
-                let (args, into) = match &rule.head {
-                    Head::Now { args, .. } => (args, &mut *now),
-                    Head::Next { args, .. } => (args, &mut *next),
+                let (exprs, into): (Vec<_>, _) = match &rule.head {
+                    Head::Now { args, .. } => (args.iter().map(Some).collect(), &mut *now),
+                    Head::Next { args, .. } => (args.iter().map(Some).collect(), &mut *next),
+                    Head::Delete { args, .. } => (args.iter().map(Option::as_ref).collect(), &mut *next),
                     _ => continue,
                 };
-                let exprs: Vec<_> = args.iter().map(Some).collect();
-                let rows = head::rows(program.head_rows(rule, &exprs, &world, moment));
-                into.extend(rows.map(|(row, _)| (id, row)));
+                into.extend(program.head_rows(rule, &exprs, &world, moment).into_keys().map(|row| (id, row)));
             }
         }
         self.fired.clear();

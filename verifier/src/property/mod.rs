@@ -22,6 +22,7 @@ use anabranch_core::node::{Env, Layout, Leaves, Seat};
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk::atoms;
 use anabranch_dsl::ir::*;
+use anabranch_dsl::print::body_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -148,17 +149,17 @@ impl Properties {
         asks.enumerate().map(|(i, atom)| (1u64.checked_shl(i as u32).unwrap_or(0), atom))
     }
 
-    /// The relations that a property asks about and of which no row ever fitted, and whether there is any other; `matched` is of
+    /// The atoms of a property that no row ever fitted, and whether there is any other; `matched` is of
     /// [`Monitor::matched`]. As long as no row fitted at all, the property was not put to the test. Of one that forbids single
     /// rows (`never late(t) <= late(t) at _`) that cannot be told: there is none as long as all is well.
-    pub fn unasked(&self, property: usize, matched: u64) -> (Vec<&str>, bool) {
+    pub fn unasked(&self, property: usize, matched: u64) -> (Vec<String>, bool) {
         let invariant = &self.protocol.invariants[property];
         if let [Literal::Atom(_)] = &invariant.body[..] {
             return (Vec::new(), true);
         }
         let (open, fitted): (Vec<_>, Vec<_>) = self.asks(invariant).partition(|(bit, _)| bit & !matched != 0);
-        let mut names: Vec<&str> =
-            open.iter().map(|(_, atom)| self.protocol.relation(atom.rel).name.as_str()).collect();
+        let text = |atom: &Atom| body_text(&self.protocol, &[Literal::Atom(atom.clone())]);
+        let mut names: Vec<String> = open.iter().map(|(_, atom)| text(atom)).collect();
         names.dedup();
         (names, !fitted.is_empty())
     }

@@ -313,12 +313,16 @@ impl<'p> Checks<'p> {
                 owed && ended && waited >= plan.patience_us && !self.cut_off_us.iter().any(hit)
             });
             if let Some(call) = late {
-                let name = self.shapes.request(call.tag).name;
+                let request = self.shapes.request(call.tag);
+                let args =
+                    self.shapes.texts(&request.args, &self.shapes.args(call.tag, &call.args)).join(", ");
+                let name = request.name;
                 return wrong(
                     "answered",
                     format!(
-                        "`{name}` of client.{} got no answer, though no fault stood in its way for {} s (`--may-wait {name}` allows that)",
+                        "`{name}({args})`, which client.{} asked at {:.3} ms, got no answer, though no fault stood in its way for {} s (`--may-wait {name}` allows that)",
                         call.client,
+                        call.invoked_us as f64 / 1e3,
                         plan.patience_us as f64 / 1e6
                     ),
                 );

@@ -152,17 +152,31 @@ impl Teller {
         self.step(What::Deliver { message: number });
     }
 
-    /// The rules that gave a row; without an interpreter beside the node, all that may have.
-    fn rules(&self, role: u16, name: &str, row: &Value, gave: Option<&Origins>) -> Vec<RuleRef> {
+    /// The rules that gave a row, or `deleted` it; without an interpreter beside the node, all that may have.
+    fn rules(
+        &self,
+        role: u16,
+        name: &str,
+        row: &Value,
+        deleted: bool,
+        gave: Option<&Origins>,
+    ) -> Vec<RuleRef> {
         let ir = &self.ir;
         let own = |r: &ir::Relation| r.name == name && r.role.is_some_and(|r| r.0 == u32::from(role));
         let Some(rel) = ir.relations.iter().position(own) else { return Vec::new() };
         let writes = |rule: &ir::Rule| match &rule.head {
-            ir::Head::Now { rel: head, .. } | ir::Head::Next { rel: head, .. } => head.index() == rel,
+            ir::Head::Now { rel: head, .. } | ir::Head::Next { rel: head, .. } => {
+                !deleted && head.index() == rel
+            }
+            ir::Head::Delete { rel: head, .. } => deleted && head.index() == rel,
             _ => false,
         };
+        let fits = |head: &[Option<Value>]| {
+            head.iter().zip(row_of(row)).all(|(a, b)| a.as_ref().is_none_or(|a| a == b))
+        };
+        let first = |i: usize| (ir::RuleId(i as u32), Vec::new());
         let gave =
-            |i: usize| gave.is_none_or(|all| all.contains(&(ir::RuleId(i as u32), row_of(row).to_vec())));
+            |i: usize| gave.is_none_or(|all| all.range(first(i)..first(i + 1)).any(|(_, head)| fits(head)));
         let writers = ir.rules.iter().enumerate().filter(|(i, rule)| writes(rule) && gave(*i));
         writers.map(|(i, rule)| self.rule(i, rule)).collect()
     }
@@ -339,7 +353,10 @@ impl World<'_> {
                 let fresh = !state || before.binary_search(row).is_err();
                 if fresh && !arrived.contains(*name) {
                     let fact = fact(name, columns, row_of(row), roles);
-                    derived.push(Derived { fact, rules: teller.rules(seat.role, name, row, gave.as_ref()) });
+                    derived.push(Derived {
+                        fact,
+                        rules: teller.rules(seat.role, name, row, false, gave.as_ref()),
+                    });
                 }
             }
         }
@@ -348,7 +365,10 @@ impl World<'_> {
                 let now = facts.get(name).unwrap_or(&none);
                 let columns = teller.columns.get(&(seat.role, name.to_string()));
                 let left = rows.iter().filter(|row| now.binary_search(row).is_err());
-                gone.extend(left.map(|row| fact(name, columns, row_of(row), roles)));
+                gone.extend(left.map(|row| Derived {
+                    fact: fact(name, columns, row_of(row), roles),
+                    rules: teller.rules(seat.role, name, row, true, gave.as_ref()),
+                }));
             }
         }
         let step = TickStep {

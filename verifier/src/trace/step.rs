@@ -196,9 +196,9 @@ pub struct TickStep {
     /// Facts that hold now and did not as the tick before ended: events, and new rows of tables and views.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub derived: Vec<Derived>,
-    /// Rows that held in the tick before and are gone.
+    /// Rows that held in the tick before and are gone, with the rules that deleted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gone: Vec<Fact>,
+    pub gone: Vec<Derived>,
     /// All other rows of state, if the writer kept them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<Fact>,

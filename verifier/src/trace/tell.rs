@@ -234,9 +234,16 @@ impl<'a> Teller<'a> {
         self.list("in", tick.inputs.iter().map(|f| f.to_string()));
         // What is an input is not news.
         let news: Vec<&Derived> = tick.derived.iter().filter(|d| !tick.inputs.contains(&d.fact)).collect();
-        let width = news.iter().map(|d| d.fact.to_string().chars().count()).max().unwrap_or(0).min(60);
+        let width = news
+            .iter()
+            .copied()
+            .chain(&tick.gone)
+            .map(|d| d.fact.to_string().chars().count())
+            .max()
+            .unwrap_or(0)
+            .min(60);
         let whole = self.detail == Detail::Everything;
-        let lines = news.iter().map(|d| {
+        let line = |d: &Derived| {
             let rules = match &d.rules[..] {
                 [one] => brief(&one.to_string(), if whole { usize::MAX } else { 90 }),
                 // The writer may not know which of several it was.
@@ -246,9 +253,9 @@ impl<'a> Teller<'a> {
                 }
             };
             format!("{:<width$}  {rules}", d.fact.to_string())
-        });
-        self.list("new", lines.collect::<Vec<_>>());
-        self.list("gone", tick.gone.iter().map(|f| f.to_string()));
+        };
+        self.list("new", news.into_iter().map(line));
+        self.list("gone", tick.gone.iter().map(line));
         if self.detail == Detail::Everything {
             self.list("still", tick.kept.iter().map(|f| f.to_string()));
         }

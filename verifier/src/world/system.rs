@@ -156,6 +156,23 @@ fn parse(text: &str) -> Result<Arc<Protocol>, String> {
     parsed.protocol.map(Arc::new).ok_or_else(|| "no protocol".into())
 }
 
+/// The rules of a compiled protocol, whose `require`s go by these params.
+///
+/// # Errors
+/// If its text is damaged.
+pub fn rules_of(
+    descriptor: &dyn node::Protocol,
+    params: &BTreeMap<String, Value>,
+) -> Result<Protocol, String> {
+    let mut rules = Arc::unwrap_or_clone(parse(descriptor.text())?);
+    for (name, value) in params {
+        if let Value::Int(n) = value {
+            rules.set_default(name, *n);
+        }
+    }
+    Ok(rules)
+}
+
 /// A protocol in plain rules, as it is compiled. What is `logged` stays so: this world knows what that means.
 ///
 /// # Errors
@@ -283,7 +300,7 @@ impl System {
         instances: &[u32],
         params: BTreeMap<String, Value>,
     ) -> Result<System, String> {
-        let protocol = parse(descriptor.text())?;
+        let protocol = Arc::new(rules_of(descriptor, &params)?);
         if instances.len() != protocol.roles.len() {
             return Err(format!("{} roles, but {} sizes", protocol.roles.len(), instances.len()));
         }

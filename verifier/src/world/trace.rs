@@ -293,7 +293,7 @@ impl World {
         let gone = before.iter().flat_map(|(rel, rows)| {
             let left = now.get(rel);
             let gone = rows.iter().filter(move |row| left.is_none_or(|left| !left.contains(*row)));
-            gone.map(|row| self.fact(*rel, row))
+            gone.map(|row| Derived { fact: self.fact(*rel, row), rules: Vec::new() })
         });
         let replies = outcome.answered.iter().map(|answered| {
             let client = (answered.req.session as usize).checked_sub(1);
