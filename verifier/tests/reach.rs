@@ -299,7 +299,7 @@ mod empty {
 #[test]
 fn a_verdict_that_rests_on_nothing_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
-    assert_eq!(report.vacuous, ["`never large` asks about `lost(x)`: no such row ever was"], "{report}");
+    assert_eq!(report.vacuous, ["`never large` asks about `lost(x) at _`: no such row ever was"], "{report}");
     assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
     let told =
         |text: &str| assert!(report.untried.iter().any(|what| what.contains(text)), "{:?}", report.untried);

@@ -215,7 +215,8 @@ fn multi_paxos() {
         "yields",
     ];
     // No disk is lost here. See `linearizable.rs`.
-    let lost = ["absent", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
+    let lost =
+        ["absent", "abstains", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
     // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
     let rare = [
         "changed",

@@ -84,7 +84,7 @@ fn led(p: &Protocol, d: &Division) -> BTreeSet<RuleId> {
 /// A crash between a decision and its application must not keep half of a tick.
 fn durable(p: &Protocol, led: &BTreeSet<RuleId>) -> Result<(), Box<Refusal>> {
     for rule in led.iter().map(|id| &p.rules[id.index()]) {
-        let head = local_head(rule).filter(|head| p.relation(*head).durable);
+        let head = local_head(rule).filter(|head| p.relation(*head).durable && !p.relation(*head).ghost);
         if let (Some(head), false) = (head, matches!(rule.head, Head::Delete { forget: true, .. })) {
             return Err(refuse(
                 "partial",

@@ -273,6 +273,11 @@ fn steps_write_nothing_durable() {
             .replace("table kv", &format!("{qualifier} table kv"))
     };
     check(&wipe("", ""), "k", Ok(&["kv(k, v) <-"]));
+    check(
+        &node(&format!("{RAISE} durable ghost table was(k: u64); was(k) <= raise(_), kv(k, _);")),
+        "k",
+        Ok(&["was(k) <="]),
+    );
     check(&wipe("durable", "forget"), "k", Ok(&["forget kv"]));
     check(&wipe("durable", ""), "k", Err(("partial.durable", "kv(k, v) <- raise(b)")));
 }
