@@ -28,7 +28,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const SLOW: &str = "still running. A run may last as long as its longest timer, and its shortest fires all the while: durations that are closer together (`--param NAME=VALUE`) or fewer `--seeds` end sooner";
+const SLOW: &str = "still running. A run may last as long as its longest timer, and its shortest fires all the while: durations that are closer together (`--param NAME=VALUE`) or fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without";
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
@@ -89,11 +89,15 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         ..Options::default()
     };
     if !args.json {
+        let shown = |param: &ParamInfo| {
+            let value = params.get(param.name).filter(|value| param.default.as_ref() != Some(value))?;
+            Some(format!(", {}={}", param.name, param.schema.print(value, protocol.roles())))
+        };
         eprintln!(
             "{}: {}{}, faults {}",
             protocol.name(),
             counted(protocol.roles().iter().copied(), &layout),
-            args.param.iter().map(|given| format!(", {given}")).collect::<String>(),
+            protocol.params().iter().filter_map(shown).collect::<String>(),
             options.shape.faults
         );
     }
@@ -122,6 +126,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         eprintln!(
             "where rules read `gone`, a fifth of the clients go early: their requests are unknown, or not done"
         );
+    }
+    if args.compare == 0 {
+        report.left_out.push("which rules were never tried: only the interpreter tells (`--compare`)".into());
     }
     if args.deployment.is_none() && args.nodes.is_empty() {
         let ir = first.ir();
@@ -428,9 +435,14 @@ fn tell(report: &Report, saved: Option<&Path>) {
     if report.untried.len() > SHOWN {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
     }
-    if report.untried.iter().any(|what| !what.contains(" like ways ")) {
+    let [answered, refused, _] = report.requests;
+    let mostly_refused = refused > 2 * answered && report.failure.is_none();
+    if mostly_refused {
+        println!("not tried: much of what answers lead to, since most requests were refused or not done");
+    }
+    if mostly_refused || report.untried.iter().any(|what| !what.contains(" like ways ")) {
         println!(
-            "  help: if that takes certain values in requests, give them: `--arg NAME=VALUE`, once for each"
+            "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`"
         );
     }
     for reason in &report.vacuous {

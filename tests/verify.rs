@@ -204,8 +204,31 @@ fn a_search_has_a_client_stay_with_one_instance() {
     assert!(said.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{said}");
     search("add() at site.1", "remove() at site.1", 1);
     search("add() at site.1", "remove() at site.0", 0);
-    assert!(search("add() at site.2", "remove()", 2).contains("instance 2 does not take it"));
+    assert!(search("add() at site.2", "remove()", 2).contains("instance 2, and there are 2"));
     assert!(search("add() at server.0", "remove()", 2).contains("write `at site.0`"));
+}
+
+#[test]
+fn a_search_notices_refusals_and_arithmetic_without_a_value() {
+    let search = |asks: &[&str], code| {
+        let asks = asks.iter().flat_map(|ask| ["--ask", ask]);
+        check(&["verify", "halves", "--exhaustive"].into_iter().chain(asks).collect::<Vec<_>>(), code)
+    };
+    assert!(search(&["share(0)"], 4).contains("unless by a refusal"));
+    let said = search(&["share(0)", "share(2)"], 0);
+    assert!(said.contains("refusal: share(0)") && !said.contains("refusal: share(2)"), "{said}");
+    assert!(search(&["share(1)"], 1).contains("arithmetic has no value"));
+}
+
+anabranch::protocol! {
+    /// Divides by one less.
+    protocol halves;
+    role server;
+    request share(n: u64) -> (part: u64) else String at server;
+    at server {
+        refuse share(req, String::from("nothing")) <~ share(req, 0);
+        reply share(req, 8 / (n - 1)) <~ share(req, n), if n > 0;
+    }
 }
 
 #[test]
@@ -239,6 +262,7 @@ fn as_command() {
         counting::protocol(),
         tokens::protocol(),
         sites::protocol(),
+        halves::protocol(),
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));

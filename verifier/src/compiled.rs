@@ -22,6 +22,7 @@ pub struct Compiled {
     log: Vec<Vec<u8>>,
     shapes: RoleShapes,
     fired: Option<Fired>,
+    insists: bool,
 }
 
 /// How the relations of a role look: for telling what a compiled node did in the interpreter's terms.
@@ -147,7 +148,7 @@ impl Compiled {
         let shapes = RoleShapes::new(&protocol, descriptor, setup.seat.role);
         let setup = setup.clone();
         let node = fresh(descriptor, &setup);
-        Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes, fired: None }
+        Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes, fired: None, insists: false }
     }
 
     /// The same, which notes the rules that give something.
@@ -205,6 +206,9 @@ impl Engine for Compiled {
         self.hand(input);
         let mut out = Outbox::default();
         self.node.tick(&input.args, &mut out)?;
+        if let Some((_, rule)) = out.lost.take().filter(|_| self.insists) {
+            return Err(Broken { message: crate::engine::no_value(rule) });
+        }
         if let Some(fired) = &self.fired {
             self.node.fired().into_iter().for_each(|rule| fired[rule as usize].store(true, Relaxed));
         }
@@ -227,6 +231,7 @@ impl Engine for Compiled {
             log: self.log.clone(),
             shapes: self.shapes.clone(),
             fired: self.fired.clone(),
+            insists: self.insists,
         })
     }
 
@@ -240,6 +245,10 @@ impl Engine for Compiled {
             }
             Some(_) => None,
         }
+    }
+
+    fn insist(&mut self) {
+        self.insists = true;
     }
 
     fn crash(&mut self) {

@@ -129,6 +129,9 @@ pub trait Engine {
         let _ = rows;
         false
     }
+
+    /// Has a tick break in which arithmetic has no value ([`no_value`]). Only compiled nodes know of that.
+    fn insist(&mut self) {}
 }
 
 /// A tick in which a declared relation has more rows than this is taken for one that never ends, in campaigns.
@@ -142,6 +145,11 @@ const ENDLESS: &str = "this tick does not end: ";
 /// rows do not depend on who evaluates.
 pub fn endless(relation: &str, rows: usize) -> Broken {
     Broken { message: format!("{ENDLESS}`{relation}` has more than {rows} rows") }
+}
+
+/// What is said of a rule, at its place, that gave up a match.
+pub fn no_value(rule: &str) -> String {
+    format!("{rule}: arithmetic has no value (an overflow, a division by zero), and the rule does nothing")
 }
 
 /// Whether a tick broke because it does not end.

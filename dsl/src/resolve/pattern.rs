@@ -55,6 +55,17 @@ impl Leaves<'_> {
                 out.extend((0..missing).map(|_| Pattern::Wild(Place(expr_span(r)))));
                 continue;
             }
+            if let Some(text) = vars::inner_text(&pat) {
+                self.errors.push(
+                    Diagnostic::error(
+                        "pattern",
+                        text,
+                        "a text matches a whole column, and not inside of a pattern",
+                    )
+                    .help("bind a variable, and compare it: `if s == \"a\" || s == \"b\"`"),
+                );
+                return None;
+            }
             match self.pattern(pat) {
                 Some(pattern) => out.push(pattern),
                 None => fine = false,

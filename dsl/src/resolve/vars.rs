@@ -57,6 +57,23 @@ pub fn call(pattern: &syn::Pat) -> Option<Ident> {
     calls.0
 }
 
+/// A text inside of a pattern. Rust takes it for a `&str`, which no column is.
+pub fn inner_text(pattern: &syn::Pat) -> Option<proc_macro2::Span> {
+    struct Texts(Option<proc_macro2::Span>);
+    impl<'a> Visit<'a> for Texts {
+        fn visit_lit_str(&mut self, text: &'a syn::LitStr) {
+            self.0.get_or_insert(text.span());
+        }
+    }
+    let mut texts = Texts(None);
+    match pattern {
+        syn::Pat::Lit(_) => {}
+        syn::Pat::Paren(inner) => return inner_text(&inner.pat),
+        _ => texts.visit_pat(pattern),
+    }
+    texts.0
+}
+
 /// Whether a name in a pattern is a constant or variant rather than a variable. Rust decides by what is in
 /// scope; we cannot see that and go by the case of the first letter.
 pub fn is_constant(ident: &Ident) -> bool {

@@ -104,7 +104,9 @@ impl World {
             "show" => self.show(rest),
             "waiting" => self.waiting(rest),
             "pending" => Ok(self.pending.iter().map(Message::line).collect()),
-            _ => Err(format!("there is no step `{verb}`")),
+            _ => Err(format!(
+                "there is no step `{verb}`; there are deploy, request, gone, deliver, together, drop, answer, fail, pass, fire, crash, restart, show, waiting and pending"
+            )),
         }
     }
 

@@ -390,7 +390,10 @@ impl fmt::Display for Checked {
             Judgement::Different => match &self.different {
                 Some(found) => {
                     let base = match self.sampled {
-                        true => format!("showed in none of {} runs of the same kind", long::SAMPLE),
+                        true => format!(
+                            "showed in none of {} runs with the same pauses of the client, in which timers fire, and the same faults",
+                            long::SAMPLE
+                        ),
                         false => "never shows".into(),
                     };
                     writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
@@ -445,7 +448,7 @@ impl fmt::Display for Checked {
             let ended = if self.histories.1 == 0 { " in a run that came to its end" } else { "" };
             writeln!(f, "  never answered{ended}: {}", self.unanswered().join(", "))?;
         }
-        if !self.silent.is_empty() {
+        if self.different.is_none() && !self.silent.is_empty() {
             let which = if self.compiled { " (those with `<=` are not watched)" } else { "" };
             writeln!(f, "  rules that never gave anything{which}: {}", self.silent.len())?;
             for rule in self.silent.iter().take(8) {

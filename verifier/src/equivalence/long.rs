@@ -293,7 +293,7 @@ fn difference(derived: &mut World, base: &str, run: Run, usual: Shown) -> Differ
             Difference {
                 complete,
                 history: Shown::of(derived, derived.history(run.state.history)).tell(derived),
-                talk: talk::tell(derived, base, &run.moves, complete, Some(&[usual])),
+                talk: talk::tell(derived, base, &run.moves, complete, Some(&[usual]), true),
                 story: derived.story(&run.moves),
                 moves: run.moves,
             }

@@ -427,7 +427,7 @@ fn differs(
     Difference {
         complete,
         history: shown.tell(derived),
-        talk: talk::tell(derived, &base.system.protocol.name, &moves, complete, Some(&all)),
+        talk: talk::tell(derived, &base.system.protocol.name, &moves, complete, Some(&all), false),
         story: derived.story(&moves),
         moves,
     }

@@ -176,7 +176,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
                 compared.verdict = Verdict::Counterexample(Box::new(Difference {
                     complete,
                     history: shown.tell(derived),
-                    talk: super::talk::tell(derived, &name, &moves, complete, all.as_deref()),
+                    talk: super::talk::tell(derived, &name, &moves, complete, all.as_deref(), false),
                     story: derived.story(&moves),
                     moves,
                 }));

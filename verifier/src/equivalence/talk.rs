@@ -11,13 +11,15 @@ use std::fmt::Write;
 type Told = Option<(bool, Vec<Value>)>;
 
 /// Tells a run of the derived protocol as its clients saw it. `permitted` are all histories of the base of the same kind, if
-/// they are known: then the answer that it could not have given is named, with those that it could.
+/// they are known: then the answer that it could not have given is named, with those that it could. `sampled`: they are those of
+/// some runs only.
 pub fn tell(
     derived: &mut World,
     base: &str,
     moves: &[Move],
     complete: bool,
     permitted: Option<&[Shown]>,
+    sampled: bool,
 ) -> String {
     let own = derived.system.protocol.name.clone();
     let (lines, shown) = lines(derived, moves);
@@ -38,8 +40,9 @@ pub fn tell(
                 let width = base.len().max(own.len()) + 2;
                 let _ = writeln!(
                     out,
-                    "      {:width$} could only answer: {}",
+                    "      {:width$} {:18} {}",
                     format!("`{base}`"),
+                    if sampled { "always answered:" } else { "could only answer:" },
                     could.join(" or ")
                 );
                 let _ = writeln!(

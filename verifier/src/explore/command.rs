@@ -145,11 +145,14 @@ impl Wanted {
         let text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
         // One search that is vacuous takes nothing from the others.
         let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
-        Ok(Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") })
+        let searches = all.iter().map(|told| told.json.clone()).collect();
+        let mut told = Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") };
+        told.json["searches"] = searches;
+        Ok(told)
     }
 
     fn search(&self, descriptor: &'static dyn Protocol, mut scope: Scope) -> Result<Told, String> {
-        let mut system = self.system(descriptor)?;
+        let mut system = self.system(descriptor)?.insisting();
         system.places = (0..system.protocol.rules.len() as u32)
             .map_while(|rule| descriptor.rule_place(rule))
             .map(String::from)
@@ -166,14 +169,16 @@ impl Wanted {
             let free = request.filter(|_| choice(&system.protocol, &system.layout, &call.request) > 1);
             free.map_or(String::new(), |r| format!(" at {}.{}", roles[usize::from(r.role)], call.at))
         };
-        let asks = |(i, calls): (usize, &Vec<Call>)| {
+        let texts = |(i, calls): (usize, &Vec<Call>)| -> Vec<String> {
             let mut given = self.asks.iter().skip(i).step_by(scope.clients.len());
             let text = |one: &Call| {
                 given.next().map_or_else(|| call(one), |text| placed(text).0.into()) + &place(one)
             };
-            format!("client.{i} asks {}\n", calls.iter().map(text).collect::<Vec<_>>().join(", "))
+            calls.iter().map(text).collect()
         };
-        let mut asked: String = scope.clients.iter().enumerate().map(asks).collect();
+        let lists: Vec<Vec<String>> = scope.clients.iter().enumerate().map(texts).collect();
+        let asks = |(i, list): (usize, &Vec<String>)| format!("client.{i} asks {}\n", list.join(", "));
+        let mut asked: String = lists.iter().enumerate().map(asks).collect();
         let late = outlast_clients(&system, &scope);
         scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
         asked.extend(late.iter().map(|name| {
@@ -196,6 +201,12 @@ impl Wanted {
         };
         let report = search(&mut world, &options);
         let mut text = format!("{}\n{asked}{report}", counted(roles.iter().copied(), &world.system.layout));
+        for (client, list) in (0..).zip(&lists).filter(|_| report.stopped.is_none() && !report.is_empty()) {
+            let vain = (0..).zip(list).filter(|(op, _)| !report.answered.contains(&(client, *op)));
+            text.extend(
+                vain.map(|(_, request)| format!("in no run answered, unless by a refusal: {request}\n")),
+            );
+        }
         for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
             text += &world.story(&found.moves);
         }
@@ -203,6 +214,7 @@ impl Wanted {
         let names = |all: &[super::Found]| all.iter().map(|f| f.name.clone()).collect::<Vec<_>>();
         let json = serde_json::json!({
             "verdict": match code { 0 => "passed", 1 => "violation", 4 => "vacuous", _ => "incomplete" },
+            "asks": lists,
             "states": report.states,
             "transitions": report.transitions,
             "depth": report.depth,

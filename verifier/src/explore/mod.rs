@@ -154,8 +154,10 @@ pub struct Report {
     pub last: BTreeSet<u128>,
     /// Moves by kind: ticks, ticks in which timers fired, crashes, clients that gave up or asked again.
     pub kinds: [usize; 4],
-    /// Whether clients ask something, and none is ever answered.
-    pub unanswered: bool,
+    /// Whether clients ask something.
+    pub asked: bool,
+    /// Requests that were answered in some run, not by a refusal: by client and place in its list.
+    pub answered: BTreeSet<(u32, u32)>,
     /// Whether some run ends with a client that waits.
     pub waits: bool,
     /// Histories of states, if the scope keeps them.
@@ -171,7 +173,7 @@ pub struct Report {
 impl Report {
     /// Whether nothing could happen at all, or nothing that a client hears of.
     pub fn is_empty(&self) -> bool {
-        self.stopped.is_none() && (self.kinds[0] == 0 || self.unanswered)
+        self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())
     }
 
     /// Whether everything in scope was seen and nothing is wrong.
@@ -198,7 +200,10 @@ impl fmt::Display for Report {
         }
         match self.stopped {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
-            None if self.is_empty() => writeln!(f, "VACUOUS: no request is ever answered in this scope")?,
+            None if self.is_empty() => writeln!(
+                f,
+                "VACUOUS: no request is ever answered in this scope, unless by a refusal: name others by --ask"
+            )?,
             None if !self.cut_short.is_empty() => {
                 writeln!(f, "finished, but this scope is too small for a verdict")?
             }

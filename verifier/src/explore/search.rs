@@ -235,7 +235,7 @@ impl Search<'_> {
     }
 
     fn run(&mut self) {
-        self.report.unanswered = self.world.scope.clients.iter().any(|asks| !asks.is_empty());
+        self.report.asked = self.world.scope.clients.iter().any(|asks| !asks.is_empty());
         let first = self.world.first();
         self.note(&first);
         if !self.enter(&first, (0, 0), 0) {
@@ -291,7 +291,11 @@ impl Search<'_> {
                         }
                     }
                     Ok(next) => {
-                        self.report.unanswered &= !next.answers(&state, chosen);
+                        if let Some(step) = moved.step.filter(|_| next.answers(&state, chosen)) {
+                            let all = step.ticks.iter().flat_map(|tick| &tick.answered);
+                            let given = all.filter(|(.., answer)| !self.world.answers.get(*answer).refused);
+                            self.report.answered.extend(given.map(|(client, op, _)| (*client, *op)));
+                        }
                         let (to, new) = self.note(&next);
                         // Breadth first, states are followed up in the order of their numbers.
                         onwards |= new || self.options.order == Order::Breadth && to > number;

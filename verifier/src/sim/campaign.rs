@@ -7,6 +7,7 @@ use super::check::Check;
 use super::faults::{Kind, Tally};
 use super::file::Counterexample;
 use super::plan::{Plan, Shape};
+use super::shapes::place_name;
 use super::shrink::{Shrunk, shrink};
 use super::tester::Tester;
 use super::workload::Workload;
@@ -131,6 +132,7 @@ pub struct Failure {
     pub events: u64,
     /// The smallest run found that fails in the same way.
     pub shrunk: Option<Shrunk>,
+    roles: &'static [&'static str],
 }
 
 impl Failure {
@@ -159,10 +161,8 @@ impl fmt::Display for Failure {
         if self.plan.vary.speculates && !plan.vary.speculates {
             write!(f, "\nit happens without speculation, too: the shrunk run is under group commit")?;
         }
-        if !plan.faults.is_empty() {
-            write!(f, "\nfaults (nodes count from 0, role by role; clients follow them):")?;
-        }
-        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {} us: {:?}", fault.at_us, fault.what))
+        let name = |place: &u32| place_name(self.roles, &plan.layout, *place);
+        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.tell(&name)))
     }
 }
 
@@ -387,7 +387,14 @@ pub fn campaign(
     report.elapsed = started.elapsed();
     report.failure = found.map(|(seed, plan, outcome)| {
         let violation = outcome.violation.clone().expect("it was kept because of it");
-        let mut failure = Failure { seed, plan, violation, events: outcome.events, shrunk: None };
+        let mut failure = Failure {
+            seed,
+            plan,
+            violation,
+            events: outcome.events,
+            shrunk: None,
+            roles: tester.protocol.roles(),
+        };
         progress(&Progress::Found(&failure));
         if options.shrink > 0 {
             let smaller = |shrunk: &Shrunk| progress(&Progress::Smaller(shrunk));

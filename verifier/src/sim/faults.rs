@@ -379,6 +379,30 @@ impl Fault {
         }
     }
 
+    /// In a line, with the names of its places.
+    pub fn tell(&self, name: &dyn Fn(&u32) -> String) -> String {
+        let ms = |us: &u64| format!("{} ms", *us as f64 / 1e3);
+        let all = |places: &[u32]| places.iter().map(name).collect::<Vec<_>>().join(", ");
+        let what = match &self.what {
+            FaultKind::Crash { node, point, .. } => format!("{} ({point:?})", name(node)),
+            FaultKind::Partition { from, to, .. } => format!("{} | {}", all(from), all(to)),
+            FaultKind::Break { a, b } => all(&[*a, *b]),
+            FaultKind::Delay { from, to, by_us, .. } => {
+                format!("{} to {} by {}", name(from), name(to), ms(by_us))
+            }
+            FaultKind::Slow { node, by_us, .. }
+            | FaultKind::Reorder { node, by_us, .. }
+            | FaultKind::Disk { node, by_us, .. } => format!("{} by {}", name(node), ms(by_us)),
+            FaultKind::Skew { node, by_ms, rate } => {
+                format!("{} by {by_ms} ms, rate {rate}/1000", name(node))
+            }
+            FaultKind::Replace { node, .. } => name(node),
+        };
+        let lasts = self.ends_us() - self.at_us;
+        let lasts = if lasts > 0 { format!(", for {}", ms(&lasts)) } else { String::new() };
+        format!("at {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
+    }
+
     /// When it is over.
     pub fn ends_us(&self) -> u64 {
         let lasts = match self.what {

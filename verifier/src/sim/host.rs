@@ -464,8 +464,7 @@ impl World<'_> {
         called.iter().for_each(|calls| self.called(node, calls));
         if let Some(rule) = lost {
             let place = self.place(node);
-            let says = "arithmetic has no value (an overflow, a division by zero), and the rule does nothing";
-            return self.violation("no-value", format!("{place}: {rule}: {says}"));
+            return self.violation("no-value", format!("{place}: {}", crate::engine::no_value(&rule)));
         }
         if self.outcome.violation.is_some() {
             return;

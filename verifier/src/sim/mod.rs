@@ -45,7 +45,7 @@ pub mod pace;
 pub mod plan;
 pub mod reach;
 mod shadow;
-mod shapes;
+pub(crate) mod shapes;
 pub mod shrink;
 
 mod tell;

@@ -134,16 +134,7 @@ impl Shapes {
 
     /// A place's name.
     pub fn place(&self, layout: &Layout, place: u32) -> String {
-        match layout.seat(NodeIndex(place)) {
-            Some(seat) => {
-                let name = format!("{}.{}", self.roles[usize::from(seat.role)], seat.instance);
-                match layout.roles[usize::from(seat.role)].partitions {
-                    1 => name,
-                    _ => format!("{name}/{}", seat.partition),
-                }
-            }
-            None => format!("client.{}", place - layout.nodes()),
-        }
+        place_name(self.roles, layout, place)
     }
 
     /// The names of roles.
@@ -172,5 +163,19 @@ pub fn single(mut values: Vec<Value>) -> Value {
         0 => Value::Unit,
         1 => values.remove(0),
         _ => Value::tuple(values),
+    }
+}
+
+/// The name of a node, or of a client: these follow the nodes.
+pub(crate) fn place_name(roles: &[&str], layout: &Layout, place: u32) -> String {
+    match layout.seat(NodeIndex(place)) {
+        Some(seat) => {
+            let name = format!("{}.{}", roles[usize::from(seat.role)], seat.instance);
+            match layout.roles[usize::from(seat.role)].partitions {
+                1 => name,
+                _ => format!("{name}.{}", seat.partition),
+            }
+        }
+        None => format!("client.{}", place - layout.nodes()),
     }
 }

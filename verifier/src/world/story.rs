@@ -41,7 +41,11 @@ impl World {
                     };
                     let _ = write!(out, "{name} {what}");
                     if let Some(k) = crash {
-                        let _ = write!(out, " and crashes after tick {}", k + 1);
+                        let _ = write!(
+                            out,
+                            " and crashes after tick {}, which may lose what it sends and answers",
+                            k + 1
+                        );
                     }
                     let _ = writeln!(out);
                 }

@@ -16,7 +16,7 @@ use crate::routing;
 use crate::workload::{Constants, Pool};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
-use anabranch_core::node::{self, Env, Ids, Layout, Leaves, NodeIndex, Seat, Setup, instance_of};
+use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup, instance_of};
 use anabranch_core::value::Value;
 use anabranch_dsl::diag::Severity;
 use anabranch_dsl::ir::*;
@@ -363,6 +363,17 @@ impl System {
         Ok(self)
     }
 
+    /// The same, in which arithmetic without a value stops a node. The language defines it, so comparisons go on.
+    pub fn insisting(self) -> System {
+        let maker = self.maker.clone();
+        let maker: Maker = Arc::new(move |setup| {
+            let mut engine = maker(setup);
+            engine.insist();
+            engine
+        });
+        System { maker, ..self }
+    }
+
     /// The same in another size.
     pub fn sized(mut self, layout: Layout) -> System {
         self.layout = Arc::new(layout);
@@ -460,7 +471,9 @@ impl System {
         };
         match self.receivers(rel, at, &row)[..] {
             [node] => Ok((node, facts.number(rel, &row))),
-            _ => Err(format!("`{name}`: instance {at} does not take it")),
+            _ => Err(format!(
+                "`{name}` is asked of instance {at}, and there are {size}, counted from 0\n  help: `--nodes ROLE=N` gives more"
+            )),
         }
     }
 
@@ -495,15 +508,7 @@ impl System {
 
     /// A node number's name.
     pub fn node_name(&self, node: u32) -> String {
-        match self.layout.seat(NodeIndex(node)) {
-            Some(seat) => {
-                let name = &self.protocol.role(RoleId(u32::from(seat.role))).name;
-                match self.layout.roles[usize::from(seat.role)].partitions {
-                    1 => format!("{name}.{}", seat.instance),
-                    _ => format!("{name}.{}.{}", seat.instance, seat.partition),
-                }
-            }
-            None => format!("client.{}", node - self.layout.nodes()),
-        }
+        let roles: Vec<&str> = self.protocol.roles.iter().map(|role| role.name.as_str()).collect();
+        crate::sim::shapes::place_name(&roles, &self.layout, node)
     }
 }
