@@ -523,8 +523,8 @@ pub struct Call {
     /// Its arguments, written as in Rust: 42, "text", Some(3), (1, true), b"\x00"
     #[arg(value_name = "ARGS", allow_negative_numbers = true)]
     pub args: Vec<String>,
-    /// The instance that is asked; if absent, the first that can be reached. Not for requests `by` a key
-    #[arg(long, value_name = "INSTANCE")]
+    /// The number of the instance that is asked, such as 1 for `store.1`; if absent, the first that can be reached. Not for requests `by` a key
+    #[arg(long, value_name = "N")]
     pub at: Option<u32>,
     /// Have the request traced, and say how its trace begins
     #[arg(long)]

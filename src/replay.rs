@@ -35,7 +35,10 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         eprintln!("drawn: {}", path.display());
     }
     if let Some(path) = &args.test {
-        let protocol = format!("crate::{0}::protocol()", file.protocol);
+        // A program has the name of its crate.
+        let program = std::env::current_exe().unwrap_or_default();
+        let krate = program.file_stem().unwrap_or_default().to_string_lossy().replace('-', "_");
+        let protocol = format!("{krate}::{}::protocol()", file.protocol);
         write(path, &file.as_test(&protocol, &args.file.display().to_string()))?;
         eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
     }

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 const SLOW: &str = "still running. A run may last as long as its longest timer, and its shortest fires all the while: durations that are closer together (`--param NAME=VALUE`) or fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without";
@@ -101,12 +101,13 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             options.shape.faults
         );
     }
-    let (bar, first_saved) = (bar(args), OnceLock::new());
+    let (bar, first_saved, running) = (bar(args), OnceLock::new(), Mutex::new(None));
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
     let tell_now = |progress: &Progress<'_>| {
         if let Progress::Found(failure) = progress
             && !args.json
         {
+            drop(running.lock().map(|mut running| running.take()));
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
             let path = saved
                 .map(|path| first_saved.get_or_init(|| path))
@@ -117,7 +118,8 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         show(&bar, progress);
     };
     // Without a terminal there is no bar.
-    let running = (bar.is_hidden() && !args.json).then(|| after_a_while(SLOW.into()));
+    *running.lock().expect("nobody has it") =
+        (bar.is_hidden() && !args.json).then(|| after_a_while(SLOW.into()));
     let mut report = campaign(&tester, &workload, &options, &tell_now)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     drop(running);

@@ -432,7 +432,7 @@ fn searches_finish_or_are_incomplete() {
     let said = check(&["verify", "sound", "--exhaustive", "--requests", "4", "--max-states", "3"], 5);
     assert!(said.contains("INCOMPLETE: stopped by the bound on states"), "{said}");
     let said = check(&["verify", "leaky", "--exhaustive", "--crashes", "1"], 1);
-    assert!(said.contains("`again(1)` holds"), "{said}");
+    assert!(said.contains("`again(1)` holds") && said.contains("then server.0 has "), "{said}");
 }
 
 #[test]

@@ -107,7 +107,7 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
     let mut out = Vec::new();
     for (name, rules) in found {
         let whole = graph.rules.iter().all(|id| rules.contains(id) || idle(&p.rules[id.index()].head));
-        if rules.is_empty() || whole || !seen.insert(rules.clone()) {
+        if rules.iter().all(|id| idle(&p.rules[id.index()].head)) || whole || !seen.insert(rules.clone()) {
             continue;
         }
         out.push((rules.len(), name, graph.moved(&rules)));

@@ -1,10 +1,13 @@
 //! Any source file can be interpreted without compiling it: the library's protocols, the examples, and programs that others
 //! wrote from the documentation alone.
 
+use anabranch_core::id::Id;
+use anabranch_core::value::Value;
 use anabranch_dsl::ir::Protocol;
 use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
 use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use anabranch_verifier::eval::Items;
+use anabranch_verifier::world::{Call, told};
 use std::path::{Path, PathBuf};
 
 fn files(folder: &Path, out: &mut Vec<PathBuf>) {
@@ -145,6 +148,39 @@ fn a_repair_that_is_missing_is_found() {
     let wrong = anabranch_dsl::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
     let checked = of_sources(&base, &wrong, &Items::default(), &Wanted::default()).expect("it runs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
+}
+
+/// An id lies where the request does that drew it, so a list has to be tried with other `Req`s, too.
+#[test]
+fn ids_are_tried_at_both_partitions() {
+    let text = "protocol p; role issuer, partitioned; role gate, partitioned;
+        request login() -> (token: Id) at issuer routed by req;
+        request logout(token: Id) -> () at issuer routed by token;
+        request check(token: Id) -> (valid: bool) at gate routed by token;
+        message revoke(token: Id, req: Req, from: issuer) to gate routed by token;
+        message heard(token: Id, req: Req) to issuer routed by token;
+        at issuer {
+            reply login(req, unique()) <~ login(req);
+            revoke(t, req, me) @ gate.at(0) <~ logout(req, t);
+            reply logout(req) <~ heard(_, req);
+        }
+        at gate {
+            table dead(token: Id);
+            on revoke(t, req, from) { dead(t) <=; heard(t, req) @ from <~; }
+            reply check(req, false) <~ check(req, t), dead(t);
+            reply check(req, true) <~ check(req, t), !dead(t);
+        }";
+    let parse = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let call = |request: &str, args| Call { request: request.into(), at: 0, args };
+    let token = || vec![told(0, &[], Value::Id(Id { route: 0, node: 0, serial: 0 }))];
+    let asks = vec![call("login", Vec::new()), call("logout", token()), call("check", token())];
+    for partition in 0..2 {
+        let wrong =
+            parse(&text.replace("to gate routed by token", &format!("to gate routed to {partition}")));
+        let wanted = Wanted { asks: asks.clone(), ..Wanted::default() };
+        let checked = of_sources(&parse(text), &wrong, &Items::default(), &wanted).expect("it runs");
+        assert_eq!(checked.judgement(), Judgement::Different, "{partition}: {checked}");
+    }
 }
 
 /// The comparison goes on with some value, and says so.

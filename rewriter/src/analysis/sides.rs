@@ -141,6 +141,16 @@ impl<'p> Sides<'p> {
             return Err(Against::new("cut", place, format!("no rule of `{}` would stay", cut.role))
                 .help("a part is less than the whole"));
         }
+        let is_copied =
+            |id: RuleId| sides.rule(id).head.relation().is_some_and(|rel| sides.statics.contains(&rel));
+        if moved.iter().all(|id| is_copied(*id)) {
+            return Err(Against::new(
+                "cut",
+                p.role(role).place,
+                "nothing moves: what never changes is copied to whoever reads it",
+            )
+            .help("name the heads of rules that read it"));
+        }
         sides.cross();
         Ok(sides)
     }

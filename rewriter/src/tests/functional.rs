@@ -338,6 +338,7 @@ fn common_items() {
     );
     against(rest, &["nothing"], "cut", "server");
     against(rest, &["get#3"], "cut", "server");
+    against(&format!("{rest} view others(s) <= server(s), if s != me;"), &["others"], "cut", "server");
     against(rest, &["kv", "put", "get"], "cut", "server");
 }
 

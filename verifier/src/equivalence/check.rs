@@ -336,6 +336,7 @@ impl Checked {
             if self.looked >= until || self.different.is_some() {
                 break;
             }
+            pair.mirror(dice.percent(50));
             self.long_run(pair, calls.clone(), true, &[], dice)?;
         }
         Ok(())
@@ -616,6 +617,7 @@ pub fn check(
             && let Some(late) = made(same, true)
         {
             let mut late = late?;
+            late.mirror(pair.base.system.mirrored);
             late.again(scope)?;
             let budget = Budget { base: 8 * budget.base, ..budget };
             let again = some_or_all(&mut late, budget, states / 3, false, seed);
@@ -642,6 +644,7 @@ pub fn check(
         let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
         scope(clients, plan, &course.weathers(&plan)[0])
     };
+    let partitioned = derived.roles.iter().any(|role| role.partitioned);
     let named = |size: &usize| checked.named && have_places(&wanted.asks, &base, &of_layout(*size));
     let named: Vec<usize> = (0..sizes.len()).filter(named).collect();
     if checked.named && named.is_empty() {
@@ -650,7 +653,9 @@ pub fn check(
         );
     }
     for size in named {
-        for clients in dealt(&wanted.asks, wanted.clients.unwrap_or(1), &base, &of_layout(size)) {
+        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), &base, &of_layout(size));
+        let ways = [false, true].into_iter().take(1 + usize::from(partitioned));
+        for (mirrored, clients) in ways.flat_map(|way| lists.iter().map(move |list| (way, list.clone()))) {
             if checked.different.is_some() {
                 break;
             }
@@ -658,6 +663,7 @@ pub fn check(
             let budget = Budget { derived: most, base: most };
             checked.crashes |= scope.crashes > 0;
             let mut pair = worlds((size, 0))?;
+            pair.mirror(mirrored);
             (pair.base.patience, pair.derived.patience) = (4 * wanted.budget, 4 * wanted.budget);
             let compared = compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?;
             let too_large = compared.open[0];
@@ -681,7 +687,6 @@ pub fn check(
             let found = checked.unanswered();
             let kinds = 0..requests.all.len();
             let found: Vec<usize> = kinds.filter(|n| found.contains(&&*requests.all[*n].name)).collect();
-            let partitioned = derived.roles.iter().any(|role| role.partitioned);
             let across = across(if partitioned { requests.all.len() } else { 0 }, read(0).derived.parting);
             unanswered = Some([across, owed(requests.all.len(), &found)].concat());
         }
@@ -779,6 +784,7 @@ pub fn check(
                 lists.reverse();
             }
             let Some(calls) = lists.pop() else { break };
+            pair.mirror(partitioned && !pair.base.system.mirrored);
             fits = fits && in_all_orders(&mut checked, &mut pair, &calls)?;
             if !fits {
                 checked.long_run(&mut pair, calls, false, &[], &mut dice)?;
@@ -788,6 +794,7 @@ pub fn check(
         let until = checked.looked + wanted.budget / 10;
         watched.sort_by_key(Vec::len);
         for calls in watched {
+            pair.mirror(partitioned && !pair.base.system.mirrored);
             let over = checked.looked >= until || checked.different.is_some();
             if over || !in_all_orders(&mut checked, &mut pair, &calls)? {
                 break;

@@ -177,6 +177,11 @@ pub struct Worlds {
 }
 
 impl Worlds {
+    /// Gives clients other sessions, or the usual ones, from the next scope on. Else a list's first request would always have the same partition.
+    fn mirror(&mut self, mirrored: bool) {
+        (self.base.system.mirrored, self.derived.system.mirrored) = (mirrored, mirrored);
+    }
+
     /// Those of a pair.
     ///
     /// # Errors

@@ -209,6 +209,7 @@ impl Wanted {
         }
         for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
             text += &world.story(&found.moves);
+            text += &world.rows_after(&found.moves);
         }
         let code = code(&report);
         let names = |all: &[super::Found]| all.iter().map(|f| f.name.clone()).collect::<Vec<_>>();

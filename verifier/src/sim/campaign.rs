@@ -472,7 +472,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     for kind in options.shape.faults.kinds() {
         if !report.faults.0.contains_key(&kind) {
             let why = if kind == Kind::Reorder {
-                ": few messages were sent; `--arg` and `--requests` may reach more"
+                ": it takes messages that are under way together; more `--seeds` or `--requests`, or `--arg`, may bring them"
             } else {
                 ""
             };

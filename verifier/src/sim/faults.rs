@@ -243,6 +243,19 @@ pub enum Point {
     Released,
 }
 
+impl Point {
+    fn when(self) -> &'static str {
+        match self {
+            Point::Now => "",
+            Point::Unwritten => " after its next round, before that is logged",
+            Point::Sent => " once it has next sent something",
+            Point::Flushing => " within its next flush",
+            Point::Flushed => " after its next flush, before anything leaves",
+            Point::Released => " once what waits for its next flush has left",
+        }
+    }
+}
+
 /// A fault of a run. Nodes are numbered as in the layout; clients follow.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fault {
@@ -384,7 +397,7 @@ impl Fault {
         let ms = |us: &u64| format!("{} ms", *us as f64 / 1e3);
         let all = |places: &[u32]| places.iter().map(name).collect::<Vec<_>>().join(", ");
         let what = match &self.what {
-            FaultKind::Crash { node, point, .. } => format!("{} ({point:?})", name(node)),
+            FaultKind::Crash { node, point, .. } => name(node) + point.when(),
             FaultKind::Partition { from, to, .. } => format!("{} | {}", all(from), all(to)),
             FaultKind::Break { a, b } => all(&[*a, *b]),
             FaultKind::Delay { from, to, by_us, .. } => {
@@ -394,13 +407,13 @@ impl Fault {
             | FaultKind::Reorder { node, by_us, .. }
             | FaultKind::Disk { node, by_us, .. } => format!("{} by {}", name(node), ms(by_us)),
             FaultKind::Skew { node, by_ms, rate } => {
-                format!("{} by {by_ms} ms, rate {rate}/1000", name(node))
+                format!("{} by {by_ms} ms, and its pace by {:+}%", name(node), f64::from(*rate) / 10.0)
             }
             FaultKind::Replace { node, .. } => name(node),
         };
         let lasts = self.ends_us() - self.at_us;
         let lasts = if lasts > 0 { format!(", for {}", ms(&lasts)) } else { String::new() };
-        format!("at {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
+        format!("from {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
     }
 
     /// When it is over.

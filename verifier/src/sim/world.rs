@@ -393,8 +393,11 @@ impl<'a> World<'a> {
                 host.clock = (now, said, i64::from(rate));
                 if host.life.is_some() {
                     self.outcome.faults.count(Kind::Skew);
-                    let text =
-                        format!("the clock of {} jumps by {by_ms} ms, rate {rate}/1000", self.place(node));
+                    let text = format!(
+                        "the clock of {} jumps by {by_ms} ms, and its pace changes by {:+}%",
+                        self.place(node),
+                        f64::from(rate) / 10.0
+                    );
                     self.tell_note(text);
                     self.wake(node);
                 }

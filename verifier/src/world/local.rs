@@ -417,8 +417,8 @@ impl World {
             }
         }
         for answered in &outcome.answered {
-            let (client, op) = (answered.req.session.wrapping_sub(1), answered.req.number.wrapping_sub(1));
-            let script = self.calls.get(client as usize).map_or(0, Vec::len) as u64;
+            let (client, op) = (super::system::client_of(answered.req), answered.req.number.wrapping_sub(1));
+            let script = self.calls.get(client).map_or(0, Vec::len) as u64;
             if op >= script {
                 continue;
             }

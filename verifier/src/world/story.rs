@@ -22,6 +22,24 @@ impl World {
         self.show_row(fact.rel, &fact.row)
     }
 
+    /// The rows that nodes have after some moves, a few of each; nothing if a rule breaks on the way.
+    pub fn rows_after(&mut self, moves: &[Move]) -> String {
+        const SHOWN: usize = 20;
+        let first = self.first();
+        let Some(state) = moves.iter().try_fold(first, |state, chosen| self.make(&state, chosen)?.state.ok())
+        else {
+            return String::new();
+        };
+        let mut out = String::new();
+        for key in state.locals.iter().map(|local| self.locals.key(*local)).filter(|key| !key.rows.is_empty())
+        {
+            let mut rows: Vec<String> = key.rows.iter().take(SHOWN).map(|row| self.show_fact(*row)).collect();
+            rows.extend((key.rows.len() > SHOWN).then(|| format!("and {} more", key.rows.len() - SHOWN)));
+            let _ = writeln!(out, "then {} has {}", self.system.node_name(key.node), rows.join(", "));
+        }
+        out
+    }
+
     /// What some moves do, one per line, from the first state.
     pub fn story(&mut self, moves: &[Move]) -> String {
         let mut out = String::new();

@@ -51,6 +51,13 @@ pub struct System {
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
     /// Bits of a route that do not count for the partition ([`PARTING`]).
     pub(crate) parting: u32,
+    /// Whether clients have other sessions than usual, so that what is routed by a `Req`, or by an id drawn for it, lies elsewhere.
+    pub(crate) mirrored: bool,
+}
+
+/// Whose request this is; a great number if it is nobody's.
+pub(super) fn client_of(req: Req) -> usize {
+    (req.session as u32).wrapping_sub(1) as usize
 }
 
 /// A request that a client makes.
@@ -291,6 +298,7 @@ impl System {
             fired: None,
             repeated,
             parting: 0,
+            mirrored: false,
         }
     }
 
@@ -350,6 +358,7 @@ impl System {
             fired: Some(fired),
             repeated,
             parting: 0,
+            mirrored: false,
         })
     }
 
@@ -439,6 +448,15 @@ impl System {
         nodes.into_iter().map(|n| n.0).collect()
     }
 
+    /// A client's session: [`client_of`] reads it. A mirrored one has its first requests at the other one of two partitions.
+    fn session(&self, client: usize) -> u64 {
+        let usual = client as u64 + 1;
+        let partition = |session, number| (Value::Req(Req { session, number }).route() >> self.parting) & 1;
+        let fits =
+            |other: &u64| !self.mirrored || (1..=4).all(|n| partition(*other, n) != partition(usual, n));
+        (0..1000).map(|high| high << 32 | usual).find(fits).unwrap_or(usual)
+    }
+
     /// A call as its node and fact.
     pub(super) fn call(
         &self,
@@ -458,7 +476,7 @@ impl System {
         if columns != call.args.len() {
             return Err(format!("`{name}` has {columns} arguments, not {}", call.args.len()));
         }
-        let req = Req { session: client as u64 + 1, number: op as u64 + 1 };
+        let req = Req { session: self.session(client), number: op as u64 + 1 };
         facts.pin(&call.args);
         let row: Vec<Value> = std::iter::once(Value::Req(req)).chain(call.args.iter().cloned()).collect();
         let relation = self.protocol.relation(rel);

@@ -296,9 +296,8 @@ impl World {
             gone.map(|row| Derived { fact: self.fact(*rel, row), rules: Vec::new() })
         });
         let replies = outcome.answered.iter().map(|answered| {
-            let client = (answered.req.session as usize).checked_sub(1);
-            let op =
-                client.and_then(|c| self.offsets.get(c)).map(|first| *first as u64 + answered.req.number - 1);
+            let first = self.offsets.get(super::system::client_of(answered.req));
+            let op = first.map(|first| *first as u64 + answered.req.number - 1);
             let values = |row: &Row| row.iter().map(|v| self.show(v)).collect::<Vec<_>>().join(", ");
             let name = &self.system.protocol.relation(answered.rel).name;
             let text = match &answered.answer {
