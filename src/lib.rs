@@ -96,7 +96,8 @@ fn end_with_the_reader() {
     std::panic::set_hook(Box::new(move |panic| {
         let said = panic.payload_as_str().unwrap_or_default();
         if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
-            std::process::exit(0);
+            // As shells tell of that signal. 0 would say that nothing was found.
+            std::process::exit(141);
         }
         usual(panic);
     }));

@@ -231,6 +231,30 @@ anabranch::protocol! {
     }
 }
 
+anabranch::protocol! {
+    /// Says that it never throws a head, or never a tail.
+    protocol coin;
+    role server;
+    param side: u64 = 0;
+    request toss() -> (shown: u64) at server;
+    at server {
+        table thrown(shown: u64);
+        on toss(req), let n = random() % 2 {
+            thrown(n) <=;
+            reply toss(req, n) <~;
+        }
+    }
+    never shows(n) <= thrown(n) at _, if n == side;
+}
+
+#[test]
+fn a_search_draws_several_numbers() {
+    for side in ["side=0", "side=1"] {
+        let said = check(&["verify", "coin", "--exhaustive", "--requests", "1", "--param", side], 1);
+        assert!(said.contains("`random()` is tried with 4 numbers"), "{said}");
+    }
+}
+
 #[test]
 fn params_of_the_command_line_decide_what_is_required() {
     let with =
@@ -262,6 +286,7 @@ fn as_command() {
         counting::protocol(),
         tokens::protocol(),
         sites::protocol(),
+        coin::protocol(),
         halves::protocol(),
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));

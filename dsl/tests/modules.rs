@@ -208,3 +208,17 @@ fn the_library_is_right_and_formatted() {
         assert_eq!(fmt::format_body(module).unwrap(), *module, "{name}");
     }
 }
+
+#[test]
+fn a_rule_of_a_module_stands_in_the_module() {
+    let p = parse(
+        "protocol p; role a; message m(x: u64) to a;
+        module keep(kept: relation, most: value) { table kept(x: u64);
+            kept(x) <= m(x), if x < most;
+        }
+
+        at a { use module keep(seen, 3); m(x) @ me <~ new seen(x); }",
+    );
+    let place = p.rules[0].place.0;
+    assert_eq!((place.start().line, place.end().line), (3, 3));
+}

@@ -364,15 +364,14 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     outlook_by(p, role, None)
 }
 
-/// The same; if a key is given, as if there were no other.
+/// The same; if a key is given, as if there were no other way.
 pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
-    let mut ways = ways(p, role);
-    if let Some(key) = key {
+    let only = |key: &str| {
         let rewrite = Rewrite::cohash(&p.role(role).name, key);
         let verdict = carry_out(p, &rewrite).map(|done| done.justification);
-        ways.retain(|way| !way.partitions());
-        ways.splice(..0, key_ways(p, role, vec![key.into()], verdict));
-    }
+        key_ways(p, role, vec![key.into()], verdict)
+    };
+    let mut ways = key.map_or_else(|| ways(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let (partitioned, mut then) = (p.role(role).partitioned, BTreeMap::new());
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {

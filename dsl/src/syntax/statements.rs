@@ -125,8 +125,17 @@ fn block_of_on(tokens: &[TokenTree], from: usize) -> Option<usize> {
     None
 }
 
-/// The span of a statement.
+/// The span of a statement. What was given to a module stands where that is used, and does not count at either end.
 pub fn whole(tokens: &[TokenTree]) -> Span {
+    let apart = |a: &TokenTree, b: &TokenTree| a.span().end().line.abs_diff(b.span().start().line) > 1;
+    let tokens = match tokens {
+        [first, second, _, ..] if apart(first, second) => &tokens[1..],
+        _ => tokens,
+    };
+    let tokens = match tokens {
+        [.., _, before, last] if apart(before, last) => &tokens[..tokens.len() - 1],
+        _ => tokens,
+    };
     match (tokens.first(), tokens.last()) {
         (Some(a), Some(b)) => join(a.span(), b.span()),
         _ => Span::call_site(),

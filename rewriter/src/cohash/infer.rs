@@ -86,6 +86,7 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
 /// One proposal. `trail` says what to choose where there is a choice, and is prolonged by the first of each.
 fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
     let mut spread = Spread { routings: start.given.clone(), keys: &start.keys, wide: false, trail, step: 0 };
+    let mut first = true;
     loop {
         spread.along_rules(uses);
         let p = uses.p;
@@ -93,7 +94,12 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
             uses.needs.keys().copied().filter(|r| !spread.routings.0.contains_key(r)).collect();
         // Not reached, but in need: by the key's own name, or by way of heads that need none themselves.
         if let Some((rel, routing)) = open.iter().find_map(|r| Some((*r, spread.by_name(p, *r)?))) {
-            spread.routings.0.insert(rel, routing);
+            // A name may mislead: in what goes to another key, it is that key's.
+            if !spread.wide && std::mem::take(&mut first) && spread.choose(2) == Some(1) {
+                spread.wide = true;
+            } else {
+                spread.routings.0.insert(rel, routing);
+            }
         } else if !open.is_empty() && !spread.wide {
             spread.wide = true;
         } else {

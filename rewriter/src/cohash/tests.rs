@@ -757,3 +757,23 @@ fn what_a_plan_assumes_is_said_and_nothing_else_is_let_through() {
         parse(&LEASES.replace("hit(req, name), seen(name)", "hit(req, name), seen(name), !doubted(_)"));
     assert!(with(&meets, "k, name", true, true).is_err());
 }
+
+/// `open` lies with who has said it, though its column `user` is the other one.
+#[test]
+fn a_name_may_be_that_of_another_key() {
+    let text = "protocol p; role shard;
+        request like(user: u64, other: u64) -> () at shard;
+        use module deliver(shard, shard, (user: u64, other: u64), tell, told);
+        at shard {
+            durable table said(user: u64, other: u64);
+            event tell(to: shard, user: u64, other: u64);
+            said(u, o) <= like(_, u, o);
+            tell(shard.of(o), o, u) <= like(_, u, o), !old said(u, o);
+            reply like(req) <~ like(req, ..);
+            durable event heard(u, o) <= told(_, u, o);
+        }";
+    let p = parse(text);
+    let done = cohash_by(&p, role(&p, "shard"), "like.user").expect("it holds").protocol;
+    let inputs = Routings::written(&done, role(&p, "shard")).inputs(&done);
+    assert!(inputs.iter().any(|(name, by)| name == "deliver_confirm" && by == "by other"), "{inputs:?}");
+}

@@ -39,7 +39,8 @@ use crate::world::system::{plain, rules_of};
 use crate::world::{Call, Scope, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId};
+use anabranch_dsl::check::walk;
+use anabranch_dsl::ir::{Head, Hole, Protocol, RelationKind, RoleId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -152,6 +153,12 @@ pub struct Checked {
     pub unsent: BTreeSet<String>,
     /// By role of the base: the numbers of instances that were tried.
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
+    /// By role of the derived protocol that is partitioned: into how many.
+    pub partitions: BTreeMap<String, u32>,
+    /// Rules of the base read `now_ms()`, which stands still.
+    pub reads_clock: bool,
+    /// They call `random()`, and are compiled: then the two protocols draw other numbers.
+    pub by_chance: bool,
     /// Among the silent rules are all that the rewrite has made: what it does was not seen.
     pub unused: bool,
     /// Functions and machines that could not be run.
@@ -179,7 +186,7 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
-    /// Requests were named, and not all that may come of them was seen.
+    /// Requests were named, and not all that may come of them was seen; or a difference may be chance.
     Incomplete,
 }
 
@@ -188,6 +195,7 @@ impl Checked {
     pub fn judgement(&self) -> Judgement {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
         match () {
+            () if self.different.is_some() && self.by_chance => Judgement::Incomplete,
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if !self.new_panics.is_empty() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
@@ -270,6 +278,7 @@ impl Checked {
             "silent_rules": self.silent,
             "never_sent": self.unsent,
             "instances": self.sizes,
+            "partitions": self.partitions,
             "symbols": self.symbols,
             "panics": self.panics,
             "base_stops": self.stops(),
@@ -347,6 +356,10 @@ impl Checked {
         for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
             self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
         }
+        let roles = derived.system.protocol.roles.iter().zip(&derived.system.layout.roles);
+        for (role, size) in roles.filter(|(role, _)| role.partitioned) {
+            self.partitions.insert(role.name.clone(), size.partitions);
+        }
         if !self.unsent.is_empty() {
             let sent: BTreeSet<_> =
                 derived.messages.all().iter().map(|m| derived.facts.get(m.fact).rel).collect();
@@ -410,6 +423,13 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
                 }
             },
+            Judgement::Incomplete if let Some(found) = &self.different => {
+                writeln!(
+                    f,
+                    "INCOMPLETE: the two differ here, but compiled nodes draw other numbers by `random()`, so that may be chance. `rewrite` compares sources, which draw alike"
+                )?;
+                writeln!(f, "{}how it came about:\n{}", found.talk, found.story)?;
+            }
             Judgement::Incomplete => writeln!(
                 f,
                 "INCOMPLETE: these requests have too many orders of events, so only a few were compared: raise `--max-states`, or bound timers by `--firings`"
@@ -441,6 +461,17 @@ impl fmt::Display for Checked {
                 sizes.join(", "),
                 self.histories.1
             )?;
+            if !self.partitions.is_empty() {
+                let each: Vec<String> =
+                    self.partitions.iter().map(|(role, n)| format!("{n} of {role}")).collect();
+                writeln!(f, "  partitions: {}", each.join(", "))?;
+            }
+            if self.reads_clock {
+                writeln!(
+                    f,
+                    "  `now_ms()` stands still here: what takes a later time was not compared, unless a param makes it come at once"
+                )?;
+            }
             if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
             }
@@ -514,6 +545,8 @@ pub fn check(
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, wanted)?;
     let mut checked = Checked { named: !wanted.asks.is_empty(), ..Checked::default() };
+    checked.reads_clock =
+        base.rules.iter().flat_map(walk::exprs).flat_map(walk::holes).any(|hole| *hole == Hole::NowMs);
     if requests.all.is_empty() {
         return Ok(checked);
     }
@@ -884,9 +917,10 @@ pub fn of_compiled(
     params.values().for_each(|value| constants.add(value));
     let places = places(&two.base.protocol, &two.derived.protocol, wanted);
     let requests = Requests::new(Request::all(base), &constants, places);
+    let by_chance = two.base.draws();
     let readings = 1 + u64::from(other.base.params != two.base.params);
     let two = |reading| if reading == 0 { two.clone() } else { other.clone() };
-    Ok(Checked { compiled: true, ..check(&two, readings, &requests, wanted)? })
+    Ok(Checked { compiled: true, by_chance, ..check(&two, readings, &requests, wanted)? })
 }
 
 /// The places over which keys are to spread: those of the base, and after them those of the derived protocol, whose partitions are

@@ -8,6 +8,7 @@ use super::{Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
 use crate::world::ask::replaced;
+use crate::world::local::SEEDS;
 use crate::world::system::rules_of;
 use crate::world::{Call, Scope, System, World, told};
 use anabranch_core::data::Schema;
@@ -191,6 +192,10 @@ impl Wanted {
             .any(|r| r.call.is_some_and(|call| call == anabranch_dsl::ir::Call::Made))
         {
             asked += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
+        }
+        if system.draws() {
+            scope.seeds = SEEDS;
+            asked += &format!("`random()` is tried with {SEEDS} numbers for each draw; no others are\n");
         }
         let mut world = World::new(system, scope)?;
         let options = Options {

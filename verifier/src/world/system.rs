@@ -383,6 +383,11 @@ impl System {
         System { maker, ..self }
     }
 
+    /// Whether some rule calls `random()`.
+    pub fn draws(&self) -> bool {
+        (0..self.protocol.roles.len() as u32).any(|role| super::flow::draws(&self.protocol, RoleId(role)))
+    }
+
     /// The same in another size.
     pub fn sized(mut self, layout: Layout) -> System {
         self.layout = Arc::new(layout);
