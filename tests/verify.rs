@@ -364,7 +364,8 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
 
     // The test that it wrote is the one that `tests/exported.rs` compiles and runs.
     let exported = std::fs::read_to_string(test).unwrap().replace(file, "tests/counterexamples/leaky.json");
-    assert_eq!(exported, include_str!("counterexamples/leaky.rs"));
+    let own = std::env::current_exe().unwrap().file_stem().unwrap().to_string_lossy().replace('-', "_");
+    assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", &format!("{own}::")));
     let saved = std::fs::read_to_string(file).unwrap();
     if std::env::var_os("ANABRANCH_UPDATE").is_some() {
         std::fs::write("tests/counterexamples/leaky.json", &saved).unwrap();

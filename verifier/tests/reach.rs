@@ -304,7 +304,7 @@ fn a_verdict_that_rests_on_nothing_is_vacuous() {
     let told =
         |text: &str| assert!(report.untried.iter().any(|what| what.contains(text)), "{:?}", report.untried);
     told("lost(x) <= put(_, x)");
-    told("`never both` asks about `lost`");
+    told("`never both` asks about `lost(x) at _`");
 }
 
 /// A run whose requests use earlier answers is written down, read again, and is the same.

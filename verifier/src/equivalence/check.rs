@@ -24,6 +24,7 @@
 
 use super::course::{Course, Turn};
 use super::late::late;
+use super::long::Crash;
 use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
 use super::script::{Plan, across, owed, plans, script};
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, long, some_or_all};
@@ -308,7 +309,8 @@ impl Checked {
             let plan =
                 Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
             let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
-            self.long_run(&mut pair, calls, wanted.crashes != Some(0), &spare, &mut dice)?;
+            let crash = if wanted.crashes == Some(0) { Crash::Never } else { Crash::Often };
+            self.long_run(&mut pair, calls, crash, &spare, &mut dice)?;
         }
         Ok(())
     }
@@ -317,12 +319,12 @@ impl Checked {
         &mut self,
         pair: &mut Worlds,
         calls: Vec<Call>,
-        may_crash: bool,
+        crash: Crash,
         spare: &[u64],
         dice: &mut Dice,
     ) -> Result<(), String> {
         let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
-        let outcome = long::compare(pair, calls, may_crash, spare, dice)?;
+        let outcome = long::compare(pair, calls, crash, spare, dice)?;
         self.count(asked, &outcome.answered);
         self.saw(pair);
         self.long += 1;
@@ -331,7 +333,7 @@ impl Checked {
         Ok(())
     }
 
-    /// Long runs of some lists, in turn, most with a crash, until so much more was looked at. Where timers are held to a few firings the base
+    /// Long runs of some lists, in turn, each with a crash, until so much more was looked at. Where timers are held to a few firings the base
     /// may leave a client waiting, too: so only here it shows that what a crash took is not repaired.
     fn repairs(
         &mut self,
@@ -346,7 +348,7 @@ impl Checked {
                 break;
             }
             pair.mirror(dice.percent(50));
-            self.long_run(pair, calls.clone(), true, &[], dice)?;
+            self.long_run(pair, calls.clone(), Crash::Aimed, &[], dice)?;
         }
         Ok(())
     }
@@ -820,7 +822,7 @@ pub fn check(
             pair.mirror(partitioned && !pair.base.system.mirrored);
             fits = fits && in_all_orders(&mut checked, &mut pair, &calls)?;
             if !fits {
-                checked.long_run(&mut pair, calls, false, &[], &mut dice)?;
+                checked.long_run(&mut pair, calls, Crash::Never, &[], &mut dice)?;
             }
         }
         // No long run would come upon the one order that matters here.

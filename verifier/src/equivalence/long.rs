@@ -15,6 +15,7 @@ use super::{Difference, Worlds, breaks, talk};
 use crate::draw::hash;
 use crate::random::Dice;
 use crate::sim::pace::delay_ms;
+use crate::world::state::Flight;
 use crate::world::{Call, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{RelId, RelationKind, RoleId};
@@ -43,6 +44,16 @@ fn span(ms: u64) -> usize {
     (ms.clamp(10, 10_000) * 1_000_000).isqrt() as usize
 }
 
+/// Whether a node crashes in a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Crash {
+    Never,
+    /// In most runs, among other faults.
+    Often,
+    /// In each, so that messages are lost; and nothing else happens.
+    Aimed,
+}
+
 /// What is the same in all runs that are held against each other.
 #[derive(Clone)]
 struct Outline {
@@ -54,6 +65,8 @@ struct Outline {
     calm: usize,
     /// The instance that crashes, soon after requests were taken or answered so many times.
     crash: Option<(u64, usize)>,
+    /// Not soon after, but when a message between it and another instance is under way; most of these are lost.
+    aimed: bool,
     /// The roles of the base whose instances are stopped in turns.
     turns: Vec<u64>,
 }
@@ -179,7 +192,8 @@ pub(super) fn end(
     looked: &mut usize,
 ) -> Result<Option<End>, String> {
     let (longest, before) = (prepare(world, calls, false)?, world.effort().0);
-    let outline = Outline { seed: dice.word(), longest, calm: 0, crash: None, turns: Vec::new() };
+    let outline =
+        Outline { seed: dice.word(), longest, calm: 0, crash: None, aimed: false, turns: Vec::new() };
     let Run { ending, state, .. } = run(world, &outline, 1, dice, looked);
     *looked += STEP * (world.effort().0 - before);
     let Ending::Answered(Shown(mut seen)) = ending else { return Ok(None) };
@@ -196,7 +210,8 @@ pub(super) fn spare(base: &mut World, calls: Vec<Call>, dice: &mut Dice) -> Resu
     let several = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
     let roles: BTreeSet<u64> = several.map(|node| role(base, node)).collect();
     let spare = |&role: &u64| {
-        let outline = Outline { seed: dice.word(), longest, calm: 0, crash: None, turns: vec![role] };
+        let outline =
+            Outline { seed: dice.word(), longest, calm: 0, crash: None, aimed: false, turns: vec![role] };
         let run = run(base, &outline, 1, dice, &mut 0);
         !run.stalled && matches!(run.ending, Ending::Answered(_))
     };
@@ -207,10 +222,11 @@ pub(super) fn spare(base: &mut World, calls: Vec<Call>, dice: &mut Dice) -> Resu
 pub(super) fn compare(
     worlds: &mut Worlds,
     calls: Vec<Call>,
-    may_crash: bool,
+    crash: Crash,
     spare: &[u64],
     dice: &mut Dice,
 ) -> Result<Outcome, String> {
+    let (may_crash, aimed) = (crash != Crash::Never, crash == Crash::Aimed);
     let (requests, before) = (calls.len(), worlds.steps());
     let Worlds { base, derived } = worlds;
     prepare(derived, calls.clone(), may_crash)?;
@@ -218,13 +234,13 @@ pub(super) fn compare(
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
     let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
     // Now and then one that is needed, so that the others lose their patience.
-    if spare.is_empty() && dice.percent(25) {
+    if !aimed && spare.is_empty() && dice.percent(25) {
         turns.push(role(base, dice.below(base.seats.len()) as u32));
     }
-    let calm = if turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+    let calm = if !aimed && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
     let seed = dice.word();
-    let crashes = may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
-    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), turns };
+    let crashes = aimed || may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
+    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), aimed, turns };
 
     let mut outcome = Outcome::default();
     let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
@@ -349,7 +365,7 @@ fn due(
         Move::GiveUp { .. } if state.clients[0].doubt => return about(outline.longest, dice),
         Move::GiveUp { .. } | Move::Crash { .. } => return None,
     };
-    if flight.risk && dice.percent(50) {
+    if flight.risk && dice.percent(if outline.aimed { 75 } else { 50 }) {
         return None;
     }
     let from = world.messages.get(flight.message).from;
@@ -391,7 +407,7 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
     let (mut now, mut asked) = (0, thinks(0));
     // How often the client has seen something, and the last time and move at which it did.
     let (mut seen, mut last) = (0, (0, 0));
-    let (mut crashes_at, mut known) = (None, world.facts.all().len());
+    let (mut crashes_at, mut armed, mut known) = (None, false, world.facts.all().len());
     let ending = loop {
         if state.clients[0].op as usize == world.calls[0].len() {
             let history = world.history(state.history);
@@ -462,9 +478,20 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
             if outline.crash.is_some_and(|(_, after)| (seen + 1..=events).contains(&after)) && to.crashes == 0
             {
                 let within = *dice.pick(&[HOP, 4 * HOP, 4 * HOP, span(1000)]);
-                crashes_at = Some(now + dice.below(within));
+                (crashes_at, armed) = ((!outline.aimed).then(|| now + dice.below(within)), outline.aimed);
             }
             (seen, last) = (events, (now, way.len()));
+        }
+        if let Some((victim, _)) = outline.crash.filter(|_| armed) {
+            let is_lost = |flight: &Flight| {
+                let message = world.messages.get(flight.message);
+                let ends = [message.from, message.to];
+                ends.iter().all(|end| (*end as usize) < world.seats.len())
+                    && ends.iter().filter(|end| instance(world, **end) == victim).count() == 1
+            };
+            if to.net.iter().any(is_lost) && dice.percent(35) {
+                (crashes_at, armed) = (Some(now), false);
+            }
         }
         state = to;
     };

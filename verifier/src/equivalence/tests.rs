@@ -157,7 +157,7 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
     let right = compared("n > 9", "n > 14");
     assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
     for (from, to, says) in
-        [("r, 7", "r, 8", "could only answer: 7"), ("n > 9", "n == 9", "is never answered")]
+        [("r, 7", "r, 8", "always answered:   7"), ("n > 9", "n == 9", "is never answered")]
     {
         let wrong = compared(from, to);
         assert!(wrong.sampled && wrong.to_string().contains(says), "{to}: {wrong}");
