@@ -8,7 +8,7 @@ use anabranch_dsl::ir::{Invariant, Protocol, RelId};
 use std::collections::BTreeSet;
 
 /// A protocol without the rules of some ghosts. Rules and relations keep their numbers.
-pub(super) struct Shed {
+pub(crate) struct Shed {
     pub protocol: Protocol,
     /// What to say of it.
     pub said: Assumption,
@@ -21,6 +21,11 @@ pub(super) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
         let rel = rule.head.relation().filter(|rel| p.relation(*rel).ghost)?;
         (holds(rule, at) || start(p.relation(rel).place.0) == start(at)).then_some(rel)
     })?;
+    without(p, ghost)
+}
+
+/// Leaves out a ghost, and all that reads it. `None` if that would change what other rules do.
+pub(crate) fn without(p: &Protocol, ghost: RelId) -> Option<Shed> {
     let (mut gone, mut open) = (BTreeSet::new(), vec![ghost]);
     while let Some(rel) = open.pop() {
         if gone.insert(rel) {

@@ -34,7 +34,7 @@
 //! Beyond the published conditions, `same` is refused; it could be admitted in cases that nobody has asked for.
 
 pub(crate) mod check;
-mod ghosts;
+pub(crate) mod ghosts;
 pub(crate) mod infer;
 mod near;
 pub(crate) mod ordered;

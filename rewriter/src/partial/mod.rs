@@ -40,11 +40,12 @@ mod divide;
 #[cfg(test)]
 mod tests;
 
+use crate::cohash::ghosts;
 use crate::routing::Key;
 use crate::verdict::{Assumption, Item, Outcome, Refusal, Rewritten};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_dsl::ir::{Protocol, RelId, RoleId};
 use anabranch_dsl::print::read_by;
 use divide::Division;
 
@@ -55,6 +56,13 @@ pub const NAME: &str = "partial";
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let d = divide(p, role, key)?;
+    // The rules that copy state are no ghosts, and may not read one.
+    if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
+        let rest = ghosts::without(p, *ghost).ok_or_else(|| crossing_ghost(p, *ghost))?;
+        let mut done = partial(&rest.protocol, role, key, sequencer)?;
+        done.justification.assumptions.push(rest.said);
+        return Ok(done);
+    }
     let mut p = p.clone();
     let unchecked = shed(&mut p, &d);
     let p = &p;
@@ -104,6 +112,15 @@ fn divide(p: &Protocol, role: RoleId, key: &str) -> Result<Division, Box<Refusal
             .help("a key is a column, `relation.column` or `relation by expression`");
         Box::new(Refusal { item: item("key"), diagnostic })
     })
+}
+
+fn crossing_ghost(p: &Protocol, ghost: RelId) -> Box<Refusal> {
+    let ghost = p.relation(ghost);
+    let message =
+        format!("the ghost `{}` spans keys, and cannot be left out: its `on` block calculates", ghost.name);
+    let diagnostic = Diagnostic::error("partial", ghost.place.0, message)
+        .help("write the ghost's rules, and those of ghosts that read it, outside of the block");
+    Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
 }
 
 fn failed(p: &Protocol, role: RoleId, error: String) -> Box<Refusal> {

@@ -267,6 +267,17 @@ fn outputs_tell_the_key_or_are_sealed() {
 }
 
 #[test]
+fn a_ghost_that_would_be_copied_is_left_out() {
+    let ghosts = "ghost table tops(b: u64); tops(b) <= raise(b);
+        ghost table under(k: u64, b: u64); under(k, b) <= set(k, ..), tops(b);";
+    let p = parse(&node(&format!("{RAISE} {ghosts}")));
+    let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|why| panic!("{}", why.diagnostic));
+    let left_out = |said: &Assumption| matches!(said, Assumption::Unchecked { state, .. } if state == "tops");
+    assert!(done.justification.assumptions.iter().any(left_out));
+    assert!(!anabranch_dsl::print::print(&done.protocol).contains("under(k, b) <="));
+}
+
+#[test]
 fn steps_write_nothing_durable() {
     let wipe = |qualifier: &str, forget: &str| {
         node(&format!("{RAISE} {forget} kv(k, v) <- raise(b), kv(k, v), if v < b;"))
