@@ -7,7 +7,8 @@ use crate::exit::{CommandError, Exit, Result};
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
-use anabranch_dsl::ir::RoleId;
+use anabranch_dsl::check::walk;
+use anabranch_dsl::ir::{RelationKind, RoleId};
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
 use anabranch_verifier::equivalence::scopes::counted;
@@ -21,7 +22,7 @@ use anabranch_verifier::sim::{CheckMaker, Faults, Shape, Tester, Workload};
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
@@ -100,6 +101,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             protocol.params().iter().filter_map(shown).collect::<String>(),
             options.shape.faults
         );
+        if args.deployment.is_none() {
+            tell_of_single_instances(args, protocol, &layout, &params);
+        }
     }
     let (bar, first_saved, running) = (bar(args), OnceLock::new(), Mutex::new(None));
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
@@ -269,6 +273,30 @@ fn usual_layout(
     [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
 }
 
+/// Rules that go through a role's instances may mean all of many, or the only one. Only a `require` tells which.
+fn tell_of_single_instances(
+    args: &Verify,
+    protocol: &dyn Protocol,
+    layout: &Layout,
+    params: &BTreeMap<String, Value>,
+) {
+    let (Ok(p), Ok(given)) = (rules_of(protocol, params), numbers(protocol, &args.nodes)) else { return };
+    let atoms = p.rules.iter().flat_map(|rule| walk::atoms(&rule.body));
+    let listed = atoms.filter_map(|(atom, _)| match p.relation(atom.rel).kind {
+        RelationKind::Instances(role) => Some(p.family(role)),
+        _ => None,
+    });
+    for role in listed.collect::<BTreeSet<RoleId>>() {
+        let name = &p.role(role).name;
+        let several = p.several_instances(name);
+        if layout.roles[role.index()].instances == 1 && several > 1 && !given.contains_key(name) {
+            eprintln!(
+                "note: rules go through all of `{name}`, and there is one. `--nodes {name}={several}` tries more; `require {name}.len() == 1` says that there are no more"
+            );
+        }
+    }
+}
+
 /// A name and a number, as in `role=3`.
 fn number(given: &str) -> Option<(&str, u32)> {
     let (name, n) = given.split_once('=')?;
@@ -330,6 +358,9 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         keys: Some(keys),
         ..Wanted::default()
     };
+    if let (Ok(system), false) = (wanted.system(protocol), args.json) {
+        tell_of_single_instances(args, protocol, &system.layout, &wanted.params);
+    }
     // A search may have no end, and tells nothing before it.
     let searching = after_a_while(format!("still searching. {ENDLESS}"));
     let told = wanted.explore(protocol).map_err(CommandError::usage)?;
