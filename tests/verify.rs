@@ -247,6 +247,69 @@ anabranch::protocol! {
     never shows(n) <= thrown(n) at _, if n == side;
 }
 
+anabranch::protocol! {
+    /// The same coin, whose `random()` stands at another place.
+    protocol other_coin;
+    role server;
+    param side: u64 = 0;
+    request toss() -> (shown: u64) at server;
+    at server {
+        event asked(req) <= toss(req), if side < 9;
+        reply toss(req, random() % 2 + 2 * side) <~ asked(req);
+    }
+}
+
+#[test]
+fn compiled_protocols_draw_alike() {
+    let with = |side, code| {
+        check(&["verify", "other_coin", "--against", "coin", "--max-states", "20000", "--param", side], code)
+    };
+    with("side=0", 0);
+    assert!(with("side=1", 1).contains("could only answer: 0 or 1"));
+}
+
+anabranch::protocol! {
+    /// Gives the lease to a second holder once it has run out, which its property forbids.
+    protocol lease;
+    role server;
+    param term: Duration = 5s;
+    request take() -> () at server;
+    at server {
+        table given(req: Req => until: u64);
+        event held() <= take(_), old given(_, until), if now_ms() < until;
+        given(req, now_ms() + term.as_millis() as u64) <+ take(req), !held();
+        reply take(req) <~ take(req);
+    }
+    never again(a, b) <= given(_, a) at _, given(_, b) at _, if a < b;
+}
+
+anabranch::protocol! {
+    /// Tells all gateways, however many there are.
+    protocol fan;
+    role origin;
+    role gateway;
+    request ping() -> () at gateway;
+    message hello() to gateway;
+    at origin { hello() @ g <~ start(_), gateway(g); }
+    at gateway { table greeted(); greeted() <= hello(); reply ping(req) <~ ping(req); }
+}
+
+#[test]
+fn one_instance_of_many_is_pointed_out() {
+    for mode in ["--exhaustive", "--seeds=20"] {
+        let notes = |nodes| {
+            said(&anabranch(&["verify", "fan", mode, "--nodes", nodes])).contains("`--nodes gateway=2`")
+        };
+        assert!(notes("origin=1") && !notes("gateway=1"), "{mode}");
+    }
+}
+
+#[test]
+fn a_search_lets_time_pass() {
+    let said = check(&["verify", "lease", "--exhaustive"], 1);
+    assert!(said.contains("no violation found") && said.contains("5001 ms pass"), "{said}");
+}
+
 #[test]
 fn a_search_draws_several_numbers() {
     for side in ["side=0", "side=1"] {
@@ -285,8 +348,11 @@ fn as_command() {
         brief::protocol(),
         counting::protocol(),
         tokens::protocol(),
-        sites::protocol(),
         coin::protocol(),
+        other_coin::protocol(),
+        lease::protocol(),
+        fan::protocol(),
+        sites::protocol(),
         halves::protocol(),
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));

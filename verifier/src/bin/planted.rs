@@ -5,19 +5,20 @@
 //! Rules are drawn from all scaled protocols under `protocols`, and each gets a fault. Those that clients cannot notice are
 //! argued in `verifier/testdata/planted.txt`. One that is neither found nor argued makes this fail, and so does one that is both.
 //! `--list` names them only, `--tell` says what each comparison covered. `--right` compares the protocols as they are: a comparison
-//! that finds faults where there are none is worth nothing.
+//! that finds faults where there are none is worth nothing. `--pair BASE SCALED` takes the protocols of two files instead.
 
 use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted};
 use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--tell] [--list | --right]";
+const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
 
 fn main() -> ExitCode {
     let (mut from, mut count) = (0u64, 100u64);
     let mut wanted = Wanted { budget: USUAL, ..Wanted::default() };
     let (mut tell, mut list, mut right) = (false, false, false);
+    let mut pairs = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
         let flag = match name.as_str() {
@@ -28,6 +29,17 @@ fn main() -> ExitCode {
         };
         if let Some(flag) = flag {
             *flag = true;
+            continue;
+        }
+        if name == "--pair" {
+            let files = args.next().zip(args.next()).ok_or(USAGE.to_string());
+            match files.and_then(|(base, derived)| Scaled::of_files(base.as_ref(), derived.as_ref())) {
+                Ok(pair) => pairs.push(pair),
+                Err(why) => {
+                    eprintln!("{why}");
+                    return ExitCode::from(2);
+                }
+            }
             continue;
         }
         let Some(value) = args.next().and_then(|v| v.parse::<u64>().ok()) else {
@@ -45,7 +57,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    let all = Scaled::checked_in();
+    let all = if pairs.is_empty() { Scaled::checked_in() } else { pairs };
     if right {
         return as_they_are(&all, &wanted);
     }

@@ -9,7 +9,7 @@
 //! shows.
 //!
 //! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new, and a tenth
-//! to those that end with the same read twice. If there are timers, another fifth goes to long runs of the long ones, with crashes.
+//! to those that end with the same read twice, and a fifth to [longer ones](super::lockstep) that are run once. If there are timers, another fifth goes to long runs of the long ones, with crashes.
 //!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
 //! are such runs, too, where instances send to each other: what can be gone through has one of them, or two.
@@ -24,10 +24,10 @@
 
 use super::course::{Course, Turn};
 use super::late::late;
-use super::long::Crash;
+use super::long::Trouble;
 use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
 use super::script::{Plan, across, owed, plans, script};
-use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, long, some_or_all};
+use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, lockstep, long, some_or_all};
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
@@ -40,8 +40,7 @@ use crate::world::system::{plain, rules_of};
 use crate::world::{Call, Scope, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Head, Hole, Protocol, RelationKind, RoleId};
+use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -144,6 +143,8 @@ pub struct Checked {
     pub limited: bool,
     /// Long runs that were compared beside these.
     pub long: usize,
+    /// [Long lists](super::lockstep) that were run once.
+    pub lockstep: usize,
     /// The difference is one of long runs.
     pub sampled: bool,
     /// Rules of the derived protocol that never gave anything: role and text.
@@ -156,10 +157,8 @@ pub struct Checked {
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
     /// By role of the derived protocol that is partitioned: into how many.
     pub partitions: BTreeMap<String, u32>,
-    /// Rules of the base read `now_ms()`, which stands still.
-    pub reads_clock: bool,
-    /// They call `random()`, and are compiled: then the two protocols draw other numbers.
-    pub by_chance: bool,
+    /// The longest time that passed between two requests, in milliseconds.
+    pub pause: u64,
     /// Among the silent rules are all that the rewrite has made: what it does was not seen.
     pub unused: bool,
     /// Functions and machines that could not be run.
@@ -187,7 +186,7 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
-    /// Requests were named, and not all that may come of them was seen; or a difference may be chance.
+    /// Requests were named, and not all that may come of them was seen.
     Incomplete,
 }
 
@@ -196,7 +195,6 @@ impl Checked {
     pub fn judgement(&self) -> Judgement {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
         match () {
-            () if self.different.is_some() && self.by_chance => Judgement::Incomplete,
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if !self.new_panics.is_empty() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
@@ -249,8 +247,8 @@ impl Checked {
         }
         out += if self.crashes { ", with crashes" } else { ", without crashes" };
         out += if self.limited { ", each timer firing a few times at most" } else { "" };
-        if self.long > 0 {
-            out += &format!(", and {} long runs", self.long);
+        if self.long + self.lockstep > 0 {
+            out += &format!(", and {} long runs", self.long + self.lockstep);
             out += if self.limited { " in which timers fire freely" } else { "" };
         }
         if let Some(why) = self.stops() {
@@ -271,7 +269,7 @@ impl Checked {
             },
             "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
             "longest_script": self.longest,
-            "long_runs": self.long,
+            "long_runs": self.long + self.lockstep,
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
@@ -309,8 +307,8 @@ impl Checked {
             let plan =
                 Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
             let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
-            let crash = if wanted.crashes == Some(0) { Crash::Never } else { Crash::Often };
-            self.long_run(&mut pair, calls, crash, &spare, &mut dice)?;
+            let trouble = if wanted.crashes == Some(0) { Trouble::Delays } else { Trouble::Any };
+            self.long_run(&mut pair, (calls, requests.pause(&mut dice)), trouble, &spare, &mut dice)?;
         }
         Ok(())
     }
@@ -318,13 +316,13 @@ impl Checked {
     fn long_run(
         &mut self,
         pair: &mut Worlds,
-        calls: Vec<Call>,
-        crash: Crash,
+        (calls, pause): (Vec<Call>, u64),
+        trouble: Trouble,
         spare: &[u64],
         dice: &mut Dice,
     ) -> Result<(), String> {
         let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
-        let outcome = long::compare(pair, calls, crash, spare, dice)?;
+        let outcome = long::compare(pair, (calls, pause), trouble, spare, dice)?;
         self.count(asked, &outcome.answered);
         self.saw(pair);
         self.long += 1;
@@ -348,13 +346,14 @@ impl Checked {
                 break;
             }
             pair.mirror(dice.percent(50));
-            self.long_run(pair, calls.clone(), Crash::Aimed, &[], dice)?;
+            self.long_run(pair, (calls.clone(), 0), Trouble::Loss, &[], dice)?;
         }
         Ok(())
     }
 
     /// Notes the size of a pair that has been compared, and what was sent.
     fn saw(&mut self, Worlds { base, derived }: &Worlds) {
+        self.pause = self.pause.max(base.scope.pause);
         for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
             self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
         }
@@ -425,13 +424,6 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
                 }
             },
-            Judgement::Incomplete if let Some(found) = &self.different => {
-                writeln!(
-                    f,
-                    "INCOMPLETE: the two differ here, but compiled nodes draw other numbers by `random()`, so that may be chance. `rewrite` compares sources, which draw alike"
-                )?;
-                writeln!(f, "{}how it came about:\n{}", found.talk, found.story)?;
-            }
             Judgement::Incomplete => writeln!(
                 f,
                 "INCOMPLETE: these requests have too many orders of events, so only a few were compared: raise `--max-states`, or bound timers by `--firings`"
@@ -468,11 +460,8 @@ impl fmt::Display for Checked {
                     self.partitions.iter().map(|(role, n)| format!("{n} of {role}")).collect();
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
-            if self.reads_clock {
-                writeln!(
-                    f,
-                    "  `now_ms()` stands still here: what takes a later time was not compared, unless a param makes it come at once"
-                )?;
+            if self.pause > 0 {
+                writeln!(f, "  `now_ms()` went on between requests only, by up to {} ms", self.pause)?;
             }
             if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
@@ -547,8 +536,6 @@ pub fn check(
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, wanted)?;
     let mut checked = Checked { named: !wanted.asks.is_empty(), ..Checked::default() };
-    checked.reads_clock =
-        base.rules.iter().flat_map(walk::exprs).flat_map(walk::holes).any(|hole| *hole == Hole::NowMs);
     if requests.all.is_empty() {
         return Ok(checked);
     }
@@ -674,10 +661,10 @@ pub fn check(
         Ok::<Compared, String>(compared)
     };
     // Requests that were chosen are compared in the first weather: with the timers that it takes to answer.
-    let chosen = |clients: &[Vec<Call>], crashes: u32| {
+    let chosen = |clients: &[Vec<Call>], crashes: u32, pause: u64| {
         let timers = wanted.timers.unwrap_or(0);
         let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        scope(clients, plan, &course.weathers(&plan)[0])
+        Scope { pause, ..scope(clients, plan, &course.weathers(&plan)[0]) }
     };
     let partitioned = derived.roles.iter().any(|role| role.partitioned);
     let named = |size: &usize| checked.named && have_places(&wanted.asks, &base, &of_layout(*size));
@@ -687,14 +674,18 @@ pub fn check(
             "a request names an instance that is not there\n  help: `--nodes ROLE=N` gives more".into()
         );
     }
+    let pauses: Vec<u64> = [0].into_iter().chain(requests.spans().last().map(|span| span + 1)).collect();
     for size in named {
         let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), &base, &of_layout(size));
         let ways = [false, true].into_iter().take(1 + usize::from(partitioned));
-        for (mirrored, clients) in ways.flat_map(|way| lists.iter().map(move |list| (way, list.clone()))) {
+        let ways = ways.flat_map(|way| pauses.iter().map(move |pause| (way, *pause)));
+        for ((mirrored, pause), clients) in
+            ways.flat_map(|way| lists.iter().map(move |list| (way, list.clone())))
+        {
             if checked.different.is_some() {
                 break;
             }
-            let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0)), wanted.budget / 10);
+            let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0), pause), wanted.budget / 10);
             let budget = Budget { derived: most, base: most };
             checked.crashes |= scope.crashes > 0;
             let mut pair = worlds((size, 0))?;
@@ -757,10 +748,12 @@ pub fn check(
                 Some(worlds) => worlds,
                 None => worlds((same.0, same.1))?,
             };
-            let clients = script(requests, plan, &of_layout(size), &roles, &mut dice.clone());
+            let mut dice = dice.clone();
+            let clients = script(requests, plan, &of_layout(size), &roles, &mut dice);
+            let scope = Scope { pause: requests.pause(&mut dice), ..scope(&clients, plan, &weather) };
             (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
             let derived = if too_large(&many, &shape) { 0 } else { states / 5 };
-            let (scope, seed) = (scope(&clients, plan, &weather), wanted.seed ^ number as u64);
+            let seed = wanted.seed ^ number as u64;
             let budget = Budget { derived, base: states };
             let compared = compare(&mut pair, (same.0, same.1), &scope, budget, last, seed)?;
             if !compared.open[0] || last {
@@ -787,10 +780,10 @@ pub fn check(
         // Once the base is too large to be gone through, long runs have to do.
         let (mut fits, mut pairs, mut watched, mut leading) = (ends, false, Vec::new(), Vec::new());
         // Whether all of the base could be seen, so that the list counts.
-        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, calls: &[Call]| {
+        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, same, calls: &[Call], pause| {
             (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
             let (clients, budget) = ([calls.to_vec()], Budget { derived: states / 5, base: states });
-            let compared = compare(pair, (smallest, 0), &chosen(&clients, 0), budget, false, wanted.seed)?;
+            let compared = compare(pair, same, &chosen(&clients, 0, pause), budget, false, wanted.seed)?;
             let fits = !compared.open[0];
             if fits {
                 checked.add(&clients, compared);
@@ -820,9 +813,9 @@ pub fn check(
             }
             let Some(calls) = lists.pop() else { break };
             pair.mirror(partitioned && !pair.base.system.mirrored);
-            fits = fits && in_all_orders(&mut checked, &mut pair, &calls)?;
+            fits = fits && in_all_orders(&mut checked, &mut pair, (smallest, 0), &calls, 0)?;
             if !fits {
-                checked.long_run(&mut pair, calls, Crash::Never, &[], &mut dice)?;
+                checked.long_run(&mut pair, (calls, 0), Trouble::Delays, &[], &mut dice)?;
             }
         }
         // No long run would come upon the one order that matters here.
@@ -831,12 +824,29 @@ pub fn check(
         for calls in watched {
             pair.mirror(partitioned && !pair.base.system.mirrored);
             let over = checked.looked >= until || checked.different.is_some();
-            if over || !in_all_orders(&mut checked, &mut pair, &calls)? {
+            if over || !in_all_orders(&mut checked, &mut pair, (smallest, 0), &calls, 0)? {
                 break;
             }
         }
         if ends && wanted.crashes != Some(0) && !timers(&base).is_empty() {
             checked.repairs(&mut pair, &leading, wanted.budget / 5, &mut dice)?;
+        }
+        let until = checked.looked + wanted.budget / 5;
+        while checked.looked < until && checked.different.is_none() {
+            // Few states of nodes come twice, so each list has worlds of its own.
+            let same = (dice.below(sizes.len()), dice.below(all.len()));
+            let (mut pair, pause) = (worlds(same)?, requests.pause(&mut dice));
+            let parting =
+                lockstep::parting(&mut pair, requests, &roles, pause, &mut dice, &mut checked.looked)?;
+            checked.looked += FIXED;
+            checked.lockstep += 1;
+            checked.saw(&pair);
+            let Some(calls) = parting else { continue };
+            in_all_orders(&mut checked, &mut pair, same, &calls, pause)?;
+            // In some order the base, too, answers without a change that is still on its way. It does not when all has come to rest.
+            if checked.different.is_none() {
+                checked.long_run(&mut pair, (calls, pause), Trouble::None, &[], &mut dice)?;
+            }
         }
     }
     // Single requests never meet. Where two were too much to go through, long runs have to do.
@@ -908,7 +918,9 @@ pub fn of_compiled(
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
         let layout = layout(&rules_of(descriptor, params)?, &wanted.instances, &wanted.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
-        Ok::<System, String>(System::compiled(descriptor, &sizes, params.clone())?.sized(layout))
+        let system = System::compiled(descriptor, &sizes, params.clone())?.sized(layout);
+        // Compiled nodes draw by the place of an expression, which is another in each protocol.
+        Ok::<System, String>(if system.draws() { system.on_executor() } else { system })
     };
     let two = Two { base: system(base, params)?, derived: system(derived, params)?, late: None };
     let mut few = few(&two.base.protocol, &two.base.params);
@@ -919,10 +931,10 @@ pub fn of_compiled(
     params.values().for_each(|value| constants.add(value));
     let places = places(&two.base.protocol, &two.derived.protocol, wanted);
     let requests = Requests::new(Request::all(base), &constants, places);
-    let by_chance = two.base.draws();
+    let compiled = !two.derived.draws();
     let readings = 1 + u64::from(other.base.params != two.base.params);
     let two = |reading| if reading == 0 { two.clone() } else { other.clone() };
-    Ok(Checked { compiled: true, by_chance, ..check(&two, readings, &requests, wanted)? })
+    Ok(Checked { compiled, ..check(&two, readings, &requests, wanted)? })
 }
 
 /// The places over which keys are to spread: those of the base, and after them those of the derived protocol, whose partitions are

@@ -18,7 +18,7 @@ use crate::sim::pace::delay_ms;
 use crate::world::state::Flight;
 use crate::world::{Call, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{RelId, RelationKind, RoleId};
+use anabranch_dsl::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +36,10 @@ const STEPS: usize = 150_000;
 const GRACE: usize = 3;
 /// A message takes up to so long: far less than any timer.
 const HOP: usize = 100;
+/// By then all that a request has set off has come to rest.
+const SETTLED: usize = 12 * HOP;
+/// Seeds by which a base chooses in runs without trouble.
+const CHOICES: u32 = 16;
 /// No bound that a run reaches.
 const OFTEN: u32 = u32::MAX / 2;
 
@@ -44,18 +48,22 @@ fn span(ms: u64) -> usize {
     (ms.clamp(10, 10_000) * 1_000_000).isqrt() as usize
 }
 
-/// Whether a node crashes in a run.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Crash {
-    Never,
-    /// In most runs, among other faults.
-    Often,
-    /// In each, so that messages are lost; and nothing else happens.
-    Aimed,
+/// What goes wrong in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Trouble {
+    /// Nothing, and the client asks when all has come to rest.
+    None,
+    /// Links may be slow, and nodes stopped.
+    #[default]
+    Delays,
+    /// Most often a node crashes, too.
+    Any,
+    /// A node crashes when a message between it and another instance is under way, and most of these are lost. Nothing else happens.
+    Loss,
 }
 
 /// What is the same in all runs that are held against each other.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Outline {
     /// Says which links are slow, and how long the client thinks before each request.
     seed: u64,
@@ -65,8 +73,9 @@ struct Outline {
     calm: usize,
     /// The instance that crashes, soon after requests were taken or answered so many times.
     crash: Option<(u64, usize)>,
-    /// Not soon after, but when a message between it and another instance is under way; most of these are lost.
-    aimed: bool,
+    trouble: Trouble,
+    /// Without trouble, it lets the client think longer and ticks choose otherwise. Less than [`SAMPLE`].
+    skew: usize,
     /// The roles of the base whose instances are stopped in turns.
     turns: Vec<u64>,
 }
@@ -166,10 +175,19 @@ pub(super) struct Outcome {
 }
 
 /// Prepares a world for one client's requests. Gives the longest time that a timer takes.
-fn prepare(world: &mut World, calls: Vec<Call>, may_crash: bool) -> Result<usize, String> {
+fn prepare(world: &mut World, calls: Vec<Call>, pause: u64, may_crash: bool) -> Result<usize, String> {
     let (crashes, timers, repeats, hasty) = (u32::from(may_crash), OFTEN, OFTEN, OFTEN);
     let clients = vec![calls];
-    world.again(Scope { clients, crashes, timers, repeats, hasty, histories: true, ..Scope::default() })?;
+    world.again(Scope {
+        clients,
+        crashes,
+        timers,
+        repeats,
+        hasty,
+        pause,
+        histories: true,
+        ..Scope::default()
+    })?;
     let periods =
         (0..world.system.protocol.relations.len() as u32).filter_map(|rel| period(world, RelId(rel)));
     Ok(periods.fold(span(1000), usize::max))
@@ -191,9 +209,8 @@ pub(super) fn end(
     dice: &mut Dice,
     looked: &mut usize,
 ) -> Result<Option<End>, String> {
-    let (longest, before) = (prepare(world, calls, false)?, world.effort().0);
-    let outline =
-        Outline { seed: dice.word(), longest, calm: 0, crash: None, aimed: false, turns: Vec::new() };
+    let (longest, before) = (prepare(world, calls, 0, false)?, world.effort().0);
+    let outline = Outline { seed: dice.word(), longest, ..Outline::default() };
     let Run { ending, state, .. } = run(world, &outline, 1, dice, looked);
     *looked += STEP * (world.effort().0 - before);
     let Ending::Answered(Shown(mut seen)) = ending else { return Ok(None) };
@@ -204,14 +221,28 @@ pub(super) fn end(
     Ok(seen.pop().and_then(|last| last.told).map(|(refused, answer)| End { rows, refused, answer }))
 }
 
+/// Runs one client's requests once, without faults, and each when all is settled. Gives the answers up to the first that does not come.
+pub(super) fn answers(
+    world: &mut World,
+    calls: &[Call],
+    pause: u64,
+    dice: &mut Dice,
+    looked: &mut usize,
+) -> Result<Vec<(bool, Vec<Value>)>, String> {
+    let (longest, before) = (prepare(world, calls.to_vec(), pause, false)?, world.effort().0);
+    let state =
+        run(world, &Outline { longest, trouble: Trouble::None, ..Outline::default() }, 1, dice, looked).state;
+    *looked += STEP * (world.effort().0 - before);
+    Ok(Shown::of(world, world.history(state.history)).0.into_iter().map_while(|seen| seen.told).collect())
+}
+
 /// The roles of which the base can do without an instance, for these requests.
 pub(super) fn spare(base: &mut World, calls: Vec<Call>, dice: &mut Dice) -> Result<Vec<u64>, String> {
-    let longest = prepare(base, calls, false)?;
+    let longest = prepare(base, calls, 0, false)?;
     let several = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
     let roles: BTreeSet<u64> = several.map(|node| role(base, node)).collect();
     let spare = |&role: &u64| {
-        let outline =
-            Outline { seed: dice.word(), longest, calm: 0, crash: None, aimed: false, turns: vec![role] };
+        let outline = Outline { seed: dice.word(), longest, turns: vec![role], ..Outline::default() };
         let run = run(base, &outline, 1, dice, &mut 0);
         !run.stalled && matches!(run.ending, Ending::Answered(_))
     };
@@ -221,26 +252,27 @@ pub(super) fn spare(base: &mut World, calls: Vec<Call>, dice: &mut Dice) -> Resu
 /// Lets both protocols run with one client's requests; in turns, if some roles are [`spare`].
 pub(super) fn compare(
     worlds: &mut Worlds,
-    calls: Vec<Call>,
-    crash: Crash,
+    (calls, pause): (Vec<Call>, u64),
+    trouble: Trouble,
     spare: &[u64],
     dice: &mut Dice,
 ) -> Result<Outcome, String> {
-    let (may_crash, aimed) = (crash != Crash::Never, crash == Crash::Aimed);
+    let (may_crash, aimed) = (matches!(trouble, Trouble::Any | Trouble::Loss), trouble == Trouble::Loss);
+    let delays = matches!(trouble, Trouble::Delays | Trouble::Any);
     let (requests, before) = (calls.len(), worlds.steps());
     let Worlds { base, derived } = worlds;
-    prepare(derived, calls.clone(), may_crash)?;
-    let longest = prepare(base, calls, may_crash)?;
+    prepare(derived, calls.clone(), pause, may_crash)?;
+    let longest = prepare(base, calls, pause, may_crash)?;
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
     let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
     // Now and then one that is needed, so that the others lose their patience.
-    if !aimed && spare.is_empty() && dice.percent(25) {
+    if delays && spare.is_empty() && dice.percent(25) {
         turns.push(role(base, dice.below(base.seats.len()) as u32));
     }
-    let calm = if !aimed && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+    let calm = if delays && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
     let seed = dice.word();
     let crashes = aimed || may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
-    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), aimed, turns };
+    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), trouble, skew: 0, turns };
 
     let mut outcome = Outcome::default();
     let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
@@ -268,6 +300,9 @@ fn odd(
         Ending::Answered(shown) if !outline.turns.is_empty() && refused(shown) => return None,
         _ => {}
     }
+    if outline.trouble == Trouble::None {
+        base.again(Scope { seeds: CHOICES, ..base.scope.clone() }).ok()?;
+    }
     let (mut usual, most) = (None, base.effort().0 + STEPS);
     for number in 0..SAMPLE {
         if base.effort().0 > most {
@@ -281,7 +316,8 @@ fn odd(
             }
             continue;
         }
-        match run(base, outline, 1, dice, looked).ending {
+        // Parts take longer than their whole, and choose by other seeds. What the base shows when it does so is no difference.
+        match run(base, &Outline { skew: number, ..outline.clone() }, 1, dice, looked).ending {
             theirs if theirs.like(ending) => return None,
             Ending::Answered(shown) if *usual.get_or_insert_with(|| shown.clone()) == shown => {}
             Ending::Unknown if !matches!(ending, Ending::Answered(_)) => {}
@@ -362,10 +398,19 @@ fn due(
         // It may have asked one that is stopped, and the others should not have caught up when it tries them.
         Move::AskAgain { .. } if !outline.turns.is_empty() && now == asked => return Some(now + HOP),
         Move::AskAgain { .. } => return about(span(1000) + asked.saturating_sub(now), dice),
+        Move::Pause => return Some(now + SETTLED),
         Move::GiveUp { .. } if state.clients[0].doubt => return about(outline.longest, dice),
         Move::GiveUp { .. } | Move::Crash { .. } => return None,
     };
-    if flight.risk && dice.percent(if outline.aimed { 75 } else { 50 }) {
+    let rel = world.facts.get(world.messages.get(flight.message).fact).rel;
+    let lost = match outline.trouble {
+        Trouble::None => 100,
+        // A run in which the client goes is not judged.
+        _ if world.system.protocol.relation(rel).call == Some(ir::Call::Gone) => 90,
+        Trouble::Loss => 75,
+        _ => 50,
+    };
+    if flight.risk && dice.percent(lost) {
         return None;
     }
     let from = world.messages.get(flight.message).from;
@@ -394,14 +439,18 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
     let mut state = world.first();
     let (mut way, mut moves) = (Vec::new(), Vec::new());
     let mut agenda: FxHashMap<Move, Option<usize>> = FxHashMap::default();
+    // Timers get to see the new time.
+    let pause = if world.scope.pause > 0 { SETTLED + span(world.scope.pause) } else { 0 };
     let thinks = |op: u32| {
         let mut drawn = Dice::part(outline.seed, op.into());
-        match outline.turns.is_empty() {
-            true if drawn.percent(40) => drawn.below(outline.longest),
-            // Time for a first leader.
-            false if op == 0 && drawn.percent(85) => 2 * span(1000),
-            _ => 0,
-        }
+        pause
+            + match outline.turns.is_empty() {
+                _ if outline.trouble == Trouble::None => SETTLED + SETTLED * 2 * outline.skew / SAMPLE,
+                true if drawn.percent(40) => drawn.below(outline.longest),
+                // Time for a first leader.
+                false if op == 0 && drawn.percent(85) => 2 * span(1000),
+                _ => 0,
+            }
     };
     let mut turns = Turns::default();
     let (mut now, mut asked) = (0, thinks(0));
@@ -423,6 +472,13 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         world.brief = true;
         world.moves(&state, &mut moves);
         world.brief = false;
+        moves.retain(|what| match what {
+            Move::Tick { node, choice, .. } => {
+                let choices = world.choices(*node as usize);
+                choice % choices == outline.skew as u32 % choices
+            }
+            _ => true,
+        });
         let mut before = std::mem::take(&mut agenda);
         for what in &moves {
             let planned = before.remove(what);
@@ -478,7 +534,8 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
             if outline.crash.is_some_and(|(_, after)| (seen + 1..=events).contains(&after)) && to.crashes == 0
             {
                 let within = *dice.pick(&[HOP, 4 * HOP, 4 * HOP, span(1000)]);
-                (crashes_at, armed) = ((!outline.aimed).then(|| now + dice.below(within)), outline.aimed);
+                armed = outline.trouble == Trouble::Loss;
+                crashes_at = (!armed).then(|| now + dice.below(within));
             }
             (seen, last) = (events, (now, way.len()));
         }

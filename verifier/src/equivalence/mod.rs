@@ -18,6 +18,7 @@ pub mod check;
 mod course;
 mod deep;
 mod late;
+mod lockstep;
 pub mod long;
 pub mod matching;
 pub mod planted;

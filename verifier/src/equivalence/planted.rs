@@ -249,6 +249,23 @@ impl Scaled {
         scaled.collect()
     }
 
+    /// The first protocols of two files.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or has no protocol without errors.
+    pub fn of_files(base: &Path, derived: &Path) -> Result<Scaled, String> {
+        let read = |path: &Path| {
+            let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
+            let first = anabranch_dsl::parse_file(&text).into_iter().find_map(|f| f.outcome.protocol);
+            Ok::<_, String>((
+                first.ok_or_else(|| format!("{}: no protocol without errors", path.display()))?,
+                text,
+            ))
+        };
+        let (base, text) = read(base)?;
+        Ok(Scaled { base, items: Items::of_file(&text), derived: read(derived)?.0 })
+    }
+
     /// All rules of all of them, as protocol and rule, in the order in which faults are planted. That follows from each rule's
     /// text alone: who changes a protocol finds the faults in all other rules as they were.
     pub fn order(all: &[Scaled]) -> Vec<(usize, usize)> {

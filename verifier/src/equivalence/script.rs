@@ -7,6 +7,7 @@ use crate::world::{Call, told};
 use anabranch_core::data::Schema;
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
+use std::collections::BTreeSet;
 
 /// What a script is like.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -124,6 +125,29 @@ pub fn script(
     script.calls()
 }
 
+/// Many requests of one client. Most lists have very few values, and some arguments that never change: then the requests are about
+/// one course and several students, or two users who change places. (Groce and others, *Swarm Testing*, ISSTA 2012.)
+pub fn long_script(
+    requests: &Requests,
+    length: usize,
+    layout: &Layout,
+    roles: &[usize],
+    dice: &mut Dice,
+) -> Vec<Call> {
+    let (mut script, mut requests) = (Script::new(1, 60), requests.clone());
+    if dice.percent(25) {
+        requests = requests.some(dice);
+    } else {
+        requests = requests.narrow(dice);
+        let columns: BTreeSet<&String> =
+            requests.all.iter().flat_map(|r| &r.args).map(|(name, _)| name).collect();
+        script.fixed = columns.into_iter().filter(|_| dice.percent(35)).cloned().collect();
+        script.same = 0;
+    }
+    (0..length).for_each(|_| script.ask(&requests, None, layout, roles, dice, |_, _| {}));
+    script.calls().remove(0)
+}
+
 /// Requests that clients take in turn, while more are added.
 #[derive(Clone)]
 pub(super) struct Script {
@@ -132,11 +156,13 @@ pub(super) struct Script {
     met: Vec<((String, Schema), Value)>,
     /// Of a hundred arguments that are like an earlier one, so many are the same.
     same: usize,
+    /// Names of those that always are.
+    fixed: BTreeSet<String>,
 }
 
 impl Script {
     pub fn new(clients: usize, same: usize) -> Script {
-        Script { clients: vec![Vec::new(); clients], met: Vec::new(), same }
+        Script { clients: vec![Vec::new(); clients], met: Vec::new(), same, fixed: BTreeSet::new() }
     }
 
     /// Adds a request of a kind, or of any. `amend` has the last word on its arguments.
@@ -170,7 +196,9 @@ impl Script {
             // A variant says what to do, and the same again says least.
             let same = if matches!(column.1, Schema::Enum(..)) { 25 } else { self.same };
             match self.met.iter().rev().find(|(known, _)| known == column) {
-                Some((_, value)) if dice.percent(same) => *arg = value.clone(),
+                Some((_, value)) if dice.percent(same) || self.fixed.contains(&column.0) => {
+                    *arg = value.clone()
+                }
                 _ => self.met.push((column.clone(), arg.clone())),
             }
         }

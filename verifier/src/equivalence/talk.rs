@@ -201,6 +201,7 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
             Move::Tick { node, crash: Some(_), .. } => {
                 out.push(Line::Else(format!("{} crashes and restarts", world.system.node_name(*node))));
             }
+            Move::Pause => out.push(Line::Else(format!("{} ms pass", world.scope.pause))),
             _ => {}
         }
         state = next;

@@ -141,18 +141,12 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
 /// An answer takes more firings than any small scope has, and there is no end of them.
 #[test]
 fn what_takes_many_firings_is_compared_in_long_runs() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::Judgement;
     let text = "protocol p; role node; request get() -> (n: u64) at node, resend;
         at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
         table open(r: Req); open(r) <= get(r);
         on beat(), beats(n), if n > 9, open(r) { reply get(r, 7) <~; open(r) <-; } }";
-    let compared = |from: &str, to: &str| {
-        assert!(text.contains(from), "{from}");
-        let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
-        let wanted = Wanted { budget: 100_000, ..Wanted::default() };
-        of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
-            .expect("two programs")
-    };
+    let compared = |from, to| against_changed(text, from, to, 100_000);
     // Later is no difference.
     let right = compared("n > 9", "n > 14");
     assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
@@ -192,6 +186,51 @@ fn lists_grow_while_they_lead_somewhere() {
     assert!(right.judgement() == Judgement::Matched && right.longest >= 6, "{right}");
     let wrong = compared(8);
     assert!(!wrong.sampled && wrong.to_string().contains("could only answer: Some(7)"), "{wrong}");
+}
+
+/// A program against itself with one change.
+fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Checked {
+    assert!(text.contains(from), "{from}");
+    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let wanted = check::Wanted { budget, ..Default::default() };
+    check::of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
+        .expect("two programs")
+}
+
+/// After one request no other relation fills, and it takes seven to tell.
+#[test]
+fn a_long_list_is_cut_down_to_what_differs() {
+    let text = "protocol p; role node; request add(k: String) -> () at node; request get(k: String) -> (n: u64) at node;
+        at node { table all(k: String, r: Req); all(k, r) <= add(r, k); reply add(r) <~ add(r, _);
+        view size(k => count(r)) <= all(k, r); reply get(r, size[k].unwrap_or(0)) <~ get(r, k); }";
+    let wrong = against_changed(text, "unwrap_or(0)", "unwrap_or(0) % 6", 200_000);
+    let talk = wrong.different.as_ref().map_or("", |found| &found.talk);
+    assert!(!wrong.sampled && talk.matches(" asks ").count() == 7, "{wrong}");
+}
+
+/// The base, too, may be read before its copy has come.
+#[test]
+fn a_change_that_never_arrives_is_told_from_a_late_one() {
+    let text = "protocol p; role front; role back; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
+        message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
+        at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
+    let wrong = against_changed(text, "kept(k) <= copy(k)", "kept(k) <= copy(k), if k > 0", 50_000);
+    assert!(wrong.sampled && wrong.to_string().contains("always answered:   true"), "{wrong}");
+}
+
+#[test]
+fn time_passes_between_requests() {
+    let text = "protocol p; role node; param term: u64 = 400; request take() -> (got: bool) at node; require node.len() == 1;
+        at node { var until(t: u64) = 0; event won(choose(r)) <= take(r), until(t), if now_ms() >= t;
+        until(now_ms() + term) <+ won(_); reply take(r, true) <~ won(r); reply take(r, false) <~ take(r), !won(r); }";
+    let right = against_changed(text, "now_ms() >= t", "t <= now_ms()", 50_000);
+    assert!(right.judgement() == check::Judgement::Matched && right.pause > 400, "{right}");
+    for (from, to) in
+        [("now_ms() >= t", "t == 0"), ("now_ms() >= t", "now_ms() > t"), ("+ term", "+ term / 2 + 1")]
+    {
+        let wrong = against_changed(text, from, to, 50_000);
+        assert!(wrong.different.is_some() && wrong.to_string().contains(" ms pass"), "{to}: {wrong}");
+    }
 }
 
 /// One instance sends to no other one, and the machine's `Sessions` has another name here.

@@ -106,7 +106,7 @@ impl Canon {
             client.told.iter().for_each(|(op, answer)| feed(u64::from(*op) << 32 | u64::from(*answer)));
         }
         state.spent.iter().for_each(|n| feed(u64::from(*n)));
-        feed(u64::from(state.crashes) << 32 | u64::from(state.firings));
+        feed(u64::from(state.pauses) << 48 | u64::from(state.crashes) << 32 | u64::from(state.firings));
         feed(u64::from(state.history));
         u128::from(a) << 64 | u128::from(b)
     }

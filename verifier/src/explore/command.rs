@@ -7,6 +7,7 @@ use super::search::search;
 use super::{Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
+use crate::workload::Constants;
 use crate::world::ask::replaced;
 use crate::world::local::SEEDS;
 use crate::world::system::rules_of;
@@ -120,7 +121,7 @@ impl Wanted {
     }
 
     /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet; each at different
-    /// instances, then at one.
+    /// instances, then at one. If rules read the clock, all again with pauses that outlast every time which they name.
     pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
         let system = self.system(descriptor)?;
         let mut lists = self.scripts(descriptor, false, &system)?;
@@ -129,9 +130,13 @@ impl Wanted {
             lists.extend(equal);
         }
         let mut all: Vec<Told> = Vec::new();
-        for clients in lists {
+        let mut constants = Constants::of(&system.protocol);
+        system.params.values().for_each(|value| constants.add(value));
+        let pauses = [0].into_iter().chain(constants.spans().pop().map(|span| span + 1));
+        for (pause, clients) in pauses.flat_map(|pause| lists.iter().map(move |list| (pause, list.clone()))) {
             let scope = Scope {
                 clients,
+                pause,
                 crashes: self.crashes,
                 timers: self.timers,
                 limits: self.limits.clone(),
@@ -180,6 +185,9 @@ impl Wanted {
         let lists: Vec<Vec<String>> = scope.clients.iter().enumerate().map(texts).collect();
         let asks = |(i, list): (usize, &Vec<String>)| format!("client.{i} asks {}\n", list.join(", "));
         let mut asked: String = lists.iter().enumerate().map(asks).collect();
+        if scope.pause > 0 {
+            asked += &format!("`now_ms()` goes on by {} ms after each answer\n", scope.pause);
+        }
         let late = outlast_clients(&system, &scope);
         scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
         asked.extend(late.iter().map(|name| {
@@ -221,6 +229,7 @@ impl Wanted {
         let json = serde_json::json!({
             "verdict": match code { 0 => "passed", 1 => "violation", 4 => "vacuous", _ => "incomplete" },
             "asks": lists,
+            "pause_ms": world.scope.pause,
             "states": report.states,
             "transitions": report.transitions,
             "depth": report.depth,

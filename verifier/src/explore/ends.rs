@@ -48,7 +48,8 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        let clock = rests_on_clock(&search.world.system.protocol, &name).then_some("`now_ms()` stands still");
+        let clock = rests_on_clock(&search.world.system.protocol, &name)
+            .then_some("`now_ms()` stands still at the end");
         let spent = cut_short.then_some("a timer waits that this scope lets fire no more (`--firings`)");
         let why: Vec<&str> = spent.into_iter().chain(clock).collect();
         if !why.is_empty() {

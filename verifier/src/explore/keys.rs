@@ -23,7 +23,7 @@
 //!
 //! What couples keys is left alone: clients that may ask again; while a crash is still to come, which takes all keys of a node; while timer rows may fire at any
 //! time, which share a bound; when nothing is under way but what may be lost, since then all timers may fire; several
-//! inputs in one tick; histories and ends of runs.
+//! inputs in one tick; a clock that goes on; histories and ends of runs.
 
 use crate::world::{Move, State, World};
 use anabranch_dsl::ir::{Protocol, RelId};
@@ -89,6 +89,7 @@ impl World {
             && state.firings >= scope.timers
             && scope.together <= 1
             && !scope.histories
+            && scope.pause == 0
             && state.clients.iter().enumerate().all(|(c, a)| !a.doubt || a.op as usize >= self.calls[c].len())
             && (0..state.locals.len()).all(|node| !self.restless(state.locals[node]))
     }

@@ -226,7 +226,10 @@ impl fmt::Display for Report {
                 "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"
             )?;
             if self.timed.contains(name) {
-                writeln!(f, "  or time: it rests on `now_ms()`, which stands still in a search")?;
+                writeln!(
+                    f,
+                    "  or time: it rests on `now_ms()`, which goes on only after an answer in a search"
+                )?;
             }
         }
         if self.passed() && !self.is_empty() {

@@ -152,7 +152,7 @@ impl Search<'_> {
             });
         }
         state.spent.iter().for_each(|n| feed(u64::from(*n)));
-        feed(u64::from(state.crashes) << 32 | u64::from(state.firings));
+        feed(u64::from(state.pauses) << 48 | u64::from(state.crashes) << 32 | u64::from(state.firings));
         u128::from(sum.0) << 64 | u128::from(sum.1)
     }
 
@@ -230,7 +230,7 @@ impl Search<'_> {
                 *crashes += usize::from(crash.is_some());
             }
             Move::Crash { .. } => *crashes += 1,
-            Move::GiveUp { .. } | Move::AskAgain { .. } => *clients += 1,
+            Move::GiveUp { .. } | Move::AskAgain { .. } | Move::Pause => *clients += 1,
         }
     }
 

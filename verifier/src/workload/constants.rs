@@ -9,6 +9,9 @@ use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// How far ahead the deadlines lie that clients name.
+pub(super) const AHEAD_MS: [u64; 3] = [200, 700, 2000];
+
 /// Literals of a program's rules, timers, first values and parameters. Properties do not count: they only look.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Constants {
@@ -71,6 +74,15 @@ impl Constants {
             }
         }
         out
+    }
+
+    /// The times in milliseconds that rules may compare with, the longest last; none if they do not read the clock.
+    pub fn spans(&self) -> Vec<u64> {
+        const YEAR: u64 = 366 * 86_400_000;
+        let durations = self.durations.iter().map(|d| d.as_millis().try_into().unwrap_or(0));
+        let ints = self.ints.iter().map(|n| (*n).try_into().unwrap_or(0));
+        let all = durations.chain(ints).chain(AHEAD_MS).filter(|ms| self.clock && (10..=YEAR).contains(ms));
+        all.collect::<BTreeSet<u64>>().into_iter().collect()
     }
 
     /// Adds the parts of a value, such as a parameter that a deployment sets.

@@ -33,7 +33,7 @@ impl Pool {
         let mut ints = spread(&layout, 3, |i| i as i128, |n| Value::Int(*n));
         ints.extend(constants.ints.iter().flat_map(near));
         if constants.clock {
-            ints.extend([200, 700, 2000].map(|later| i128::from(BEGIN_MS) + later));
+            ints.extend(super::constants::AHEAD_MS.map(|later| i128::from(BEGIN_MS + later)));
         }
         let mut strs = spread(&layout, 4, |i| Arc::from(name(i)), |s| Value::Str(Arc::clone(s)));
         strs.extend(constants.strs.iter().map(|s| Arc::from(s.as_str())));
@@ -54,6 +54,12 @@ impl Pool {
             durations: self.durations.clone(),
             layout: self.layout.clone(),
         }
+    }
+
+    /// Still less: a few texts, and the least numbers.
+    pub fn narrow(&self, dice: &mut Dice) -> Pool {
+        let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(dice.within(2, 4)).collect();
+        Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), ..self.clone() }
     }
 
     /// A value. Byte strings differ by the number of the request, so that they can be told apart; one in ten begins with

@@ -304,6 +304,11 @@ impl Requests {
         Requests { pool: self.pool.some(dice), weights, ..self.clone() }
     }
 
+    /// The same with so few values that any two arguments are often equal, and without the program's constants.
+    pub fn narrow(&self, dice: &mut Dice) -> Requests {
+        Requests { pool: self.pool.narrow(dice), constants: Arc::default(), ..self.clone() }
+    }
+
     /// A number or a text that the program mentions, of a shape.
     pub fn constant(&self, schema: &Schema, dice: &mut Dice) -> Option<Value> {
         let all: Vec<Value> = match schema {
@@ -315,6 +320,21 @@ impl Requests {
             _ => Vec::new(),
         };
         (!all.is_empty()).then(|| dice.pick(&all).clone())
+    }
+
+    /// How long a client pauses between requests, in milliseconds: not at all, or so that a time of the program is over after one or two.
+    pub fn pause(&self, dice: &mut Dice) -> u64 {
+        let spans = self.spans();
+        if spans.is_empty() || dice.percent(35) {
+            return 0;
+        }
+        let span = *dice.pick(&spans);
+        *dice.pick(&[span / 2 + 1, span, span + 1])
+    }
+
+    /// See [`Constants::spans`].
+    pub fn spans(&self) -> Vec<u64> {
+        self.constants.spans()
     }
 
     /// The requests whose answers fit a request best: by the names of its arguments, or by types that say what they are.

@@ -5,6 +5,7 @@ use super::state::Asking;
 use super::{Call, System, World};
 use crate::eval::symbol::symbol;
 use anabranch_core::value::Value;
+use std::cmp::Ordering;
 
 /// The name of the symbol that stands for a part of an answer.
 const TOLD: &str = "told";
@@ -29,6 +30,22 @@ pub(crate) fn reference(value: &Value) -> Option<(u32, &[Value], &Value)> {
         },
         _ => None,
     }
+}
+
+/// One client's requests without one. Those that held a part of its answer have the substitute.
+pub(crate) fn without(calls: &[Call], gone: usize) -> Vec<Call> {
+    let mut renumbered = |part: &Value| {
+        let (operation, path, otherwise) = reference(part)?;
+        let parts = vec![Value::Int(i128::from(operation) - 1), Value::List(path.into()), otherwise.clone()];
+        match (operation as usize).cmp(&gone) {
+            Ordering::Less => None,
+            Ordering::Equal => Some(otherwise.clone()),
+            Ordering::Greater => Some(symbol(TOLD, parts)),
+        }
+    };
+    let mut rest = [&calls[..gone], &calls[gone + 1..]].concat();
+    rest.iter_mut().flat_map(|call| &mut call.args).for_each(|arg| *arg = replaced(arg, &mut renumbered));
+    rest
 }
 
 /// A request in a client's script.

@@ -9,7 +9,6 @@ use super::state::Flight;
 use super::{Given, Message, System, World, flow};
 use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome};
 use crate::property::Properties;
-use crate::workload::BEGIN_MS;
 use anabranch_core::node::{Seat, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::*;
@@ -84,6 +83,7 @@ pub(crate) struct Given2 {
     pub facts: Vec<u32>,
     /// Which seed, and in which order a tick's different answers to one request arrive.
     pub choice: u32,
+    pub now_ms: u64,
 }
 
 /// What a macro-step does.
@@ -345,7 +345,7 @@ impl World {
             };
             let end = u64::from(choice % drawn);
             TickArgs {
-                now_ms: BEGIN_MS,
+                now_ms: given.now_ms,
                 seed: if random { seed - seed % u64::from(DRAWS) + end } else { seed },
             }
         };

@@ -15,8 +15,10 @@
 //! - **Crashes** restart the node at once: a node that is down is a slow one whose crash comes later.
 //! - **Durability.** A tick's outputs leave with its end. That a crash may also take back ticks of which nothing has
 //!   left is covered: it is the run in which the node crashed before them, and what they took was lost.
-//! - **Timers.** Any subset of the rows that wait may fire, at any time: clocks stand still here. While anything else is
+//! - **Timers.** Any subset of the rows that wait may fire, at any time, whatever the clock says. While anything else is
 //!   under way this is bounded ([`Scope::timers`]); once nothing else can happen, rows fire freely.
+//! - **The clock** is one for all nodes, and stands still but for [`Scope::pause`]: it goes on once between an answer and that client's next
+//!   request. So clients can tell that time has passed, and the move may fall wherever it does in another protocol's run.
 //! - **Clients** ask one thing after the other. A request counts as asked when a node takes it and as answered when a
 //!   node answers: other runs only differ in that requests were asked earlier and answers came later, and
 //!   what they show follows from these ([`crate::equivalence`]). A client whose node crashed may give up (the outcome is
@@ -35,7 +37,7 @@
 //!
 //! Streams are put into plain rules first, as when a program is compiled; `logged` messages outlive crashes.
 //!
-//! Omitted: time (`now_ms()` is a constant); duplicates and corruption, which the session
+//! Omitted: clocks that differ; duplicates and corruption, which the session
 //! layer keeps away and the byte-level simulator tests.
 //!
 //! [`Engine`]: crate::engine::Engine

@@ -4,6 +4,7 @@ use super::local::{Given2, Step, TickOut};
 use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
+use crate::workload::BEGIN_MS;
 use anabranch_core::node::instance_of;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Call, Head, Relation, RelationKind, Request, RoleId, Rule};
@@ -44,6 +45,8 @@ pub enum Move {
         /// The node.
         to: u32,
     },
+    /// The clock goes on, while a client is between two requests or after its last.
+    Pause,
 }
 
 /// What a move led to.
@@ -61,7 +64,7 @@ impl Move {
     pub fn node(&self) -> Option<u32> {
         match self {
             Move::Tick { node, .. } | Move::Crash { node, .. } => Some(*node),
-            Move::GiveUp { .. } | Move::AskAgain { .. } => None,
+            Move::GiveUp { .. } | Move::AskAgain { .. } | Move::Pause => None,
         }
     }
 
@@ -94,12 +97,30 @@ impl World {
         op as usize >= self.calls[client].len()
     }
 
+    /// Whether a client is still to have its pause. Its request may be in flight, but has not been asked.
+    fn rests(&self, state: &State, client: usize) -> bool {
+        self.scope.pause > 0 && state.clients[client].op > state.pauses
+    }
+
+    /// Whether something in flight is such a request.
+    fn early(&self, state: &State, flight: Flight) -> bool {
+        let message = self.messages.get(flight.message);
+        let client = (message.from as usize).checked_sub(self.seats.len());
+        client.is_some_and(|client| self.rests(state, client) && message.fact == state.clients[client].fact)
+    }
+
+    fn may_pause(&self, state: &State) -> bool {
+        (0..state.clients.len()).any(|client| self.rests(state, client))
+    }
+
     /// Whether a client may go on without an answer: after a crash, and wherever rules hear that clients go. An answer counts as soon as it
     /// is given, so who goes while it is on its way does so before his request is taken.
     fn may_give_up(&self, state: &State, client: usize) -> bool {
         let asking = &state.clients[client];
         let watched = |(request, _)| request == self.facts.get(asking.fact).rel;
-        !self.finished(client, asking.op) && (asking.doubt || self.system.protocol.watched().any(watched))
+        !self.finished(client, asking.op)
+            && !self.rests(state, client)
+            && (asking.doubt || self.system.protocol.watched().any(watched))
     }
 
     /// All that may happen in a state, in a fixed order.
@@ -112,7 +133,7 @@ impl World {
             let mut flights: Vec<Flight> = Vec::new();
             for flight in &state.net {
                 let own = self.messages.get(flight.message).to == node as u32;
-                if own && flights.last() != Some(flight) {
+                if own && flights.last() != Some(flight) && !self.early(state, *flight) {
                     flights.push(*flight);
                 }
             }
@@ -157,6 +178,7 @@ impl World {
                 }
             }
         }
+        out.extend(self.may_pause(state).then_some(Move::Pause));
         for (client, asking) in state.clients.iter().enumerate() {
             let most = if quiet { self.scope.repeats } else { self.scope.hasty };
             let patient = !asking.doubt && asking.repeats < most;
@@ -165,7 +187,7 @@ impl World {
             if self.may_give_up(state, client) {
                 out.push(Move::GiveUp { client: client as u32 });
             }
-            if (asking.doubt || patient) && !self.finished(client, asking.op) {
+            if (asking.doubt || patient) && !self.finished(client, asking.op) && !self.rests(state, client) {
                 let client = client as u32;
                 let fact = asking.fact;
                 let rel = self.facts.get(fact).rel;
@@ -290,7 +312,8 @@ impl World {
         let mut facts: Vec<u32> = arrived.chain(fired.iter().copied()).collect();
         facts.sort_unstable();
         facts.dedup();
-        Given2 { local: state.locals[node as usize], facts, choice }
+        let now_ms = BEGIN_MS + self.scope.pause * u64::from(state.pauses);
+        Given2 { local: state.locals[node as usize], facts, choice, now_ms }
     }
 
     /// Whether a tick takes a request, and whether it answers one.
@@ -313,7 +336,7 @@ impl World {
         let mut next = state.clone();
         match chosen {
             Move::Tick { node, flights, fired, choice, crash } => {
-                if flights.iter().any(|f| !next.take(*f)) {
+                if flights.iter().any(|f| !next.take(*f) || self.early(state, *f)) {
                     return None;
                 }
                 let local = state.locals[*node as usize];
@@ -389,6 +412,10 @@ impl World {
                 }
                 self.ask_at(&mut next, *client as usize, *to, fact);
                 Some(Moved { state: Ok(next), must: quiet, step: None })
+            }
+            Move::Pause => {
+                next.pauses += 1;
+                self.may_pause(state).then_some(Moved { state: Ok(next), must: true, step: None })
             }
         }
     }

@@ -37,6 +37,8 @@ pub struct State {
     pub(crate) clients: Vec<Asking>,
     pub(crate) crashes: u32,
     pub(crate) firings: u32,
+    /// How often the clock has gone on.
+    pub(crate) pauses: u32,
     /// Rows that fired, by limited timer.
     pub(crate) spent: Vec<u32>,
     /// 0 unless histories are kept.
@@ -81,7 +83,7 @@ impl State {
             out.extend(client.told.iter().flat_map(|(op, answer)| [*op, *answer]));
         }
         out.extend(&self.spent);
-        out.extend([self.crashes, self.firings, self.history]);
+        out.extend([self.crashes, self.firings, self.pauses, self.history]);
     }
 
     /// How many messages are in flight.
@@ -97,7 +99,8 @@ impl World {
         let spent = vec![0; self.scope.limits.len()];
         let waiting = Asking { op: 0, taken: 0, doubt: false, repeats: 0, fact: 0, told: Vec::new() };
         let clients = vec![waiting; self.calls.len()];
-        let mut state = State { locals, net: Vec::new(), clients, crashes: 0, firings: 0, spent, history: 0 };
+        let mut state =
+            State { locals, net: Vec::new(), clients, crashes: 0, firings: 0, pauses: 0, spent, history: 0 };
         for client in 0..self.calls.len() {
             self.ask(&mut state, client);
         }

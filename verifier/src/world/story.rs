@@ -75,6 +75,9 @@ impl World {
                 Move::GiveUp { client } => {
                     let _ = writeln!(out, "client.{client} gives up: the outcome is unknown");
                 }
+                Move::Pause => {
+                    let _ = writeln!(out, "{} ms pass", self.scope.pause);
+                }
                 Move::AskAgain { client, to } => {
                     let _ = writeln!(out, "client.{client} asks {} again", self.system.node_name(*to));
                 }

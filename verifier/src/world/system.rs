@@ -110,6 +110,8 @@ pub struct Scope {
     pub seeds: u32,
     /// How many numbers `random()` may draw in a search from sources.
     pub draws: u32,
+    /// By so many milliseconds the clock goes on after each answer to a client, before its next request.
+    pub pause: u64,
     /// Whether the history of requests and replies is part of the state.
     pub histories: bool,
 }
@@ -134,6 +136,7 @@ impl Default for Scope {
             copies: 2,
             seeds: 1,
             draws: 1,
+            pause: 0,
             histories: false,
         }
     }
@@ -246,22 +249,26 @@ impl System {
         let usual = protocol.params.iter().filter(|p| !known.contains_key(&p.name));
         let usual = usual.map(|p| (p.name.clone(), crate::eval::closed::usual(&p.ty, &protocol)));
         let given = usual.chain(given.clone()).collect();
-        let mut system = System::evaluated(protocol.clone(), closed, given, layout, true);
+        System { parting: PARTING, ..System::evaluated(protocol, closed, given, layout, true).on_executor() }
+    }
+
+    /// The same on the plan executor, which tells of all rules that give something, and lets two protocols draw the same.
+    pub fn on_executor(self) -> System {
+        let protocol = self.protocol.clone();
         // Only who counts the ways of messages, or answers calls, looks at the facts of each tick.
-        let looked_at = |role| system.repeats(role) || system.calls(role);
+        let looked_at = |role| self.repeats(role) || self.calls(role);
         let lean: Vec<bool> = (0..protocol.roles.len()).map(|r| !looked_at(RoleId(r as u32))).collect();
         // Each role is planned once: a search makes many engines.
         let plans: Vec<Arc<RolePlan>> =
             (0..protocol.roles.len()).map(|role| lower(&protocol, RoleId(role as u32)).into()).collect();
         let fired: Fired = protocol.rules.iter().map(|_| AtomicBool::new(false)).collect();
-        (system.fired, system.parting) = (Some(fired.clone()), PARTING);
-        let (leaves, params) = (system.leaves.clone(), system.params.clone());
-        system.maker = Arc::new(move |setup| {
+        let (leaves, params, noted) = (self.leaves.clone(), self.params.clone(), fired.clone());
+        let maker: Maker = Arc::new(move |setup| {
             let plan = plans[usize::from(setup.seat.role)].clone();
             let exec = Exec::with_plan(protocol.clone(), plan, leaves.clone(), setup, &params);
-            Box::new(exec.note(fired.clone(), lean[usize::from(setup.seat.role)]))
+            Box::new(exec.note(noted.clone(), lean[usize::from(setup.seat.role)]))
         });
-        system
+        System { maker, fired: Some(fired), ..self }
     }
 
     fn evaluated(

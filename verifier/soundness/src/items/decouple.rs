@@ -89,7 +89,7 @@ pub(super) const ALL: &[Entry] = &[
         rules: "reply a(r, now_ms()) <~ a(r, _); reply b(r, now_ms()) <~ b(r, _);",
         how: Split("functional", &["b"]),
         at: "reply b",
-        forced: Same(A_B, "clocks stand still in this world"),
+        forced: Same(A_B, "this world has one clock, which stands still here"),
     },
     Entry {
         item: "functional.draws",
@@ -335,7 +335,7 @@ pub(super) const ALL: &[Entry] = &[
             on pong(k), live(r, k) { reply a(r, now_ms()) <~; live(r, k) <-; } reply b(r, 0) <~ b(r, _);",
         how: Split("echo", &["live", "ping", "a"]),
         at: "now_ms()",
-        forced: Same(A, "clocks stand still in this world"),
+        forced: Same(A, "this world has one clock, which stands still here"),
     },
     Entry {
         item: "asymmetric.first-tick",
@@ -374,6 +374,6 @@ pub(super) const ALL: &[Entry] = &[
         rules: "event got(r: Req); got(r) <= a(r, _); reply a(r, now_ms()) <~ got(r); reply b(r, 0) <~ b(r, _);",
         how: Split("state_machine", &["a"]),
         at: "now_ms()",
-        forced: Same(A, "clocks stand still in this world"),
+        forced: Same(A, "this world has one clock, which stands still here"),
     },
 ];

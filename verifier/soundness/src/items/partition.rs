@@ -119,7 +119,7 @@ pub(super) const ALL: &[Entry] = &[
         rules: "table t(k: u64); t(k) <= a(_, k); reply a(r, now_ms()) <~ a(r, k), !old t(k); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "reply a",
-        forced: Same(A_B, "clocks stand still in this world"),
+        forced: Same(A_B, "this world has one clock, which stands still here"),
     },
     Entry {
         item: "cohash.place",

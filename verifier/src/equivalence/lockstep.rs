@@ -1,0 +1,59 @@
+//! Long lists of requests, of which both protocols get the same.
+//!
+//! Many faults take a history: a row is written, overwritten and read; the third in a queue is served before the second. Short lists
+//! seldom have that, and one that [grows](super::deep) stops where no other relation fills. So each protocol also runs a long list once, with
+//! time for all messages between two requests. Where the answers part, requests are left out for as long as they still do.
+//!
+//! This gives no verdict, since one run of the base is not all that it may do. It chooses a list, which is then compared in all orders of events,
+//! and in [long runs](super::long) without faults.
+
+use super::script::long_script;
+use super::{Worlds, long};
+use crate::random::Dice;
+use crate::workload::Requests;
+use crate::world::Call;
+use crate::world::ask::without;
+
+/// Requests in a list.
+const LENGTH: usize = 24;
+/// So many for which the base lets its client wait are left out; the list ends before the next.
+const WAITS: usize = 6;
+
+/// Draws a list and runs it. Gives what is left of it if the two answer differently. `roles`: who takes each request. Runs count into `looked`.
+pub(super) fn parting(
+    pair: &mut Worlds,
+    requests: &Requests,
+    roles: &[usize],
+    pause: u64,
+    dice: &mut Dice,
+    looked: &mut usize,
+) -> Result<Option<Vec<Call>>, String> {
+    let mut calls = long_script(requests, LENGTH, &pair.base.system.layout, roles, dice);
+    for _ in 0..WAITS {
+        let answered = long::answers(&mut pair.base, &calls, pause, dice, looked)?.len();
+        if answered == calls.len() {
+            break;
+        }
+        calls = without(&calls, answered);
+    }
+    // The requests up to the first whose answers differ.
+    let mut parts = |calls: &[Call]| {
+        let theirs = long::answers(&mut pair.base, calls, pause, dice, looked)?;
+        let ours = long::answers(&mut pair.derived, &calls[..theirs.len()], pause, dice, looked)?;
+        let first = (0..theirs.len()).find(|n| ours.get(*n) != theirs.get(*n));
+        Ok::<_, String>(first.map(|last| calls[..=last].to_vec()))
+    };
+    let Some(mut least) = parts(&calls)? else { return Ok(None) };
+    // Else it was a timer's luck.
+    if parts(&least)?.as_ref() != Some(&least) {
+        return Ok(None);
+    }
+    for spare in (0..least.len() - 1).rev() {
+        if spare + 1 < least.len()
+            && let Some(fewer) = parts(&without(&least, spare))?
+        {
+            least = fewer;
+        }
+    }
+    Ok(Some(least))
+}
