@@ -56,7 +56,8 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             // Reported as unused.
             continue;
         }
-        let mut guards: Vec<Guard> = takers.iter().map(|(r, a)| guard(p, r, a)).collect();
+        let mut cases: Vec<Guard> = takers.iter().flat_map(|(r, a)| guards(p, r, a)).collect();
+        let own = cases.len();
         // `!hit(req, _)` in one rule is complemented by whatever takes every `hit`.
         for (rule, request) in &takers {
             let names = columns(request);
@@ -66,7 +67,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     && taken(p, a.rel)
                 {
                     let said = BTreeMap::from([(atom_text(a, &names), true)]);
-                    guards.push(Guard { said, ..Guard::default() });
+                    cases.push(Guard { said, ..Guard::default() });
                 }
             }
         }
@@ -82,9 +83,14 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     a.version = Version::Now;
                 }
             }
-            guards.extend(driver(&now, id).filter(|_| now != **rule).map(|request| guard(p, &now, request)));
+            cases.extend(
+                driver(&now, id)
+                    .filter(|_| now != **rule)
+                    .into_iter()
+                    .flat_map(|request| guards(p, &now, request)),
+            );
         }
-        if !covers(&guards) && are_independent(&guards[..takers.len()]) && !asked_in_two_ways(p, &takers) {
+        if !covers(&cases) && are_independent(&cases[..own]) && !asked_in_two_ways(p, &takers) {
             let mut warning = Diagnostic::warning(
                 "lost-request",
                 relation.place.0,
@@ -379,6 +385,33 @@ fn columns(request: &Atom) -> Names {
 }
 
 /// What else must hold for the rule to take the request.
+/// The cases in which a rule takes a request: one for each side of an `if a || b`.
+fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
+    fn sides(e: syn::Expr) -> Vec<syn::Expr> {
+        match e {
+            syn::Expr::Binary(b) if matches!(b.op, syn::BinOp::Or(_)) => {
+                [*b.left, *b.right].into_iter().flat_map(sides).collect()
+            }
+            e => vec![e],
+        }
+    }
+    let either = rule.body.iter().enumerate().find_map(|(place, literal)| match literal {
+        Literal::If(e) if e.holes.is_empty() => {
+            Some((place, sides(syn::parse2(e.tokens.0.clone()).ok()?))).filter(|(_, sides)| sides.len() > 1)
+        }
+        _ => None,
+    });
+    let Some((place, sides)) = either else { return vec![guard(p, rule, request)] };
+    let case = |side: syn::Expr| {
+        let mut rule = rule.clone();
+        if let Literal::If(e) = &mut rule.body[place] {
+            e.tokens.0 = side.to_token_stream();
+        }
+        driver(&rule, request.rel).map(|request| guard(p, &rule, request))
+    };
+    sides.into_iter().filter_map(case).collect()
+}
+
 fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
     let mut guard = Guard::default();
     let mut seen: Vec<String> = Vec::new();
