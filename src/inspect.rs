@@ -107,6 +107,9 @@ fn rows(
         let message = format!("`{role}` has no table or view `{table}`\n  help: it has {}", all.join(", "));
         return Err(CommandError::usage(message));
     };
+    if info.ghost {
+        return Err(CommandError::usage(format!("`{table}` is a ghost: only `verify` keeps its rows")));
+    }
     let found = connect(protocol, deployment, node).and_then(|mut c| c.rows(table));
     let rows = match found {
         Ok(rows) => rows,

@@ -171,9 +171,9 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             return None;
         }
         let (name, tag, role, durable) = (&r.name, i as u16, r.role?.0 as u16, r.durable);
-        let (columns, routing) = (columns(r.columns.iter()), super::routing::table(r));
+        let (columns, routing, ghost) = (columns(r.columns.iter()), super::routing::table(r), r.ghost);
         Some(quote!(__core::node::TableInfo {
-            name: #name, tag: #tag, role: #role, durable: #durable, routing: #routing, columns: #columns,
+            name: #name, tag: #tag, role: #role, durable: #durable, ghost: #ghost, routing: #routing, columns: #columns,
         }))
     });
     let logged = of(&|i, r| {

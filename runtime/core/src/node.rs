@@ -617,6 +617,8 @@ pub struct TableInfo {
     pub role: u16,
     /// Survives a crash.
     pub durable: bool,
+    /// Only the verifier keeps its rows.
+    pub ghost: bool,
     /// Whether each row belongs to a partition, and to which.
     pub routing: TableRouting,
     /// Columns.

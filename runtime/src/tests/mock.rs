@@ -149,6 +149,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
             tag: 0,
             role,
             durable: false,
+            ghost: false,
             routing: anabranch_core::node::TableRouting::Unsaid,
             columns: vec![("n", U64)],
         };

@@ -103,7 +103,7 @@ impl World {
             "restart" => self.restart(rest),
             "show" => self.show(rest),
             "waiting" => self.waiting(rest),
-            "pending" => Ok(self.pending.iter().map(Message::line).collect()),
+            "pending" => Ok(self.pending.iter().map(|message| self.line(message)).collect()),
             _ => Err(format!(
                 "there is no step `{verb}`; there are deploy, request, gone, deliver, together, drop, answer, fail, pass, fire, crash, restart, show, waiting and pending"
             )),
@@ -236,7 +236,7 @@ impl World {
             self.messages += 1;
             let text = format!("{name}{}", self.names.row(&info.columns, &row));
             let message = Message { number: self.messages, from, to, name, text, bytes };
-            lines.push(format!("  m{} {} to {}", message.number, message.text, self.seats[to].name));
+            lines.push(self.line(&message));
             self.pending.push(message);
         }
         lines.extend(self.told(out)?);
@@ -367,7 +367,7 @@ impl World {
             (one, rest) = before_and(rest);
             let node = match one.strip_prefix("gone ") {
                 Some(which) => self.gone(which)?,
-                None => self.one_request(one)?,
+                None => self.one_request(one.strip_prefix("request ").unwrap_or(one))?,
             };
             if !nodes.contains(&node) {
                 nodes.push(node);
@@ -574,8 +574,14 @@ impl World {
         let table = table.trim();
         let role = self.names.roles.iter().position(|r| name.starts_with(&format!("{r}.")));
         let tables = self.protocol.tables();
-        let info = tables.iter().find(|t| t.name == table && Some(usize::from(t.role)) == role);
-        let info = info.ok_or_else(|| format!("there is no table `{table}` at {name}"))?;
+        let own = || tables.iter().filter(|t| Some(usize::from(t.role)) == role);
+        let info = own().find(|t| t.name == table).ok_or_else(|| {
+            let all: Vec<&str> = own().filter(|t| !t.ghost).map(|t| t.name).collect();
+            format!("there is no table `{table}` at {name}; it has {}", all.join(", "))
+        })?;
+        if info.ghost {
+            return Err(format!("`{table}` is a ghost: only `verify` keeps its rows"));
+        }
         let rows = self.live(i)?.rows(table).unwrap_or_default();
         Ok(rows.iter().map(|row| format!("  {table}{}", self.names.row(&info.columns, row))).collect())
     }
@@ -592,11 +598,9 @@ impl World {
         };
         Ok(rows.iter().map(line).collect())
     }
-}
 
-impl Message {
-    fn line(&self) -> String {
-        format!("  m{} {}", self.number, self.text)
+    fn line(&self, message: &Message) -> String {
+        format!("  m{} {} to {}", message.number, message.text, self.seats[message.to].name)
     }
 }
 
