@@ -4,6 +4,7 @@
 //! `param x1` lets rows vanish without a word. So whoever generates rules takes every name from here.
 
 use crate::ir::{Column, Protocol};
+use crate::resolve::types::is_known;
 use crate::resolve::vars::{captured, is_constant};
 use crate::resolve::{WORDS, imported};
 use crate::syntax::cursor::is_member;
@@ -42,7 +43,7 @@ impl Names {
 
     /// Whether it stands nowhere yet: a role can be called so, since no variable is.
     pub fn is_new(&self, name: &str) -> bool {
-        self.is_free(name) && !self.used.contains(name)
+        self.is_free(name) && !self.used.contains(name) && !is_known(name) && name != "Client"
     }
 
     /// A name that stands nowhere yet, for a declaration or for a variable beside those of a user's rule.

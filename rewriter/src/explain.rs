@@ -12,8 +12,9 @@ use crate::plan::traffic::Traffic;
 use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
+use anabranch_dsl::check::walk;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Protocol, Relation, RelationKind, Role, RoleId, Rule};
+use anabranch_dsl::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
 use anabranch_dsl::syntax::modules::LIBRARY;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -315,6 +316,8 @@ pub struct Outlook {
     pub tried: Option<String>,
     /// If the role has no key: by title, the splits that relieve it most, and by which keys their halves can be partitioned.
     pub then: BTreeMap<String, Vec<(String, String)>>,
+    /// If it can be partitioned by a column of ids: the columns by which ids spread that are not drawn for a `Req` or an id, as `join(mode)`.
+    pub spread: BTreeSet<String>,
     /// What stands against the others, each reason once: first what keeps the role from being partitioned at all, then what
     /// prevents most.
     pub obstacles: Vec<Obstacle>,
@@ -430,7 +433,30 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             ));
         }
     }
-    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, then, obstacles }
+    let by_id = |way: &Way| match &way.rewrite {
+        Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => {
+            let mut columns = p.relations.iter().filter(|r| r.role == Some(role)).flat_map(|r| &r.columns);
+            columns.any(|c| c.name == *key && c.ty.0.to_string() == "Id")
+        }
+        _ => false,
+    };
+    let best = ways.iter().find(|way| way.partitions() && way.verdict.is_ok());
+    let spread = if best.is_some_and(by_id) { ids_spread_by(p) } else { BTreeSet::new() };
+    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, then, spread, obstacles }
+}
+
+/// An id routes like the first column of the event that it is drawn for. These are such columns that may have few values.
+fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
+    let draws =
+        |rule: &&Rule| walk::exprs(rule).into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::Unique);
+    let first = |rule: &Rule| {
+        let atoms = walk::atoms(&rule.body).into_iter().map(|(atom, _)| atom);
+        let event = atoms.filter(|atom| !atom.negated).map(|atom| (atom, p.relation(atom.rel)));
+        let (_, event) = event.into_iter().find(|(atom, r)| r.is_event() || atom.version == Version::New)?;
+        let column = event.columns.first().filter(|c| !matches!(&*c.ty.0.to_string(), "Req" | "Id"))?;
+        Some(format!("{}({})", event.name, column.name))
+    };
+    p.rules.iter().filter(draws).filter_map(first).collect()
 }
 
 /// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so. One that keeps the `whole` role from

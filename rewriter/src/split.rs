@@ -51,7 +51,7 @@ pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
 pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_dsl::diag::Diagnostic]) -> Against {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
     Against::new("checks", p.place, format!("the result is no protocol: {}", text.join("; ")))
-        .help("this may be a fault of the rewriter: please report it with the protocol")
+        .help("unless that is about a `key` of the plan, it is a fault of the rewriter: please report it with the protocol")
 }
 
 /// Whether a part can be called so.
@@ -60,8 +60,12 @@ pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Again
         return Err(Against::new("cut", place, format!("`{part}` is no name for a role")));
     }
     if !names.is_new(part) {
-        return Err(Against::new("cut", place, format!("the name `{part}` is taken, if only by a variable"))
-            .help("choose another name for the part"));
+        return Err(Against::new(
+            "cut",
+            place,
+            format!("the name `{part}` is taken, if only by a variable or a type"),
+        )
+        .help("choose another name for the part"));
     }
     Ok(())
 }

@@ -33,6 +33,9 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         match (key, &role.nearly) {
             (Some(way), nearly) => {
                 row(what(way), gain(way));
+                for column in &role.spread {
+                    row(String::new(), format!("but ids drawn for the same `{column}` lie together"));
+                }
                 if let Some(key) = nearly.as_ref().or(role.tried.as_ref()).filter(|_| !why.is_empty()) {
                     row(format!("after a change: by `{key}`, without a sequencer"), why);
                 }

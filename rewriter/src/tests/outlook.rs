@@ -26,6 +26,20 @@ at bank {
 ";
 
 #[test]
+fn ids_that_do_not_spread_are_named() {
+    let told = |columns: &str| {
+        let text = format!(
+            "protocol p; role host; role lobby; request join(mode: u64) -> () at lobby; message open(session: Id) to host;
+             at lobby {{ event paired({columns}) <= join(req, mode); reply join(r) <~ join(r, _);
+             open(unique()) @ host.at(0) <~ paired({columns}); }} at host {{ table running(session: Id); running(s) <= open(s); }}"
+        );
+        table("p", "p.rs", &[first(&text)])
+    };
+    assert!(told("mode, req").contains("ids drawn for the same `paired(mode)` lie together"));
+    assert!(!told("req, mode").contains("lie together"));
+}
+
+#[test]
 fn a_rule_under_two_keys_is_named() {
     let bank = first(ACCOUNTS);
     assert_eq!(bank.nearly.as_deref(), Some("a"), "{bank:#?}");
