@@ -63,6 +63,30 @@ impl Properties {
         Some(Witness { binding, args, rows: found.rows, totals: found.totals })
     }
 
+    /// The rows of some of the matches that a property's counts and sums go through, if it has any.
+    pub(super) fn counted(&self, property: usize, states: &[NodeState<'_>], most: usize) -> Vec<Vec<Held>> {
+        let body = &self.protocol.invariants[property].body;
+        let mut all = Vec::new();
+        for (place, literal) in body.iter().enumerate() {
+            let (Literal::If(e) | Literal::Let(_, e)) = literal else { continue };
+            for a in
+                e.holes.iter().filter_map(|hole| if let Hole::Aggregate(a) = hole { Some(a) } else { None })
+            {
+                self.search(&body[..place], 0, None, states, Found::default(), &mut |found| {
+                    let start = Found { vars: found.vars, ..Found::default() };
+                    self.search(&a.over, 0, None, states, start, &mut |found| {
+                        if all.len() < most && !all.contains(&found.rows) {
+                            all.push(found.rows);
+                        }
+                        all.len() == most
+                    })
+                });
+            }
+        }
+        all.retain(|rows| !rows.is_empty());
+        all
+    }
+
     /// Depth first through the literals from `next` on. Each solution is told, until one is enough; whether one was.
     fn search<'p>(
         &'p self,

@@ -282,7 +282,7 @@ impl fmt::Display for Report {
             f,
             "{} runs passed{}: {} messages, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
             self.passed,
-            if self.failure.is_some() { " before one failed; in all runs that were begun" } else { "" },
+            if self.failure.is_some() { ", and one failed; in all runs that were begun" } else { "" },
             self.messages,
             self.ticks,
             self.compared,

@@ -351,8 +351,16 @@ impl<'p> Checks<'p> {
         })
     }
 
-    /// Rows that a property reads, as they are in the end.
+    /// Rows that a property counts, or else some that it reads, as they are in the end.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
+        let counted = self.monitor.as_ref().map(|monitor| monitor.counted(property)).unwrap_or_default();
+        if !counted.is_empty() {
+            return format!(
+                "; in the end it counts {}{}",
+                counted.join(", "),
+                if counted.len() < 5 { "" } else { " …" }
+            );
+        }
         let (mut rows, mut all) = (Vec::new(), 0);
         for (number, seen) in self.seen.iter().enumerate() {
             let Some(seat) = layout.seat(NodeIndex(number as u32)) else { continue };
