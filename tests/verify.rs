@@ -86,6 +86,28 @@ anabranch::protocol! {
     eventually always empty() within 1ms <= server(_), !kept(_) at _;
 }
 
+anabranch::protocol! {
+    /// Never lets go of odd keys.
+    protocol hoard;
+    role server;
+    request put(k: u64) -> () at server;
+    at server {
+        durable table kept(k: u64);
+        durable table even(k: u64);
+        kept(k) <= put(_, k);
+        even(k) <= put(_, k), if k % 2 == 0;
+        reply put(req) <~ put(req, _);
+    }
+    eventually always none() within 1s <= server(_), let n = count(<= kept(k) at _, !even(k) at _), if n == 0;
+}
+
+#[test]
+fn a_count_that_stays_names_its_rows() {
+    let dir = folder("hoard");
+    let said = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
+    assert!(said.contains("in the end it counts kept(") && !said.contains("even("), "{said}");
+}
+
 #[test]
 fn firings_that_are_used_up_violate_nothing() {
     let line = |firings| {
@@ -352,6 +374,7 @@ fn as_command() {
         other_coin::protocol(),
         lease::protocol(),
         fan::protocol(),
+        hoard::protocol(),
         sites::protocol(),
         halves::protocol(),
     ];

@@ -24,6 +24,7 @@
 
 use super::course::{Course, Turn};
 use super::late::late;
+use super::lockstep::Parting;
 use super::long::Trouble;
 use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
 use super::script::{Plan, across, owed, plans, script};
@@ -147,6 +148,8 @@ pub struct Checked {
     pub lockstep: usize,
     /// The difference is one of long runs.
     pub sampled: bool,
+    /// It is one only for a client that lets the nodes come to rest before each request.
+    pub settled: bool,
     /// Rules of the derived protocol that never gave anything: role and text.
     pub silent: Vec<String>,
     /// The nodes were compiled ones, which do not tell of all rules.
@@ -409,6 +412,9 @@ impl fmt::Display for Checked {
                             "showed in none of {} runs with the same pauses of the client, in which timers fire, and the same faults",
                             long::SAMPLE
                         ),
+                        false if self.settled => {
+                            "never shows, if all messages arrive before the client asks again".into()
+                        }
                         false => "never shows".into(),
                     };
                     writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
@@ -640,7 +646,8 @@ pub fn check(
         {
             let mut late = late?;
             late.mirror(pair.base.system.mirrored);
-            late.again(scope)?;
+            // A `forget` may never happen, also when all has come to rest.
+            late.again(&Scope { settled: false, ..scope.clone() })?;
             let budget = Budget { base: 8 * budget.base, ..budget };
             let again = some_or_all(&mut late, budget, states / 3, false, seed);
             compared.looked += again.looked;
@@ -780,13 +787,19 @@ pub fn check(
         // Once the base is too large to be gone through, long runs have to do.
         let (mut fits, mut pairs, mut watched, mut leading) = (ends, false, Vec::new(), Vec::new());
         // Whether all of the base could be seen, so that the list counts.
-        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, same, calls: &[Call], pause| {
+        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, same, scope: Scope| {
             (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
-            let (clients, budget) = ([calls.to_vec()], Budget { derived: states / 5, base: states });
-            let compared = compare(pair, same, &chosen(&clients, 0, pause), budget, false, wanted.seed)?;
+            let compared = compare(
+                pair,
+                same,
+                &scope,
+                Budget { derived: states / 5, base: states },
+                false,
+                wanted.seed,
+            )?;
             let fits = !compared.open[0];
             if fits {
-                checked.add(&clients, compared);
+                checked.add(&scope.clients, compared);
                 checked.saw(pair);
             }
             Ok::<bool, String>(fits)
@@ -813,7 +826,13 @@ pub fn check(
             }
             let Some(calls) = lists.pop() else { break };
             pair.mirror(partitioned && !pair.base.system.mirrored);
-            fits = fits && in_all_orders(&mut checked, &mut pair, (smallest, 0), &calls, 0)?;
+            fits = fits
+                && in_all_orders(
+                    &mut checked,
+                    &mut pair,
+                    (smallest, 0),
+                    chosen(std::slice::from_ref(&calls), 0, 0),
+                )?;
             if !fits {
                 checked.long_run(&mut pair, (calls, 0), Trouble::Delays, &[], &mut dice)?;
             }
@@ -824,28 +843,47 @@ pub fn check(
         for calls in watched {
             pair.mirror(partitioned && !pair.base.system.mirrored);
             let over = checked.looked >= until || checked.different.is_some();
-            if over || !in_all_orders(&mut checked, &mut pair, (smallest, 0), &calls, 0)? {
+            if over
+                || !in_all_orders(
+                    &mut checked,
+                    &mut pair,
+                    (smallest, 0),
+                    chosen(std::slice::from_ref(&calls), 0, 0),
+                )?
+            {
                 break;
             }
         }
         if ends && wanted.crashes != Some(0) && !timers(&base).is_empty() {
             checked.repairs(&mut pair, &leading, wanted.budget / 5, &mut dice)?;
         }
-        let until = checked.looked + wanted.budget / 5;
+        // Whether the base could be gone through so far: with any client, and with one that lets it come to rest.
+        let (until, mut fit) = (checked.looked + wanted.budget / 5, [ends, true]);
         while checked.looked < until && checked.different.is_none() {
             // Few states of nodes come twice, so each list has worlds of its own.
             let same = (dice.below(sizes.len()), dice.below(all.len()));
-            let (mut pair, pause) = (worlds(same)?, requests.pause(&mut dice));
+            let (mut pair, may_crash) = (worlds(same)?, wanted.crashes != Some(0));
             let parting =
-                lockstep::parting(&mut pair, requests, &roles, pause, &mut dice, &mut checked.looked)?;
+                lockstep::parting(&mut pair, requests, &roles, may_crash, &mut dice, &mut checked.looked)?;
             checked.looked += FIXED;
             checked.lockstep += 1;
             checked.saw(&pair);
-            let Some(calls) = parting else { continue };
-            in_all_orders(&mut checked, &mut pair, same, &calls, pause)?;
+            let Some(Parting { calls, how }) = parting else { continue };
+            let crashes = u32::from(how.restart.is_some());
+            let scope = Scope {
+                frail: None,
+                still: true,
+                ..chosen(std::slice::from_ref(&calls), crashes, how.pause)
+            };
             // In some order the base, too, answers without a change that is still on its way. It does not when all has come to rest.
-            if checked.different.is_none() {
-                checked.long_run(&mut pair, (calls, pause), Trouble::None, &[], &mut dice)?;
+            for (settled, fits) in [false, true].into_iter().zip(&mut fit) {
+                if *fits && checked.different.is_none() {
+                    *fits = in_all_orders(&mut checked, &mut pair, same, Scope { settled, ..scope.clone() })?;
+                    checked.settled = settled && checked.different.is_some();
+                }
+            }
+            if !fit[1] && checked.different.is_none() {
+                checked.long_run(&mut pair, (calls, how.pause), Trouble::Delays, &[], &mut dice)?;
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Long lists of requests, of which both protocols get the same.
 //!
 //! Many faults take a history: a row is written, overwritten and read; the third in a queue is served before the second. Short lists
-//! seldom have that, and one that [grows](super::deep) stops where no other relation fills. So each protocol also runs a long list once, with
-//! time for all messages between two requests. Where the answers part, requests are left out for as long as they still do.
+//! seldom have that, and one that [grows](super::deep) stops where no other relation fills. So each protocol also runs a long list once, each
+//! request when the nodes have come to rest, and in some lists after a restart. Where the answers part, requests are left out for as long as they still do.
 //!
-//! This gives no verdict, since one run of the base is not all that it may do. It chooses a list, which is then compared in all orders of events,
-//! and in [long runs](super::long) without faults.
+//! This gives no verdict, since one run of the base is not all that it may do. It chooses a list, which is then compared in all orders of events.
 
+use super::long::Settled;
 use super::script::long_script;
 use super::{Worlds, long};
 use crate::random::Dice;
@@ -19,18 +19,27 @@ const LENGTH: usize = 24;
 /// So many for which the base lets its client wait are left out; the list ends before the next.
 const WAITS: usize = 6;
 
-/// Draws a list and runs it. Gives what is left of it if the two answer differently. `roles`: who takes each request. Runs count into `looked`.
+/// Requests for which two protocols answered differently.
+pub(super) struct Parting {
+    pub calls: Vec<Call>,
+    pub how: Settled,
+}
+
+/// Draws a list and runs it, with restarts if nodes `may_crash`. `roles`: who takes each request. Runs count into `looked`.
 pub(super) fn parting(
     pair: &mut Worlds,
     requests: &Requests,
     roles: &[usize],
-    pause: u64,
+    may_crash: bool,
     dice: &mut Dice,
     looked: &mut usize,
-) -> Result<Option<Vec<Call>>, String> {
+) -> Result<Option<Parting>, String> {
     let mut calls = long_script(requests, LENGTH, &pair.base.system.layout, roles, dice);
+    let victim = long::instance(&pair.base, dice.below(pair.base.seats.len()) as u32);
+    let restart = (may_crash && dice.percent(35)).then(|| (victim, dice.pick(&calls).request.clone()));
+    let how = Settled { pause: requests.pause(dice), restart };
     for _ in 0..WAITS {
-        let answered = long::answers(&mut pair.base, &calls, pause, dice, looked)?.len();
+        let answered = long::answers(&mut pair.base, &calls, &how, dice, looked)?.len();
         if answered == calls.len() {
             break;
         }
@@ -38,8 +47,8 @@ pub(super) fn parting(
     }
     // The requests up to the first whose answers differ.
     let mut parts = |calls: &[Call]| {
-        let theirs = long::answers(&mut pair.base, calls, pause, dice, looked)?;
-        let ours = long::answers(&mut pair.derived, &calls[..theirs.len()], pause, dice, looked)?;
+        let theirs = long::answers(&mut pair.base, calls, &how, dice, looked)?;
+        let ours = long::answers(&mut pair.derived, &calls[..theirs.len()], &how, dice, looked)?;
         let first = (0..theirs.len()).find(|n| ours.get(*n) != theirs.get(*n));
         Ok::<_, String>(first.map(|last| calls[..=last].to_vec()))
     };
@@ -48,12 +57,13 @@ pub(super) fn parting(
     if parts(&least)?.as_ref() != Some(&least) {
         return Ok(None);
     }
-    for spare in (0..least.len() - 1).rev() {
+    // Twice, since one may be needed only by another that goes later.
+    for spare in (0..least.len() - 1).rev().cycle().take(2 * (least.len() - 1)) {
         if spare + 1 < least.len()
             && let Some(fewer) = parts(&without(&least, spare))?
         {
             least = fewer;
         }
     }
-    Ok(Some(least))
+    Ok(Some(Parting { calls: least, how }))
 }

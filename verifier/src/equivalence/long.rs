@@ -16,7 +16,7 @@ use crate::draw::hash;
 use crate::random::Dice;
 use crate::sim::pace::delay_ms;
 use crate::world::state::Flight;
-use crate::world::{Call, Move, STEP, Scope, State, World};
+use crate::world::{Call, Message, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
@@ -36,10 +36,6 @@ const STEPS: usize = 150_000;
 const GRACE: usize = 3;
 /// A message takes up to so long: far less than any timer.
 const HOP: usize = 100;
-/// By then all that a request has set off has come to rest.
-const SETTLED: usize = 12 * HOP;
-/// Seeds by which a base chooses in runs without trouble.
-const CHOICES: u32 = 16;
 /// No bound that a run reaches.
 const OFTEN: u32 = u32::MAX / 2;
 
@@ -51,8 +47,6 @@ fn span(ms: u64) -> usize {
 /// What goes wrong in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Trouble {
-    /// Nothing, and the client asks when all has come to rest.
-    None,
     /// Links may be slow, and nodes stopped.
     #[default]
     Delays,
@@ -74,8 +68,8 @@ struct Outline {
     /// The instance that crashes, soon after requests were taken or answered so many times.
     crash: Option<(u64, usize)>,
     trouble: Trouble,
-    /// Without trouble, it lets the client think longer and ticks choose otherwise. Less than [`SAMPLE`].
-    skew: usize,
+    /// All nodes of this instance start again before each request of this name.
+    restart: Option<(u64, String)>,
     /// The roles of the base whose instances are stopped in turns.
     turns: Vec<u64>,
 }
@@ -221,17 +215,27 @@ pub(super) fn end(
     Ok(seen.pop().and_then(|last| last.told).map(|(refused, answer)| End { rows, refused, answer }))
 }
 
-/// Runs one client's requests once, without faults, and each when all is settled. Gives the answers up to the first that does not come.
+/// How a list of requests is run, so that it ends alike each time: each is asked when the nodes have come to rest.
+#[derive(Clone, Debug)]
+pub(super) struct Settled {
+    /// As [`Scope::pause`].
+    pub pause: u64,
+    /// The instance of a node of the base, which starts again before each request of a name.
+    pub restart: Option<(u64, String)>,
+}
+
+/// Runs one client's requests once. Gives the answers up to the first that does not come.
 pub(super) fn answers(
     world: &mut World,
     calls: &[Call],
-    pause: u64,
+    how: &Settled,
     dice: &mut Dice,
     looked: &mut usize,
 ) -> Result<Vec<(bool, Vec<Value>)>, String> {
-    let (longest, before) = (prepare(world, calls.to_vec(), pause, false)?, world.effort().0);
-    let state =
-        run(world, &Outline { longest, trouble: Trouble::None, ..Outline::default() }, 1, dice, looked).state;
+    let (longest, before) = (prepare(world, calls.to_vec(), how.pause, false)?, world.effort().0);
+    world.scope.settled = true;
+    let outline = Outline { longest, restart: how.restart.clone(), ..Outline::default() };
+    let state = run(world, &outline, 1, dice, looked).state;
     *looked += STEP * (world.effort().0 - before);
     Ok(Shown::of(world, world.history(state.history)).0.into_iter().map_while(|seen| seen.told).collect())
 }
@@ -257,8 +261,7 @@ pub(super) fn compare(
     spare: &[u64],
     dice: &mut Dice,
 ) -> Result<Outcome, String> {
-    let (may_crash, aimed) = (matches!(trouble, Trouble::Any | Trouble::Loss), trouble == Trouble::Loss);
-    let delays = matches!(trouble, Trouble::Delays | Trouble::Any);
+    let (may_crash, aimed) = (trouble != Trouble::Delays, trouble == Trouble::Loss);
     let (requests, before) = (calls.len(), worlds.steps());
     let Worlds { base, derived } = worlds;
     prepare(derived, calls.clone(), pause, may_crash)?;
@@ -266,13 +269,14 @@ pub(super) fn compare(
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
     let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
     // Now and then one that is needed, so that the others lose their patience.
-    if delays && spare.is_empty() && dice.percent(25) {
+    if !aimed && spare.is_empty() && dice.percent(25) {
         turns.push(role(base, dice.below(base.seats.len()) as u32));
     }
-    let calm = if delays && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+    let calm = if !aimed && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
     let seed = dice.word();
     let crashes = aimed || may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
-    let outline = Outline { seed, longest, calm, crash: crashes.then_some(crash), trouble, skew: 0, turns };
+    let outline =
+        Outline { seed, longest, calm, crash: crashes.then_some(crash), trouble, restart: None, turns };
 
     let mut outcome = Outcome::default();
     let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
@@ -300,9 +304,6 @@ fn odd(
         Ending::Answered(shown) if !outline.turns.is_empty() && refused(shown) => return None,
         _ => {}
     }
-    if outline.trouble == Trouble::None {
-        base.again(Scope { seeds: CHOICES, ..base.scope.clone() }).ok()?;
-    }
     let (mut usual, most) = (None, base.effort().0 + STEPS);
     for number in 0..SAMPLE {
         if base.effort().0 > most {
@@ -316,8 +317,7 @@ fn odd(
             }
             continue;
         }
-        // Parts take longer than their whole, and choose by other seeds. What the base shows when it does so is no difference.
-        match run(base, &Outline { skew: number, ..outline.clone() }, 1, dice, looked).ending {
+        match run(base, outline, 1, dice, looked).ending {
             theirs if theirs.like(ending) => return None,
             Ending::Answered(shown) if *usual.get_or_insert_with(|| shown.clone()) == shown => {}
             Ending::Unknown if !matches!(ending, Ending::Answered(_)) => {}
@@ -365,7 +365,7 @@ fn period(world: &World, rel: RelId) -> Option<usize> {
 }
 
 /// A number for a node that its parts have, too, in whichever protocol.
-fn instance(world: &World, node: u32) -> u64 {
+pub(super) fn instance(world: &World, node: u32) -> u64 {
     named(world, node, world.seats[node as usize].instance.into())
 }
 
@@ -398,13 +398,20 @@ fn due(
         // It may have asked one that is stopped, and the others should not have caught up when it tries them.
         Move::AskAgain { .. } if !outline.turns.is_empty() && now == asked => return Some(now + HOP),
         Move::AskAgain { .. } => return about(span(1000) + asked.saturating_sub(now), dice),
-        Move::Pause => return Some(now + SETTLED),
+        Move::Pause => return Some(now + 4 * HOP),
         Move::GiveUp { .. } if state.clients[0].doubt => return about(outline.longest, dice),
         Move::GiveUp { .. } | Move::Crash { .. } => return None,
     };
-    let rel = world.facts.get(world.messages.get(flight.message).fact).rel;
+    let Message { from, fact, .. } = *world.messages.get(flight.message);
+    let rel = world.facts.get(fact).rel;
     let lost = match outline.trouble {
-        Trouble::None => 100,
+        _ if world.scope.settled => {
+            if from as usize >= world.seats.len() {
+                0
+            } else {
+                100
+            }
+        }
         // A run in which the client goes is not judged.
         _ if world.system.protocol.relation(rel).call == Some(ir::Call::Gone) => 90,
         Trouble::Loss => 75,
@@ -413,7 +420,6 @@ fn due(
     if flight.risk && dice.percent(lost) {
         return None;
     }
-    let from = world.messages.get(flight.message).from;
     let earliest = if from as usize >= world.seats.len() {
         asked
     } else {
@@ -440,12 +446,13 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
     let (mut way, mut moves) = (Vec::new(), Vec::new());
     let mut agenda: FxHashMap<Move, Option<usize>> = FxHashMap::default();
     // Timers get to see the new time.
-    let pause = if world.scope.pause > 0 { SETTLED + span(world.scope.pause) } else { 0 };
+    let pause = if world.scope.pause > 0 { 4 * HOP + span(world.scope.pause) } else { 0 };
+    let (settled, mut restarted) = (world.scope.settled, None);
     let thinks = |op: u32| {
         let mut drawn = Dice::part(outline.seed, op.into());
         pause
             + match outline.turns.is_empty() {
-                _ if outline.trouble == Trouble::None => SETTLED + SETTLED * 2 * outline.skew / SAMPLE,
+                _ if settled => 0,
                 true if drawn.percent(40) => drawn.below(outline.longest),
                 // Time for a first leader.
                 false if op == 0 && drawn.percent(85) => 2 * span(1000),
@@ -472,13 +479,6 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         world.brief = true;
         world.moves(&state, &mut moves);
         world.brief = false;
-        moves.retain(|what| match what {
-            Move::Tick { node, choice, .. } => {
-                let choices = world.choices(*node as usize);
-                choice % choices == outline.skew as u32 % choices
-            }
-            _ => true,
-        });
         let mut before = std::mem::take(&mut agenda);
         for what in &moves {
             let planned = before.remove(what);
@@ -512,6 +512,19 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         let patience = last.0.max(asked).max(outline.calm) + times * 5 * outline.longest / 2;
         let Some((time, what)) = next.filter(|(time, _)| *time < patience) else { break Ending::Waits };
         now = time.max(now);
+        let op = state.clients[0].op;
+        if let Some((victim, before)) = &outline.restart
+            && *before == world.scope.clients[0][op as usize].request
+            && senders(world, what).any(|from| from == 0)
+            && restarted.replace(op) != Some(op)
+        {
+            for node in 0..world.seats.len() {
+                if world.fates[node][0] == node && instance(world, node as u32) == *victim {
+                    world.crash(&mut state, node as u32, None, 0);
+                }
+            }
+            continue;
+        }
         agenda.remove(what);
         way.push(what.clone());
         if !outline.turns.is_empty() {

@@ -215,7 +215,29 @@ fn a_change_that_never_arrives_is_told_from_a_late_one() {
         message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
     let wrong = against_changed(text, "kept(k) <= copy(k)", "kept(k) <= copy(k), if k > 0", 50_000);
-    assert!(wrong.sampled && wrong.to_string().contains("always answered:   true"), "{wrong}");
+    assert!(wrong.settled && wrong.to_string().contains("could only answer: true"), "{wrong}");
+}
+
+#[test]
+fn long_lists_have_restarts() {
+    let text = "protocol p; role node; request add(k: String) -> () at node; request many(k: String) -> (yes: bool) at node;
+        at node { durable table all(k: String, r: Req); all(k, r) <= add(r, k); reply add(r) <~ add(r, _);
+        view size(k => count(r)) <= all(k, r); reply many(r, size[k].unwrap_or(0) >= 4) <~ many(r, k); }";
+    let wrong = against_changed(text, "durable table", "table", check::QUICK);
+    assert!(wrong.lockstep > 0 && wrong.to_string().contains("crashes and restarts"), "{wrong}");
+}
+
+/// One run shows one of the two answers, and that `forget` has happened.
+#[test]
+fn what_the_language_leaves_open_is_no_difference_at_rest() {
+    let twice = "protocol p; role node; request ask() -> (n: u64) at node; at node { reply ask(r, 1) <~ ask(r); reply ask(r, 2) <~ ask(r); }";
+    let forgets = "protocol p; role node; request set(k: u64) -> () at node; request has(k: u64) -> (yes: bool) at node;
+        at node { table kv(k: u64 => v: bool); kv(k, true) <+ set(_, k); forget kv(j, _) <- set(_, k), kv(j, _), if j != k; reply set(r) <~ set(r, _);
+        reply has(r, kv[k].is_some()) <~ has(r, k); }";
+    for (text, from, to) in [(twice, "ask(r, 1)", "ask(r, 2)"), (forgets, "j != k", "j > k")] {
+        let right = against_changed(text, from, to, 100_000);
+        assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+    }
 }
 
 #[test]

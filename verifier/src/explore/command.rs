@@ -151,9 +151,13 @@ impl Wanted {
         let text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
         // One search that is vacuous takes nothing from the others.
         let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
-        let searches = all.iter().map(|told| told.json.clone()).collect();
+        let searches: Vec<_> = all.iter().map(|told| told.json.clone()).collect();
         let mut told = Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") };
-        told.json["searches"] = searches;
+        if searches.len() > 1 {
+            let verdict = told.json["verdict"].as_str().unwrap_or_default();
+            told.text += &format!("\nall {} searches together: {verdict}\n", searches.len());
+        }
+        told.json["searches"] = searches.into();
         Ok(told)
     }
 

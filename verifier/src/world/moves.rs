@@ -102,15 +102,23 @@ impl World {
         self.scope.pause > 0 && state.clients[client].op > state.pauses
     }
 
-    /// Whether something in flight is such a request.
+    /// Whether something in flight is such a request, or one that waits for the nodes to come to rest.
     fn early(&self, state: &State, flight: Flight) -> bool {
         let message = self.messages.get(flight.message);
         let client = (message.from as usize).checked_sub(self.seats.len());
         client.is_some_and(|client| self.rests(state, client) && message.fact == state.clients[client].fact)
+            || self.unsettled(state) && self.unheard(state, flight)
+    }
+
+    /// Whether clients wait for the nodes to come to rest, and these have not.
+    fn unsettled(&self, state: &State) -> bool {
+        let sure = |f: &Flight| !f.risk && (self.messages.get(f.message).from as usize) < self.seats.len();
+        self.scope.settled
+            && (state.net.iter().any(sure) || state.locals.iter().any(|local| self.restless(*local)))
     }
 
     fn may_pause(&self, state: &State) -> bool {
-        (0..state.clients.len()).any(|client| self.rests(state, client))
+        (0..state.clients.len()).any(|client| self.rests(state, client)) && !self.unsettled(state)
     }
 
     /// Whether a client may go on without an answer: after a crash, and wherever rules hear that clients go. An answer counts as soon as it
@@ -604,7 +612,7 @@ impl World {
 
     /// A crash of all nodes that share a node's fate; `fallen` is where that one restarts, if it crashed in the
     /// midst of a macro-step.
-    fn crash(&mut self, state: &mut State, node: u32, fallen: Option<u32>, lost: u64) {
+    pub(crate) fn crash(&mut self, state: &mut State, node: u32, fallen: Option<u32>, lost: u64) {
         state.crashes += 1;
         for (place, name) in self.scope.limits.keys().enumerate() {
             if self.scope.anew.contains_key(name) {

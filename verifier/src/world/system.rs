@@ -110,6 +110,8 @@ pub struct Scope {
     pub seeds: u32,
     /// How many numbers `random()` may draw in a search from sources.
     pub draws: u32,
+    /// Whether clients ask, and the clock goes on, only when no node has anything to take but timer rows.
+    pub settled: bool,
     /// By so many milliseconds the clock goes on after each answer to a client, before its next request.
     pub pause: u64,
     /// Whether the history of requests and replies is part of the state.
@@ -136,6 +138,7 @@ impl Default for Scope {
             copies: 2,
             seeds: 1,
             draws: 1,
+            settled: false,
             pause: 0,
             histories: false,
         }
