@@ -511,7 +511,11 @@ fn draw(
             }
         }
         Kind::Slow => FaultKind::Slow { node, by_us: lasting(500, 67), for_us: lasting(5000, 270) },
-        Kind::Reorder => FaultKind::Reorder { node, by_us: lasting(500, 200), for_us: lasting(5000, 400) },
+        Kind::Reorder => {
+            // Long enough for a retry, and what comes of it, to overtake the first message.
+            let by_us = lasting(500, if span.slow { 600 } else { 200 });
+            FaultKind::Reorder { node, by_us, for_us: lasting(5000, 400) }
+        }
         Kind::Skew => {
             FaultKind::Skew { node, by_ms: dice.word() % 20_000, rate: dice.below(401) as i32 - 200 }
         }

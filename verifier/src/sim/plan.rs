@@ -5,7 +5,7 @@
 //! incarnation, a direction of a connection), so that leaving out a request or a fault changes little elsewhere.
 //! That is what shrinking lives on.
 
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, FaultKind, Faults};
 use super::pace::{Pace, Span};
 use super::workload::Workload;
 use crate::random::Dice;
@@ -139,7 +139,8 @@ fn committing(roles: usize, dice: &mut Dice) -> u64 {
 
 /// When faults are over.
 pub(super) fn calm_us(faults: &[Fault]) -> u64 {
-    faults.iter().map(Fault::ends_us).max().unwrap_or(0)
+    let held = |fault: &Fault| if let FaultKind::Reorder { by_us, .. } = fault.what { by_us } else { 0 };
+    faults.iter().map(|fault| fault.ends_us().saturating_add(held(fault))).max().unwrap_or(0)
 }
 
 /// Within how much virtual time the run of a seed asks its requests and has its faults.

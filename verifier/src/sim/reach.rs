@@ -93,6 +93,10 @@ impl Reach {
         }
         self.ways(tester, &mut out);
         for (i, rule) in self.silent(tester) {
+            // It may note just what must never be.
+            if rule.head.relation().is_some_and(|rel| tester.ir().relation(rel).ghost) {
+                continue;
+            }
             let text = anabranch_dsl::print::rule_text(tester.ir(), rule);
             let (place, runs) = (tester.place(i), self.watched);
             out.push(format!("the rule at {place}, in the {runs} runs in which rules were watched: {text}"));
