@@ -281,8 +281,8 @@ fn widen(base: &mut World) -> bool {
     {
         wide.hasty = wide.hasty.max(wide.repeats);
     }
-    // The crash of a part may lose the first of two answers.
-    wide.persistent |= wide.crashes > 0 && base.contradicted.is_some();
+    // The crash of a part may lose the first of two answers. That of a node which has sent the client on makes it give up while a part has its answer.
+    wide.persistent |= wide.crashes > 0;
     let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent);
     width(&wide) != width(&base.scope) && base.again(wide).is_ok()
 }

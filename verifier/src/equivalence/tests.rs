@@ -240,6 +240,18 @@ fn what_the_language_leaves_open_is_no_difference_at_rest() {
     }
 }
 
+/// The part that answers may crash with the answer, as the whole may.
+#[test]
+fn a_client_gives_up_on_another_role() {
+    let text = "protocol p; role s; role o; role part of o; request put() -> () at s; request has() -> (n: u64) at o;
+        message m(r: Req) to o; message on_(r: Req) to part;
+        at s { m(r) @ o.at(0) <~ put(r); }
+        at o { durable var n(n: Max<u64>); n(1) <= m(_); reply has(r, n) <~ has(r), n(n); reply put(r) <~ m(r); }
+        at part { reply put(r) <~ on_(r); }";
+    let right = against_changed(text, "reply put(r) <~ m(r)", "on_(r) @ me <~ m(r)", 100_000);
+    assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+}
+
 #[test]
 fn time_passes_between_requests() {
     let text = "protocol p; role node; param term: u64 = 400; request take() -> (got: bool) at node; require node.len() == 1;

@@ -299,7 +299,7 @@ impl World {
         for (client, asking) in state.clients.iter().enumerate() {
             let Some(last) = asking.op.checked_sub(1) else { continue };
             let number = self.offsets[client] + last as usize;
-            let by = |(_, by): (u32, u32)| self.fates[node].contains(&(by as usize));
+            let by = |(_, by): (u32, u32)| self.scope.persistent || self.fates[node].contains(&(by as usize));
             let next = !self.finished(client, asking.op) && history.0[number + 1].taken;
             if history.0[number].told.is_some_and(by) && !next {
                 bits |= 1 << number;
@@ -610,6 +610,19 @@ impl World {
         self.proceed(state, client);
     }
 
+    /// Whether a role, or a part of it, answers a request that another role takes and that is not repeated.
+    fn answers_once(&self, whole: RoleId, fact: u32) -> bool {
+        let (p, asked) = (&self.system.protocol, self.facts.get(fact).rel);
+        let request = p.relation(asked);
+        let answers = |rule: &Rule| {
+            p.family(rule.role) == whole
+                && matches!(rule.head, Head::Reply { rel, .. } | Head::Refuse { rel, .. } if rel == asked)
+        };
+        matches!(request.kind, RelationKind::Request(Request { resend: false, .. }))
+            && request.role.is_some_and(|role| p.family(role) != whole)
+            && p.rules.iter().any(answers)
+    }
+
     /// A crash of all nodes that share a node's fate; `fallen` is where that one restarts, if it crashed in the
     /// midst of a macro-step.
     pub(crate) fn crash(&mut self, state: &mut State, node: u32, fallen: Option<u32>, lost: u64) {
@@ -665,7 +678,10 @@ impl World {
             });
             let asking = &mut state.clients[client];
             let held = whole.iter().any(|n| asking.taken >> n & 1 == 1);
-            asking.doubt |= sent || held;
+            // Nor does a client that cannot repeat wait for ever for another role's answer.
+            let owed =
+                asking.taken != 0 && fact.is_some_and(|fact| self.answers_once(seat(node as usize).0, fact));
+            asking.doubt |= sent || held || owed;
             for n in &whole {
                 asking.taken &= !(1 << n);
             }
