@@ -100,9 +100,10 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
         (first, rules)
     }));
 
-    // What never changes is copied, and keeps no role busy.
+    // What never changes is copied, and keeps no role busy. Nor does a ghost.
     let statics = sides::statics(p);
-    let idle = |head: &Head| head.relation().is_none_or(|rel| statics.contains(&rel));
+    let idle =
+        |head: &Head| head.relation().is_none_or(|rel| statics.contains(&rel) || p.relation(rel).ghost);
     let mut seen = BTreeSet::new();
     let mut out = Vec::new();
     for (name, rules) in found {

@@ -21,10 +21,14 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let first = reasons.len() + 1;
         let told = told(role);
         reasons.extend(told.iter().map(|o| reason(file, role, o)));
-        let why = match reasons.len() {
-            last if last < first => String::new(),
-            last if last == first => format!("see {first}"),
-            last => format!("see {first} to {last}"),
+        // What stands against all partitioning comes first. A reason after that is about another way.
+        let whole = told.iter().filter(|o| o.whole).count();
+        let why = match (whole, told.len() - whole) {
+            (0, 0) => String::new(),
+            (0, _) | (1, 0) => format!("see {first}"),
+            (_, 0) => format!("see {first} to {}", reasons.len()),
+            (1, _) => format!("see {first}; or, for another way, {}", reasons.len()),
+            _ => format!("see {first} to {}; or, for another way, {}", reasons.len() - 1, reasons.len()),
         };
         let mut name = role.role.clone();
         let mut row = |what: String, moves: String| rows.push([std::mem::take(&mut name), what, moves]);

@@ -110,10 +110,10 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             "partial",
             "needless",
             r.place,
-            format!("all of `{}` carries the key", r.name),
+            format!("`{}` has nothing for a sequencer to hold: all of its state carries the key", r.name),
             "",
             &[],
-            "partition it by co-hashing, which needs no sequencer",
+            "partition it by co-hashing; if that is refused, change the rule that it names",
         ));
     }
     if r.held {
