@@ -12,7 +12,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::parse_duration;
 use anabranch::json::{object, to_json};
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Runs the command.
 pub fn run(args: &Call, protocols: &Protocols) -> Result {
@@ -48,8 +48,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     values.iter().chain([&own]).try_for_each(|value| seated(protocol, &deployment.layout(), value))?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
-        // A client gives nodes that are silent a second, and then goes on without them.
-        let patience = Duration::from_millis(timeout).max(Duration::from_secs(2));
+        let (began, patience) = (Instant::now(), Duration::from_millis(timeout));
         let mut client = match Client::connect_within(protocol, &deployment, patience).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return Ok(Err(CallError::NotSent(error.to_string())));
@@ -62,7 +61,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         if args.trace {
             eprintln!("traced: anabranch trace {} {:016x}", args.deployment.display(), client.session());
         }
-        Ok(client.with_timeout(Duration::from_millis(timeout)).call(info.name, &values).await)
+        Ok(client.with_timeout(patience.saturating_sub(began.elapsed())).call(info.name, &values).await)
     })?;
     Ok(report(protocol, info, outcome, args.format))
 }

@@ -193,7 +193,11 @@ impl<S: Sock> Core<S> {
             }
             // Those that are late may join later.
             Ok((_, true)) => Some(Ok(())),
-            Ok((true, _)) if self.client.has_tried_all() || waited > Duration::from_secs(1) => Some(Ok(())),
+            Ok((true, _))
+                if self.client.has_tried_all() || waited > Duration::from_secs(1).min(patience / 2) =>
+            {
+                Some(Ok(()))
+            }
             Ok(_) if waited > patience => Some(Err(self.unreachable())),
             Ok(_) => None,
         }

@@ -390,7 +390,7 @@ fn distribute(
         outboxes(&tables)
             .any(|(_, kept, have)| [kept.name, have.name, &beside(kept, "below")].contains(&table.name))
     };
-    for table in tables.iter().filter(|t| t.role == role && t.durable && !of_outbox(t)) {
+    for table in tables.iter().filter(|t| t.role == role && t.durable && !t.ghost && !of_outbox(t)) {
         let mut count = vec![0; records.len()];
         let mut same: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
         let mut seen: BTreeMap<(u32, u32), Vec<Value>> = BTreeMap::new();

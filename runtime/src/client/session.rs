@@ -101,7 +101,7 @@ impl Client {
         Client::connected(protocol, core).await
     }
 
-    /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during the first second.
+    /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during a second, or half of it.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,

@@ -464,7 +464,10 @@ impl World {
         let number = |word: &&str| {
             let number = word.strip_prefix('m').and_then(|n| n.parse().ok());
             let known = number.filter(|n| self.pending.iter().any(|m| m.number == *n));
-            known.ok_or_else(|| format!("`{word}` is no message under way, nor the name of one"))
+            known.ok_or_else(|| {
+                let names: Vec<&str> = self.protocol.messages().iter().map(|m| m.name).collect();
+                format!("`{word}` is no message under way, nor the name of one: {}", names.join(", "))
+            })
         };
         words.iter().map(number).collect()
     }
