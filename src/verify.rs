@@ -7,8 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{RelationKind, RoleId};
+use anabranch_dsl::ir::RoleId;
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::equivalence::check::{self, Judgement};
 use anabranch_verifier::equivalence::scopes::counted;
@@ -22,7 +21,7 @@ use anabranch_verifier::sim::{CheckMaker, Faults, Shape, Tester, Workload};
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
@@ -101,9 +100,6 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             protocol.params().iter().filter_map(shown).collect::<String>(),
             options.shape.faults
         );
-        if args.deployment.is_none() {
-            tell_of_single_instances(args, protocol, &layout, &params);
-        }
     }
     let (bar, first_saved, running) = (bar(args), OnceLock::new(), Mutex::new(None));
     // What is found is told and saved at once: making it small takes time, and may be interrupted.
@@ -243,21 +239,15 @@ fn params(
     }
 }
 
-/// How many nodes there are, unless said otherwise: three of each role; but one of a role that takes requests and whose
-/// instances have nothing to do with each other, as neither messages go between them nor keys choose one.
+/// How many nodes there are, unless said otherwise: three of each role that does not serve alone.
 fn usual_layout(
     protocol: &dyn Protocol,
     given: &BTreeMap<String, u32>,
     params: &BTreeMap<String, Value>,
 ) -> Layout {
-    let requests = protocol.requests();
     let ir = rules_of(protocol, params).ok();
-    let together = |role: RoleId| ir.as_ref().is_some_and(|ir| ir.has_peers(role));
-    let wanted = |role: usize| {
-        let mut taken = requests.iter().filter(|r| usize::from(r.role) == role).peekable();
-        let alone = taken.peek().is_some() && !together(RoleId(role as u32)) && taken.all(|r| r.by.is_none());
-        if alone { 1 } else { 3 }
-    };
+    let wanted =
+        |role: usize| if ir.as_ref().is_some_and(|ir| ir.serves_alone(RoleId(role as u32))) { 1 } else { 3 };
     let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));
     let permitted = permitted.unwrap_or_default();
     let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
@@ -271,30 +261,6 @@ fn usual_layout(
     let free = (0..protocol.roles().len()).filter(|role| !given.contains_key(protocol.roles()[*role]));
     let fits = |layout: &Layout| protocol.check(layout, params).is_empty();
     [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
-}
-
-/// Rules that go through a role's instances may mean all of many, or the only one. Only a `require` tells which.
-fn tell_of_single_instances(
-    args: &Verify,
-    protocol: &dyn Protocol,
-    layout: &Layout,
-    params: &BTreeMap<String, Value>,
-) {
-    let (Ok(p), Ok(given)) = (rules_of(protocol, params), numbers(protocol, &args.nodes)) else { return };
-    let atoms = p.rules.iter().flat_map(|rule| walk::atoms(&rule.body));
-    let listed = atoms.filter_map(|(atom, _)| match p.relation(atom.rel).kind {
-        RelationKind::Instances(role) => Some(p.family(role)),
-        _ => None,
-    });
-    for role in listed.collect::<BTreeSet<RoleId>>() {
-        let name = &p.role(role).name;
-        let several = p.several_instances(name);
-        if layout.roles[role.index()].instances == 1 && several > 1 && !given.contains_key(name) {
-            eprintln!(
-                "note: rules go through all of `{name}`, and there is one. `--nodes {name}={several}` tries more; `require {name}.len() == 1` says that there are no more"
-            );
-        }
-    }
 }
 
 /// A name and a number, as in `role=3`.
@@ -358,9 +324,6 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         keys: Some(keys),
         ..Wanted::default()
     };
-    if let (Ok(system), false) = (wanted.system(protocol), args.json) {
-        tell_of_single_instances(args, protocol, &system.layout, &wanted.params);
-    }
     // A search may have no end, and tells nothing before it.
     let searching = after_a_while(format!("still searching. {ENDLESS}"));
     let told = wanted.explore(protocol).map_err(CommandError::usage)?;

@@ -317,13 +317,44 @@ anabranch::protocol! {
 }
 
 #[test]
-fn one_instance_of_many_is_pointed_out() {
-    for mode in ["--exhaustive", "--seeds=20"] {
-        let notes = |nodes| {
-            said(&anabranch(&["verify", "fan", mode, "--nodes", nodes])).contains("`--nodes gateway=2`")
-        };
-        assert!(notes("origin=1") && !notes("gateway=1"), "{mode}");
+fn a_role_that_rules_go_through_has_several_instances() {
+    assert!(check(&["verify", "fan", "--exhaustive"], 0).contains("2 gateway"));
+    assert!(said(&anabranch(&["verify", "fan", "--seeds=20"])).contains("3 gateway"));
+}
+
+anabranch::protocol! {
+    /// Repeats `take` until it hears of it, and then says `give`. A repeat that comes after that takes for good.
+    protocol borrower;
+    role client;
+    role owner;
+    require owner.len() == 1;
+    request borrow() -> () at client;
+    message take(req: Req, from: client) to owner;
+    message taken(req: Req) to client;
+    message give(req: Req) to owner;
+    at client {
+        table wants(req: Req);
+        on borrow(req) { wants(req) <=; take(req, me) @ owner.at(0) <~; }
+        timer again(req: Req) every 200ms while wants(req);
+        take(req, me) @ owner.at(0) <~ again(req);
+        on taken(req), wants(req) { wants(req) <-; give(req) @ owner.at(0) <~; reply borrow(req) <~; }
     }
+    at owner {
+        table lent(req: Req);
+        table back(req: Req);
+        on take(req, from) { lent(req) <=; taken(req) @ from <~; }
+        on give(req) { lent(req) <-; back(req) <+; }
+    }
+    never twice(req) <= lent(req) at _, back(req) at _;
+}
+
+#[test]
+fn a_message_is_overtaken_by_what_its_retry_sets_off() {
+    let dir = folder("borrower");
+    check(
+        &["verify", "borrower", "--faults", "reorder", "--seeds", "100", "--out", dir.to_str().unwrap()],
+        1,
+    );
 }
 
 #[test]
@@ -374,6 +405,7 @@ fn as_command() {
         other_coin::protocol(),
         lease::protocol(),
         fan::protocol(),
+        borrower::protocol(),
         hoard::protocol(),
         sites::protocol(),
         halves::protocol(),

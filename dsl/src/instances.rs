@@ -1,7 +1,7 @@
 //! How many instances of a role `require` permits, for tools that choose.
 
 use crate::check::walk::idents;
-use crate::ir::{Constant, Head, Param, Protocol, RoleId, Tokens};
+use crate::ir::{Constant, Head, Param, Protocol, RelationKind, RoleId, Tokens};
 use proc_macro2::Literal;
 use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +67,25 @@ impl Protocol {
     fn whole_named(&self, role: &str) -> Option<&str> {
         let at = self.roles.iter().position(|known| known.name == role)?;
         Some(&self.role(self.family(RoleId(at as u32))).name)
+    }
+
+    /// Whether a role takes requests, and its instances have nothing to do with each other: no keys choose among them, no messages go
+    /// between them, and no rule goes through them. Several would be several services.
+    pub fn serves_alone(&self, role: RoleId) -> bool {
+        let own = |other: RoleId| self.family(other) == self.family(role);
+        let requests =
+            self.relations.iter().filter(|r| r.role.is_some_and(own)).filter_map(|r| match &r.kind {
+                RelationKind::Request(request) => Some(request),
+                _ => None,
+            });
+        let mut requests = requests.peekable();
+        let mut atoms = self.rules.iter().flat_map(|rule| crate::check::walk::atoms(&rule.body));
+        let listed = atoms
+            .any(|(atom, _)| matches!(self.relation(atom.rel).kind, RelationKind::Instances(of) if own(of)));
+        requests.peek().is_some()
+            && requests.all(|request| request.by.is_none())
+            && !listed
+            && !self.has_peers(role)
     }
 
     /// Whether the instances of a role send to each other, so that one alone does not show what the rules do.

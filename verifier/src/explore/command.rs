@@ -17,13 +17,13 @@ use anabranch_core::id::Id;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
+use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, Timer};
 use std::collections::BTreeMap;
 
 /// What is asked for.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Instances by role. Others: parts have those of the whole, roles that take requests one unless they send to each other, the rest two.
+    /// Instances by role. Others: parts have those of the whole, roles that serve alone one, the rest two.
     pub instances: BTreeMap<String, u32>,
     /// Partitions by role. Other partitioned roles have two.
     pub partitions: BTreeMap<String, u32>,
@@ -94,10 +94,10 @@ impl Wanted {
                 return Err(format!("there is no role `{name}`"));
             }
         }
-        let wholes = parsed.roles.iter().zip(0..).filter(|(role, _)| role.part_of.is_none());
-        let peers = wholes.filter(|(_, id)| parsed.has_peers(RoleId(*id))).map(|(role, _)| role.name.clone());
-        let two = peers.map(|name| (name.clone(), parsed.several_instances(&name)));
-        let layout = layout(&parsed, &two.chain(self.instances.clone()).collect(), &self.partitions);
+        let instances = parsed.permitted_instances(&self.instances, |role| {
+            if parsed.serves_alone(role) { 1 } else { parsed.several_instances(&parsed.role(role).name) }
+        });
+        let layout = layout(&parsed, &instances, &self.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
     }
@@ -148,14 +148,26 @@ impl Wanted {
                 break;
             }
         }
-        let text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
+        let mut text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
+        let spared = [
+            (self.crashes == 0, "crashes (--crashes 1)"),
+            (self.together < 2, "two inputs in one tick (--together 2)"),
+            (
+                self.timers == 0 && !descriptor.timers().is_empty(),
+                "timers that fire while messages are under way (--timers 1)",
+            ),
+        ];
+        let spared: Vec<&str> = spared.iter().filter(|(is, _)| *is).map(|(_, what)| *what).collect();
+        if !spared.is_empty() && all.iter().all(|told| told.code != 1) {
+            text += &format!("\nnot tried: {}\n", spared.join(", "));
+        }
         // One search that is vacuous takes nothing from the others.
         let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
         let searches: Vec<_> = all.iter().map(|told| told.json.clone()).collect();
         let mut told = Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") };
         if searches.len() > 1 {
             let verdict = told.json["verdict"].as_str().unwrap_or_default();
-            told.text += &format!("\nall {} searches together: {verdict}\n", searches.len());
+            told.text += &format!("all {} searches together: {verdict}\n", searches.len());
         }
         told.json["searches"] = searches.into();
         Ok(told)
