@@ -35,7 +35,10 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
     let file = path.display();
     let mut found = Vec::new();
     for outcome in protocols(path, text) {
-        match outcome.protocol.filter(|protocol| anabranch_dsl::expand::expand(protocol).is_ok()) {
+        match outcome
+            .protocol
+            .filter(|protocol| anabranch_dsl::codegen::generate(protocol, &Default::default()).is_ok())
+        {
             Some(protocol) => found.push(protocol),
             None => {
                 let message =
