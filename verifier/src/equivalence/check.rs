@@ -641,6 +641,14 @@ pub fn check(
     let compare = |pair: &mut Worlds, same, scope: &Scope, budget: Budget, last: bool, seed: u64| {
         pair.again(scope)?;
         let mut compared = some_or_all(pair, budget, states / 3, last, seed);
+        // A crash that has no part in it would send the reader the wrong way.
+        if compared.verdict.refuted() && scope.crashes > 0 {
+            pair.again(&Scope { crashes: 0, anew: BTreeMap::new(), ..scope.clone() })?;
+            let plain = some_or_all(pair, budget, states / 3, false, seed);
+            if plain.verdict.refuted() {
+                compared = plain;
+            }
+        }
         if compared.verdict.refuted()
             && let Some(late) = made(same, true)
         {
