@@ -84,6 +84,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             requests: args.requests.unwrap_or(60),
             faults,
             speculates: args.speculative || speculates,
+            crowds: true,
             ..Shape::default()
         },
         ..Options::default()

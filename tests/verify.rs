@@ -357,6 +357,25 @@ fn a_message_is_overtaken_by_what_its_retry_sets_off() {
     );
 }
 
+anabranch::protocol! {
+    /// Sells a seat to all who ask for it in one tick.
+    protocol oversold;
+    role server;
+    request book(seat: u64) -> () at server;
+    at server {
+        table sold(seat: u64, req: Req);
+        sold(seat, req) <+ book(req, seat), !sold(seat, _);
+        reply book(req) <~ book(req, _);
+    }
+    never twice(seat) <= sold(seat, a) at _, sold(seat, b) at _, if a != b;
+}
+
+#[test]
+fn requests_meet_in_one_tick_without_any_fault() {
+    let dir = folder("oversold");
+    check(&["verify", "oversold", "--faults", "none", "--seeds", "30", "--out", dir.to_str().unwrap()], 1);
+}
+
 #[test]
 fn a_search_lets_time_pass() {
     let said = check(&["verify", "lease", "--exhaustive"], 1);
@@ -405,6 +424,7 @@ fn as_command() {
         other_coin::protocol(),
         lease::protocol(),
         fan::protocol(),
+        oversold::protocol(),
         borrower::protocol(),
         hoard::protocol(),
         sites::protocol(),

@@ -97,7 +97,10 @@ impl World<'_> {
         let script = &self.plan.clients[client as usize];
         let next = self.clients[client as usize].next;
         match script.get(next) {
-            Some(ask) => self.schedule(self.now_us + ask.think_us, Event::Think { client }),
+            Some(ask) => {
+                let at = (self.now_us + ask.think_us).next_multiple_of(self.plan.vary.beat_us.max(1));
+                self.schedule(at, Event::Think { client });
+            }
             None => self.busy -= 1,
         }
     }

@@ -275,7 +275,8 @@ impl World<'_> {
         {
             wait += if vary { by / 2 + home.dice.word() % by.max(1) } else { by };
         }
-        self.round_by(node, now + wait);
+        let gather = if self.plan.vary.beat_us > 0 { 1000 } else { 1 };
+        self.round_by(node, (now + wait).next_multiple_of(gather));
     }
 
     fn round_by(&mut self, node: u32, at: u64) {

@@ -37,6 +37,8 @@ pub struct Shape {
     pub insists: bool,
     /// Whether half of the runs repeat what may repeat ([`Vary::repeats`]). Nodes tell all their rows at each tick for that.
     pub repeats: bool,
+    /// Whether clients ask at the same moments in a third of the runs ([`Vary::beat_us`]). Tests that time requests by hand do without.
+    pub crowds: bool,
     /// Deliberate faults of the runtime: for tests of the verifier itself.
     pub runtime: Runtime,
 }
@@ -53,6 +55,7 @@ impl Default for Shape {
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             insists: false,
             repeats: true,
+            crowds: false,
             runtime: Runtime::default(),
         }
     }
@@ -108,6 +111,13 @@ pub struct Vary {
     /// Whether clients ask again until they know how a request ended.
     #[serde(default)]
     pub insists: bool,
+    /// If not 0, clients ask only at multiples of it, and nodes take what has come within a millisecond together: so requests meet in one tick.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub beat_us: u64,
+}
+
+fn is_zero(n: &u64) -> bool {
+    *n == 0
 }
 
 impl Vary {
@@ -123,6 +133,7 @@ impl Vary {
         committing: 0,
         cuts_off: false,
         insists: false,
+        beat_us: 0,
     };
 
     /// Whether the nodes of a role speculate.
@@ -225,8 +236,11 @@ impl Plan {
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
+        let beat_us =
+            if shape.crowds && Dice::part(seed, 11).percent(33) { think.next_multiple_of(1000) } else { 0 };
         // Each request may take a client's whole patience.
-        let slowest = |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + patience_us).sum::<u64>();
+        let slowest =
+            |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + beat_us + patience_us).sum::<u64>();
         let busy_us = clients.iter().map(slowest).max().unwrap_or(0);
         Plan {
             seed,
@@ -245,6 +259,7 @@ impl Plan {
                 speculates: shape.speculates,
                 committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
                 insists: shape.insists,
+                beat_us,
                 cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
                 ..Vary::ALL
             },

@@ -149,7 +149,14 @@ impl Reach {
                 let more =
                     if silent.len() > 4 { format!(" and {} more", silent.len() - 4) } else { String::new() };
                 let some = silent[..silent.len().min(4)].join(", ");
-                out.push(format!("of {} like ways nothing ever went from {some}{more}", ways.len()));
+                let alike =
+                    ways.iter().all(|((from, to), met)| *met == (from.map(|p| p.1) == to.map(|p| p.1)));
+                let why = if alike {
+                    "; so it is where one key chooses both, and they have as many instances"
+                } else {
+                    ""
+                };
+                out.push(format!("of {} like ways nothing ever went from {some}{more}{why}", ways.len()));
             }
         }
     }

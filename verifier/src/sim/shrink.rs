@@ -138,7 +138,8 @@ impl Search<'_> {
         let plan = &self.best.plan;
         let nodes = plan.layout.nodes() as usize;
         let Vary { delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, .. } = plan.vary;
-        let vary = [delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off];
+        let vary =
+            [delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, plan.vary.beat_us > 0];
         let varying = vary.into_iter().filter(|v| *v).count();
         (10 * (plan.requests() + plan.faults.len() + nodes) + varying, self.best.messages)
     }
@@ -198,6 +199,7 @@ impl Search<'_> {
             let mut plan = self.best.plan.clone();
             plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us /= 4);
             plan.faults.iter_mut().for_each(|fault| fault.at_us /= 4);
+            plan.vary.beat_us = (plan.vary.beat_us / 4).next_multiple_of(1000);
             plan.calm();
             if !self.try_any(&plan) {
                 return;
@@ -251,6 +253,22 @@ impl Search<'_> {
             plan
         };
         self.parts(|plan| plan.faults.len(), &make);
+        // A crash that waits for its point is given up when all faults are over. No other fault shall stay just to put that off.
+        let waits =
+            |fault: &Fault| matches!(fault.what, FaultKind::Crash { point, .. } if point != Point::Now);
+        let longer = |plan: &Plan, kept: &[usize]| {
+            let mut fewer = make(plan, kept);
+            for fault in fewer.faults.iter_mut().filter(|fault| waits(fault)) {
+                if let FaultKind::Crash { down_us, .. } = &mut fault.what {
+                    *down_us = plan.calm_us.saturating_sub(fault.at_us).max(*down_us);
+                }
+            }
+            fewer.calm();
+            fewer
+        };
+        if self.best.plan.faults.iter().any(waits) {
+            self.parts(|plan| plan.faults.len(), &longer);
+        }
     }
 
     fn fewer_requests(&mut self) {
@@ -331,6 +349,10 @@ impl Search<'_> {
 
     /// Less variation, plainer faults.
     fn plainer(&mut self) {
+        let mut plan = self.best.plan.clone();
+        if std::mem::take(&mut plan.vary.beat_us) > 0 {
+            self.try_any(&plan);
+        }
         for part in 0..8 {
             let mut plan = self.best.plan.clone();
             let vary = &mut plan.vary;

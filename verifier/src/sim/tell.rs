@@ -301,7 +301,7 @@ impl World<'_> {
             self.protocol.tables().into_iter().filter(|t| t.role == seat.role).map(|t| t.name).collect();
         let Some((teller, shapes)) = self.teller() else { return };
         let roles = shapes.roles();
-        let mut sends = Vec::new();
+        let (mut sends, mut own) = (Vec::new(), Vec::new());
         for (to, bytes) in sent {
             let number = teller.number();
             let mut input = Reader::new(&bytes);
@@ -314,7 +314,7 @@ impl World<'_> {
             };
             sends.push(number);
             if to == node {
-                teller.send(number, node, node, fact.clone());
+                own.push((number, fact.clone()));
             }
             let pending = Pending { number, bytes, fact, sent: to == node };
             teller.pending.entry((node, to)).or_default().push(pending);
@@ -384,6 +384,7 @@ impl World<'_> {
             replies,
         };
         teller.step(What::Tick(step));
+        own.into_iter().for_each(|(number, fact)| teller.send(number, node, node, fact));
     }
 
     /// Bytes leave a node or a client.

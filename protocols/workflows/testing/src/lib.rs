@@ -127,6 +127,7 @@ const NOTHING: Vary = Vary {
     committing: 0,
     cuts_off: false,
     insists: true,
+    beat_us: 0,
 };
 
 /// Results of what is done outside take longer than this.
