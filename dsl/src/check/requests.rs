@@ -384,7 +384,6 @@ fn columns(request: &Atom) -> Names {
     Names(names)
 }
 
-/// What else must hold for the rule to take the request.
 /// The cases in which a rule takes a request: one for each side of an `if a || b`.
 fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
     fn sides(e: syn::Expr) -> Vec<syn::Expr> {
@@ -412,6 +411,7 @@ fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
     sides.into_iter().filter_map(case).collect()
 }
 
+/// What else must hold for the rule to take the request.
 fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
     let mut guard = Guard::default();
     let mut seen: Vec<String> = Vec::new();
