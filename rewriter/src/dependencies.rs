@@ -7,14 +7,14 @@
 //! would part two payloads of one hash.
 //!
 //! What a table says holds within its instance, so messages, which come from several, carry functions alone; and the
-//! table must be durable, or what was derived from it might outlive it. What a request carries is the client's affair:
-//! nothing is known of it.
+//! table must be durable, or what was derived from it might outlive it. What a request carries is the client's affair,
+//! but its `Req` tells it: in `turn(k, req) <= put(req, k, _)` the column `k` is a function of `req`.
 //!
 //! Not here: tables that are overwritten or deleted from. Data stored under one value of `owner(k)` is not found
 //! under the next.
 
-use crate::keys::{Closure, Mode, Read, Term};
-use crate::routing::{over_columns, plain};
+use crate::keys::{Closure, Mode, Read, Term, Using, in_words, needs_request};
+use crate::routing::over_columns;
 use anabranch_dsl::ir::{Expr, Head, Protocol, RelId, RelationKind, Rule};
 use std::collections::BTreeMap;
 
@@ -36,6 +36,22 @@ pub struct Equation {
     pub equal: Equal,
 }
 
+impl Equation {
+    /// Whether it is about the arguments of a `Req`. A column has one such equation at most.
+    fn is_argument(&self) -> bool {
+        matches!(&self.equal, Equal::To(expr) if needs_request(expr))
+    }
+
+    /// Whether it gives a column that is `_` by a `Req` that is not.
+    fn fills(&self, p: &Protocol, rel: RelId, wild: &[bool]) -> bool {
+        let Equal::To(expr) = &self.equal else { return false };
+        let mut columns = p.relation(rel).columns.iter().zip(wild);
+        self.is_argument()
+            && wild[self.column]
+            && columns.all(|(c, wild)| !wild || !expr.vars.contains(&c.name))
+    }
+}
+
 /// All dependencies that were found.
 #[derive(Clone, Default, Debug)]
 pub struct Dependencies(pub BTreeMap<RelId, Vec<Equation>>);
@@ -55,7 +71,7 @@ impl Dependencies {
             for i in 0..p.relations.len() {
                 let rel = RelId(i as u32);
                 for equation in candidates(p, rel, &known) {
-                    if known.has(rel, equation.column) {
+                    if known.has(rel, &equation) {
                         continue;
                     }
                     // Induction: rows that a rule starts from were derived before.
@@ -73,15 +89,17 @@ impl Dependencies {
         }
     }
 
-    fn has(&self, rel: RelId, column: usize) -> bool {
-        self.0.get(&rel).is_some_and(|all| all.iter().any(|e| e.column == column))
+    /// One equation for a column is enough, beside one that says which argument it is.
+    fn has(&self, rel: RelId, new: &Equation) -> bool {
+        let kind = |e: &Equation| (e.column, e.is_argument());
+        self.0.get(&rel).is_some_and(|all| all.iter().any(|e| kind(e) == kind(new)))
     }
 
     /// In words, for reports: `hash = digest(&payload)`.
     pub fn text(&self, p: &Protocol, rel: RelId) -> Vec<String> {
         let columns = &p.relation(rel).columns;
         let one = |e: &Equation| match &e.equal {
-            Equal::To(expr) => format!("{} = {}", columns[e.column].name, plain(expr)),
+            Equal::To(expr) => format!("{} = {}", columns[e.column].name, in_words(expr)),
             Equal::Kept(table, _, key) => {
                 let key: Vec<&str> = key.iter().map(|k| columns[*k].name.as_str()).collect();
                 format!("{} = {}[{}]", columns[e.column].name, p.relation(*table).name, key.join(", "))
@@ -92,14 +110,25 @@ impl Dependencies {
 
     /// States what is known of a row.
     pub(crate) fn state(&self, p: &Protocol, closure: &mut Closure<'_>, read: &Read) {
-        // What is negated or looked up may be no row.
-        if read.mode != Mode::Positive {
-            return;
-        }
         for equation in self.0.get(&read.rel).into_iter().flatten() {
-            let value = value(p, closure, read.rel, &read.columns, &equation.equal);
-            let reason = format!("every row of `{}`", p.relation(read.rel).name);
-            closure.state(read.columns[equation.column], value, &reason);
+            // What is negated or looked up may be no row. Then an equation only says what a `_` would have to be.
+            if read.mode == Mode::Positive || equation.fills(p, read.rel, &read.wild) {
+                let value = value(p, closure, read.rel, &read.columns, &equation.equal);
+                let name = &p.relation(read.rel).name;
+                let reason = if equation.is_argument() { "the `Req` in" } else { "every row of" };
+                closure.state(read.columns[equation.column], value, &format!("{reason} `{name}`"));
+            }
+        }
+    }
+
+    /// Puts into the head of a deletion what a `_` can only be.
+    pub(crate) fn fill(&self, p: &Protocol, closure: &mut Closure<'_>, rel: RelId) {
+        let wild: Vec<bool> = closure.head.iter().map(Option::is_none).collect();
+        for equation in self.0.get(&rel).into_iter().flatten().filter(|e| e.fills(p, rel, &wild)) {
+            let head = closure.head.clone();
+            let columns: Vec<Term> =
+                head.into_iter().map(|t| t.unwrap_or_else(|| closure.unknown())).collect();
+            closure.head[equation.column] = Some(value(p, closure, rel, &columns, &equation.equal));
         }
     }
 }
@@ -179,7 +208,12 @@ fn candidates(p: &Protocol, rel: RelId, known: &Dependencies) -> Vec<Equation> {
             .filter(|i| *i != column && !closure.equal(head[*i], *term))
             .map(|i| (relation.columns[i].name.as_str(), head[i]))
             .collect();
-        if let Some(expr) = closure.express_value(*term, &others).and_then(|t| over_columns(relation, &t)) {
+        let over = |names: &[(&str, Term)], using| {
+            over_columns(relation, &closure.express_value(*term, names, using)?)
+        };
+        let arguments = others.chunks(1).filter_map(|req| over(req, Using::Arguments).filter(needs_request));
+        out.extend(arguments.map(|expr| Equation { column, equal: Equal::To(expr) }));
+        if let Some(expr) = over(&others, Using::Columns) {
             out.push(Equation { column, equal: Equal::To(expr) });
             continue;
         }
@@ -208,7 +242,8 @@ fn proves(p: &Protocol, rel: RelId, writer: &Writer<'_>, equation: &Equation, kn
         return false;
     }
     let value = value(p, &mut closure, rel, &head, &equation.equal);
-    closure.equal(value, head[equation.column])
+    let ty = &p.relation(rel).columns[equation.column].ty;
+    closure.equal(value, head[equation.column]) && !closure.has_two_types(value, ty, false)
 }
 
 #[cfg(test)]
@@ -249,6 +284,20 @@ mod tests {
         let send = "out(f(&x), x) @ p <~ put(_, x, _), peer(p);";
         check(send, "table t(a: u64, b: u64); t(a, b) <= out(a, b);", &["out: x = f(&y)", "t: a = f(&b)"]);
         check(&format!("{send} out(1, x) @ p <~ put(_, x, _), peer(p);"), "", &[]);
+    }
+
+    #[test]
+    fn arguments_of_a_request() {
+        check("event e(a: u64, req: Req); e(a, choose(req)) <= put(req, a, _);", "", &["e: a = req's a"]);
+        check("event e(req: Req, h: u64); e(req, f(&b)) <= put(req, _, b);", "", &["e: h = f(&req's b)"]);
+        // Two aggregates may look at two requests, and two rules at two arguments.
+        check("event e(min(a), choose(req)) <= put(req, a, _);", "", &[]);
+        check(
+            "event e(req: Req, x: u64); e(req, a) <= put(req, a, _); e(req, b) <= put(req, _, b);",
+            "",
+            &[],
+        );
+        check("event e(req, x) <= put(req, ..), put(_, x, _);", "", &[]);
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Routings {
 /// A routing in words: `by txn`.
 pub fn text(routing: &Routing) -> String {
     match routing {
-        Routing::By(e) => format!("by {}", plain(e)),
+        Routing::By(e) => format!("by {}", crate::keys::in_words(e)),
         Routing::To(e) => format!("to {}", plain(e)),
         Routing::All => "to all".into(),
     }
@@ -63,6 +63,11 @@ fn spaced(text: &str) -> String {
 /// Whether it comes from outside of the node.
 pub fn is_input(relation: &Relation) -> bool {
     matches!(relation.kind, RelationKind::Message | RelationKind::Request(_))
+}
+
+/// Whether its routing is written into the protocol, and computed by nodes: for what is sent, and for rows that move when partitions are added.
+pub fn is_written(relation: &Relation) -> bool {
+    is_input(relation) || relation.is_table() && relation.durable
 }
 
 /// A relation of a role by its name.

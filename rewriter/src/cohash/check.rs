@@ -3,9 +3,9 @@
 use super::uses::{Scope, Uses};
 use crate::analysis::Against;
 use crate::dependencies::Dependencies;
-use crate::keys::{Closure, Mode, Read, Term, aggregates_of};
+use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_request};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
-use crate::routing::{Routings, is_input, plain, routable};
+use crate::routing::{Routings, is_input, is_written, plain, routable};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_dsl::check::walk::{is_fresh, vars};
 use anabranch_dsl::diag::Diagnostic;
@@ -268,6 +268,12 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                     ))
                     .help("route by columns of the key"));
                 }
+                if is_written(relation) && needs_request(e) {
+                    let message = format!("`{}` cannot be routed by {}", relation.name, in_words(e));
+                    return Err(refuse("value", relation.place, message)
+                        .here("who routes it does not have the request")
+                        .help("give it the key as a column"));
+                }
             }
             Some(Routing::All) => only_forgotten(uses, rel)?,
             Some(Routing::To(_)) | None => {}
@@ -370,7 +376,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     let groups = if keyless(*rel) { 0 } else { uses.scopes.len() };
     for i in 0..groups {
         let scope = &uses.scopes[i];
-        let aggregated = scope.writes.is_some_and(|r| open.contains(&r)) && scope.closure.group.is_some();
+        let aggregated = scope.writes.is_some() && scope.closure.group.is_some();
         let reads = uses.meeting(scope).into_iter().next().cloned();
         if let (true, Some(read)) = (aggregated, reads) {
             let scope = &mut uses.scopes[i];
@@ -747,7 +753,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     ];
     let role = &p.role(uses.role).name;
     // The published name, where more than equal columns was needed.
-    let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none());
+    let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !needs_request(e));
     let dependent = routings.0.values().any(columns) || because.contains("every row of");
     let name = if dependent { "dependencies" } else { "cohash" };
     let mut assumptions = grounds.assumptions;

@@ -6,8 +6,8 @@
 //! decides.
 
 use super::uses::Uses;
-use crate::keys::{Mode, Term};
-use crate::routing::{Key, Routings, constant, find, is_input, over_columns, routable};
+use crate::keys::{Mode, Term, Using};
+use crate::routing::{Key, Routings, constant, find, is_input, is_written, over_columns, routable};
 use anabranch_dsl::ir::{Protocol, RelId, RelationKind, Routing};
 use std::collections::BTreeMap;
 
@@ -85,7 +85,14 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
 
 /// One proposal. `trail` says what to choose where there is a choice, and is prolonged by the first of each.
 fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
-    let mut spread = Spread { routings: start.given.clone(), keys: &start.keys, wide: false, trail, step: 0 };
+    let mut spread = Spread {
+        routings: start.given.clone(),
+        keys: &start.keys,
+        wide: false,
+        using: Using::Columns,
+        trail,
+        step: 0,
+    };
     let mut first = true;
     loop {
         spread.along_rules(uses);
@@ -102,6 +109,8 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
             }
         } else if !open.is_empty() && !spread.wide {
             spread.wide = true;
+        } else if !open.is_empty() && spread.using == Using::Columns {
+            spread.using = Using::Arguments;
         } else {
             break;
         }
@@ -143,6 +152,8 @@ struct Spread<'t> {
     keys: &'t [String],
     /// Also to heads that need no routing.
     wide: bool,
+    /// Last of all, what has a `Req` and no key lies where its request came.
+    using: Using,
     trail: &'t mut Trail,
     step: usize,
 }
@@ -233,7 +244,9 @@ impl Spread<'_> {
                 }
             }
             if alternatives.is_empty() {
-                alternatives.extend(closure.express(key, &usable));
+                let computed = is_written(relation) || relation.call.is_some();
+                let using = if computed { Using::Columns } else { self.using };
+                alternatives.extend(closure.express(key, &usable, using));
             }
             alternatives.sort_by_key(|a| !self.keys.contains(a));
             if let Some(choice) = self.choose(alternatives.len())

@@ -11,7 +11,8 @@
 //! - `group`: groups of aggregates, `choose` and `index` determine the key, and so does what an edge names of its rows:
 //!   `new kv(_)` becomes true once, for all of them.
 //! - `needs`: what is joined, negated, aggregated, read under `new`, keyed or merging has a routing, and so has what
-//!   is deleted from if invariants read it; `value`: over columns of the key; `total`: with a value for each message, since
+//!   is deleted from if invariants read it; `value`: over columns of the key, or over the arguments of a `Req` among them
+//!   where no node has to compute it; `total`: with a value for each message, since
 //!   senders compute it for all, and not only for those that pass a rule's condition. Unread tables, and events that stand
 //!   alone in their rules, need none: senders then take the first column.
 //! - `all`: only `forget` rules read what is sent to all partitions.
@@ -45,7 +46,7 @@ pub(crate) mod uses;
 pub use near::{Near, near};
 
 use crate::obligations::Cutting;
-use crate::routing::{Key, Routings, is_input, over_columns, routable};
+use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
 use anabranch_dsl::ir::{Protocol, RelId, Relation, RoleId, Routing};
 use infer::Start;
@@ -187,7 +188,7 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
     r.shares_fate |= shares_fate;
     for (rel, routing) in &routings.0 {
         let relation = &mut out.relations[rel.index()];
-        if is_input(relation) || relation.is_table() && relation.durable {
+        if is_written(relation) {
             relation.routing = Some(routing.clone());
         }
     }

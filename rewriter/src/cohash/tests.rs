@@ -118,6 +118,49 @@ fn a_store_by_key() {
 }
 
 #[test]
+fn a_req_stands_for_the_key_of_its_request() {
+    let kv = "table kv(k: u64 => v: u64); event turn(k => choose(r)) <= put(r, k, _); event ok(r) <= turn(k, r), !kv(k, _);
+        on ok(r), put(r, k, v) { kv(k, v) <+; reply put(r) <~; } reply put(r) <~ put(r, ..), !ok(r);";
+    let with = |more: &str| node(&format!("{KV} message later(r: Req) to node;"), &format!("{kv} {more}"));
+    let holds = || Holds(&["put by k", "get by k", "later by r"]);
+    check(&with(""), "node", "k", holds());
+    let waits =
+        "table waiting(r: Req); table line(k: u64, r: Req); on get(r, k) { waiting(r) <=; line(k, r) <=; }
+        reply get(r, Some(v)) <~ put(_, k, v), line(k, r), waiting(r);";
+    check(&with(waits), "node", "k", holds());
+    let unnamed = "out(1) @ peer.at(0) <~ put(r, ..), !turn(_, r); line(_, r) <- put(r, ..); waiting(r) <- get.gone(r, _);";
+    check(&with(&format!("{waits} {unnamed}")), "node", "k", holds());
+    // `seen` has no column that its `Req` tells.
+    let seen = "table seen(k: u64, r: Req); seen(k, r) <= put(_, k, _), line(k, _), put(r, k, _); seen(k, r) <= kv(k, _), asker(k, r);
+        table asker(k: u64, r: Req); asker(k, r) <= from(k, r); out(1) @ peer.at(0) <~ get(r, _), !seen(_, r);";
+    let seen = with(&format!("{waits} {seen}"))
+        .replace("message later", "message from(k: u64, r: Req) to node; message later");
+    check(&seen, "node", "k", Refused("agree", "seen(_, r)"));
+    // Nobody could compute where these rows go.
+    check(&with(&format!("durable {waits}")), "node", "k", Refused("needs", "waiting(r)"));
+    check(&with("out(1) @ peer.at(0) <~ later(r), ok(r);"), "node", "k", Refused("needs", "later(r)"));
+    check(
+        &with("out(1) @ peer.at(0) <~ later(r), ok(r);"),
+        "node",
+        "later by r.__k",
+        Refused("value", "later"),
+    );
+    // The request of another key.
+    check(&with("ok(r) <= put(r, _, v), kv(v, _);"), "node", "k", Refused("agree", "kv(v, _)"));
+    check(&with("table seen(k: u64, r: Req); seen(v, r) <= get(r, k), kv(k, v);"), "node", "k", holds());
+}
+
+#[test]
+fn a_function_that_is_passed_by_name_is_taken_on_trust() {
+    let p = parse(&node(
+        KV,
+        "table kv(k: u64 => v: u64); kv(k, v) <+ put(_, k, v); reply get(r, kv[k].map(f)) <~ get(r, k);",
+    ));
+    let trusted = cohash_by(&p, role(&p, "node"), "k").unwrap().justification.assumptions;
+    assert!(trusted.contains(&Assumption::Pure { function: "f".into() }), "{trusted:?}");
+}
+
+#[test]
 fn what_meets_agrees() {
     let globals = format!("{KV} request shift(a: u64, b: u64) -> () at node;");
     let kv = "table kv(k: u64 => v: u64); kv(k, v) <+ put(_, k, v);";
@@ -502,7 +545,7 @@ fn by_the_coarser_value() {
     assert_eq!(done.justification.title, "dependencies: partition replica, store by digest(&payload)");
     assert!(done.justification.assumptions.contains(&crate::Assumption::Pure { function: "digest".into() }));
     // By the finer one, two payloads of one hash would part.
-    judge(&p, text, "replica", "hashed.payload", Refused("needs", "seen(hash, _)"));
+    judge(&p, text, "replica", "hashed.payload", Refused("group", "first("));
     assert_eq!(keys(&p, "replica")[0], "hash");
     let text = include_str!("../../../protocols/micro/src/cohash.rs");
     judge(&shipped(text), text, "replica", "req", Holds(&["store by req"]));

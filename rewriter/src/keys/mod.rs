@@ -9,8 +9,9 @@
 //! - functions of equal arguments, which are taken to be pure;
 //! - tuples and constructors taken apart: their parts are equal if they are;
 //! - keys: two rows of a keyed relation in one tick agree in their values if they agree in their key;
-//! - `unique()`: the id is no equal of anything, but it is *routed* like the first column of the event that drew it.
-//!
+//! - `unique()`: the id is no equal of anything, but it is *routed* like the first column of the event that drew it;
+//! - requests: a `Req` tells for ever what it came with, so each argument is a function of it ([`ARGUMENT`]);
+//! - `choose`, `min` and `max`, alone in a head: the row is that of one binding;
 //! - what holds in every row of a relation ([`Dependencies`]).
 
 mod proof;
@@ -22,10 +23,33 @@ pub(crate) use terms::takes_its_type;
 
 use crate::dependencies::{Dependencies, kept};
 use anabranch_dsl::ir::{
-    Aggregate, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Version,
+    Aggregate, Atom, Call, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
+    Version,
 };
 use egg::{EGraph, SymbolLang};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// `req.__k` is the argument `k` of the request with this `Req`. Proofs may speak of it; no node can compute it.
+const ARGUMENT: &str = "__";
+
+/// Whether an expression speaks of the arguments of a `Req`.
+pub(crate) fn needs_request(e: &Expr) -> bool {
+    crate::routing::plain(e).contains(&format!(".{ARGUMENT}"))
+}
+
+/// An expression for reports, with `req's k` for an argument.
+pub(crate) fn in_words(e: &Expr) -> String {
+    crate::routing::plain(e).replace(&format!(".{ARGUMENT}"), "'s ")
+}
+
+/// What an expression may be made of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Using {
+    /// The names that are given: a node can compute it.
+    Columns,
+    /// Also the arguments of a `Req` among them.
+    Arguments,
+}
 
 /// A term of one rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +116,8 @@ pub struct Closure<'p> {
     /// What an id drawn here is routed like.
     driver: Option<Term>,
     driven: bool,
+    /// Whether the head has one aggregate. Two may take their values from two bindings.
+    picks: bool,
 }
 
 impl<'p> Closure<'p> {
@@ -111,6 +137,7 @@ impl<'p> Closure<'p> {
             fresh: 0,
             driver: None,
             driven: false,
+            picks: false,
         }
     }
 
@@ -120,6 +147,9 @@ impl<'p> Closure<'p> {
         c.find_driver(&rule.body);
         c.literals(&rule.body, false);
         c.head(&rule.head);
+        if let Head::Delete { rel, .. } = rule.head {
+            known.fill(p, &mut c, rel);
+        }
         c.depend(known);
         c
     }
@@ -222,6 +252,13 @@ impl<'p> Closure<'p> {
         if read.drives(self.p) && self.driven && self.driver.is_none() {
             self.driver = read.columns.first().copied();
         }
+        let asked = matches!(relation.kind, RelationKind::Request(_)) || relation.call == Some(Call::Gone);
+        if mode == Mode::Positive && asked {
+            for (column, term) in relation.columns.iter().zip(&read.columns).skip(1) {
+                let argument = self.node(&format!("field {ARGUMENT}{}", column.name), &read.columns[..1]);
+                self.merge(argument, *term, "a `Req` tells its arguments");
+            }
+        }
         // Within a tick a key has one value. Lattice columns may be read before they are final.
         let lattice = relation.columns.iter().any(|c| c.lattice.is_some());
         if let (Some(k), Mode::Positive, false) = (relation.key, mode, lattice) {
@@ -271,6 +308,7 @@ impl<'p> Closure<'p> {
             let names: BTreeSet<String> = all.iter().flat_map(|e| outside_aggregates(e)).collect();
             let group = names.iter().map(|n| self.variable(n)).collect();
             self.group = Some(group);
+            self.picks = aggregates_of(head).len() == 1;
         }
         for e in all {
             let term = self.expr(e);

@@ -1,6 +1,6 @@
 //! Closing under congruence, and the questions: equal, routed alike, determined, expressible, and why.
 
-use super::{Closure, Term};
+use super::{ARGUMENT, Closure, Term, Using};
 use crate::verdict::Assumption;
 use anabranch_dsl::ir::{Expr, RelId};
 use anabranch_dsl::keys::body::Body;
@@ -128,25 +128,14 @@ impl Closure<'_> {
                 }
             }
         }
-        // A `Req` tells for ever what it came with.
-        let asks = |read: &&super::Read| {
-            read.mode == super::Mode::Positive
-                && matches!(self.p.relation(read.rel).kind, anabranch_dsl::ir::RelationKind::Request(_))
-        };
-        for read in self.reads.iter().filter(asks) {
-            body.fixes(
-                vec![term(read.columns[0].0)],
-                read.columns.iter().map(|column| term(column.0)).collect(),
-            );
-        }
         body.fixed(|_| &[], base.iter().map(|t| term(t.0))).has(term(t.0))
     }
 
     /// A Rust expression over the given names whose value is routed like `t`, the shortest one.
-    pub fn express(&mut self, t: Term, names: &[(&str, Term)]) -> Option<String> {
+    pub fn express(&mut self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
         // Routing values are compared, so that ids that inherit count: any `route(x)` in the class will do.
         let route = self.route(t);
-        let best = self.expressions(names);
+        let best = self.expressions(names, using);
         let class = &self.graph[self.graph.find(route.0)];
         let routed = class.nodes.iter().filter(|n| n.op.as_str() == "route");
         let mut found: Vec<&String> =
@@ -156,12 +145,12 @@ impl Closure<'_> {
     }
 
     /// A Rust expression over the given names whose value is `t`, the shortest one.
-    pub fn express_value(&self, t: Term, names: &[(&str, Term)]) -> Option<String> {
-        self.expressions(names).remove(&self.graph.find(t.0))
+    pub fn express_value(&self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
+        self.expressions(names, using).remove(&self.graph.find(t.0))
     }
 
     /// What can be written over the given names, by class.
-    fn expressions(&self, names: &[(&str, Term)]) -> BTreeMap<egg::Id, String> {
+    fn expressions(&self, names: &[(&str, Term)], using: Using) -> BTreeMap<egg::Id, String> {
         let mut best: BTreeMap<egg::Id, String> = BTreeMap::new();
         for (name, term) in names {
             let class = self.graph.find(term.0);
@@ -172,10 +161,13 @@ impl Closure<'_> {
         }
         let mut ids: Vec<egg::Id> = self.graph.classes().map(|c| c.id).collect();
         ids.sort();
+        let argument = format!("field {ARGUMENT}");
+        let usable =
+            |node: &&SymbolLang| using == Using::Arguments || !node.op.as_str().starts_with(&argument);
         loop {
             let mut changed = false;
             for id in &ids {
-                for node in &self.graph[*id].nodes {
+                for node in self.graph[*id].nodes.iter().filter(usable) {
                     let Some(text) = self.write(node, &best) else { continue };
                     let better = best.get(id).is_none_or(|known| (text.len(), &text) < (known.len(), known));
                     if better {

@@ -5,7 +5,7 @@
 //! an opaque function, named by its text, of the variables in it.
 
 use super::{Closure, Mode, Read, Term};
-use anabranch_dsl::ir::{Expr, Hole, Pattern, Protocol, Tokens, Version};
+use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Tokens, Version};
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
@@ -210,10 +210,10 @@ impl Closure<'_> {
                 row
             }
             Hole::Aggregate(a) => {
-                a.args.iter().for_each(|e| {
-                    self.expr(e);
-                });
-                self.fresh("aggregate")
+                use AggregateFn::{Choose, Max, MaxBy, Min, MinBy};
+                let picked = a.args.iter().map(|e| self.expr(e)).collect::<Vec<_>>().pop();
+                let picks = self.picks && matches!(a.function, Choose | Min | Max | MinBy | MaxBy);
+                picked.filter(|_| picks).unwrap_or_else(|| self.fresh("aggregate"))
             }
             Hole::Unique => {
                 let id = self.node(&format!("unique {} {i}", e.leaf.0), &[]);
@@ -364,6 +364,9 @@ impl Closure<'_> {
                 self.apply(op, c.args.iter(), names)
             }
             syn::Expr::MethodCall(m) => {
+                let passed = m.args.last().map(text).filter(|last| !names.contains_key(last));
+                self.functions
+                    .extend(passed.filter(|last| crate::obligations::functions_in(e).contains(last)));
                 let turbofish = m.turbofish.as_ref().map(text).unwrap_or_default();
                 let op = format!("method {}{turbofish}", m.method);
                 self.apply(op, std::iter::once(&*m.receiver).chain(&m.args), names)

@@ -1,6 +1,6 @@
 //! `check(rule, question, answer)` over the terms of the first rule of a program.
 
-use super::Closure;
+use super::{Closure, Using};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::parse_str;
 
@@ -104,10 +104,10 @@ fn determined_and_expressed() {
     assert!(c.determines(&[a], x));
     assert!(!c.determines(&[b], x));
     assert!(!c.determines(&[a, b], y), "the clock is no constant");
-    assert_eq!(c.express(x, &[("key", a), ("other", b)]).as_deref(), Some("f(&key)"));
-    assert_eq!(c.express(x, &[("other", b)]), None);
+    assert_eq!(c.express(x, &[("key", a), ("other", b)], Using::Columns).as_deref(), Some("f(&key)"));
+    assert_eq!(c.express(x, &[("other", b)], Using::Columns), None);
     let whole = c.reads[0].columns[1];
-    assert_eq!(c.express(x, &[("pair", whole)]).as_deref(), Some("f(&pair.0)"));
+    assert_eq!(c.express(x, &[("pair", whole)], Using::Columns).as_deref(), Some("f(&pair.0)"));
 }
 
 #[test]

@@ -291,22 +291,33 @@ pub(crate) fn may_panic(e: &Expr) -> bool {
 /// The same as [`functions`], of plain Rust.
 pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
     struct Calls(BTreeSet<String>);
+    /// Methods whose last argument is a function, as in `and_then(draw)`.
+    const TAKE_ONE: &str = "all and_then any filter filter_map flat_map fold is_none_or is_ok_and is_some_and map map_err map_or \
+        map_or_else max_by_key min_by_key ok_or_else or_else position reduce sort_by_key then unwrap_or_else";
+    impl Calls {
+        fn note(&mut self, function: &syn::Expr) {
+            let syn::Expr::Path(p) = function else { return };
+            let names: Vec<String> = p.path.segments.iter().map(|s| s.ident.to_string()).collect();
+            // Constructors, and what the types of every protocol offer.
+            let known = names.last().is_some_and(|last| last.starts_with(char::is_uppercase))
+                || matches!(names.first().map(String::as_str), Some("Bytes" | "String" | "Duration" | "Vec"));
+            if !known {
+                self.0.insert(names.join("::"));
+            }
+        }
+    }
     impl<'a> syn::visit::Visit<'a> for Calls {
         fn visit_expr_call(&mut self, call: &'a syn::ExprCall) {
-            if let syn::Expr::Path(p) = &*call.func {
-                let names: Vec<String> = p.path.segments.iter().map(|s| s.ident.to_string()).collect();
-                let last = names.last().cloned().unwrap_or_default();
-                // Constructors, and what the types of every protocol offer.
-                let known = last.starts_with(char::is_uppercase)
-                    || matches!(
-                        names.first().map(String::as_str),
-                        Some("Bytes" | "String" | "Duration" | "Vec")
-                    );
-                if !known {
-                    self.0.insert(names.join("::"));
-                }
-            }
+            self.note(&call.func);
             syn::visit::visit_expr_call(self, call);
+        }
+        fn visit_expr_method_call(&mut self, call: &'a syn::ExprMethodCall) {
+            if let Some(last) =
+                call.args.last().filter(|_| TAKE_ONE.split(' ').any(|name| call.method == name))
+            {
+                self.note(last);
+            }
+            syn::visit::visit_expr_method_call(self, call);
         }
         fn visit_expr_macro(&mut self, m: &'a syn::ExprMacro) {
             let name = m.mac.path.segments.last().map(|s| s.ident.to_string()).unwrap_or_default();

@@ -211,7 +211,7 @@ impl<'d> Builder<'d> {
         }
         for (rel, routing) in &self.d.routings.0 {
             let relation = &mut self.out.relations[rel.index()];
-            if is_input(relation) || relation.is_table() && relation.durable {
+            if crate::routing::is_written(relation) {
                 relation.routing = Some(routing.clone());
             }
         }

@@ -185,7 +185,7 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             format!("nothing of `{}` is left for partitions", r.name),
             "what has no key depends on what has it",
             &[],
-            "let a keyed event compare with keyless state, never write it; write by a message of its own",
+            "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key",
         ));
     }
     Ok(())
@@ -249,7 +249,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 ),
                 "the sequencer would need rows of all partitions",
                 &[(read.place, "lies in partitions".into())],
-                "let a keyed event compare with keyless state, never write it; write by a message of its own",
+                "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key",
             ));
         }
     }
