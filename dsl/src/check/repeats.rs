@@ -46,7 +46,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let mut warning = Diagnostic::warning("repeats", rule.place.0, text)
             .label(message.place.0, "a tick may give it in several ways")
             .help(format!(
-                "say `once` after the receiver of `{name}`, or keep a record of what was seen; if twice is as good as once, `#[allow(repeats)]`"
+                "keep a record of what was seen. If no later tick sends it again, as a retry does, `once` after the receiver of `{name}` will do; if twice is as good as once, `#[allow(repeats)]`"
             ));
         let mut last = driver.rel;
         while let Some((step, from)) = steps.get(&last) {

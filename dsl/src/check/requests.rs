@@ -137,10 +137,21 @@ fn wrong_request(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Whether some rule takes every fact of an event.
+/// Whether some rule takes every fact of an event. It may read again what all rules that derive the event have read.
 fn taken(p: &Protocol, event: RelId) -> bool {
-    p.relation(event).is_event()
-        && p.rules.iter().any(|r| driver(r, event).is_some_and(|a| guard(p, r, a).is_empty()))
+    let writers = || p.rules.iter().filter(|rule| matches!(rule.head, Head::Now { rel, .. } if rel == event));
+    let known = |literal: &Literal| match literal {
+        Literal::Atom(a) if !a.negated && a.rel != event => {
+            writers().next().is_some() && writers().all(|rule| driver(rule, a.rel).is_some())
+        }
+        _ => false,
+    };
+    let takes = |rule: &Rule| {
+        let mut rule = rule.clone();
+        rule.body.retain(|literal| !known(literal));
+        driver(&rule, event).is_some_and(|a| guard(p, &rule, a).is_empty())
+    };
+    p.relation(event).is_event() && p.rules.iter().any(|rule| driver(rule, event).is_some() && takes(rule))
 }
 
 fn driver(rule: &Rule, rel: RelId) -> Option<&Atom> {
