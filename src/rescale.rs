@@ -10,16 +10,18 @@ use serde_json::json;
 
 /// Runs the command.
 pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
+    let mut all = Vec::new();
+    for given in &args.partitions {
+        let number = given.split_once('=').and_then(|(role, n)| Some((role.trim(), n.trim().parse().ok()?)));
+        let wrong = || format!("{given:?} names no role and number\n  help: --partitions ender=3");
+        all.push(number.ok_or_else(|| CommandError::usage(wrong()))?);
+    }
+    all.into_iter().try_for_each(|(role, n)| one(args, protocols, role, n))?;
+    Ok(Exit::Ok)
+}
+
+fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32) -> Result<()> {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
-    let (role, n) = args
-        .partitions
-        .split_once('=')
-        .and_then(|(role, n)| Some((role.trim(), n.trim().parse::<u32>().ok()?)))
-        .ok_or_else(|| {
-            let message =
-                format!("{:?} names no role and number\n  help: --partitions ender=3", args.partitions);
-            CommandError::usage(message)
-        })?;
     // The file must say so before anything starts again: whether it can is known before rows move.
     let path = &file_of(&args.deployment);
     let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
@@ -62,7 +64,7 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
             println!("the folders as they were: {}", done.before.display());
         }
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Sets `partitions` of a role in the text of a deployment file; `None` if it is not written as usual.

@@ -2,7 +2,8 @@
 //! `routed ..` now names.
 //!
 //! Everything is read and checked first; then the new folders are written beside the old ones (`rescaling`), the old
-//! ones are moved to `before-rescaling`, where they stay, and the new ones take their places. Ids drawn by `unique()`
+//! ones are moved to `before-rescaling`, where they stay, and the new ones take their places. (What was there
+//! becomes `before-rescaling.1`, and so on.) Ids drawn by `unique()`
 //! name a node by its number in the layout, and numbers change: so every node of the deployment begins in a later
 //! incarnation than any that ran before.
 //!
@@ -70,7 +71,7 @@ pub enum RescaleError {
         /// The sender.
         node: String,
     },
-    /// An earlier rescaling's folders are there.
+    /// An earlier rescaling was interrupted.
     Leftover(PathBuf),
     /// A node's folder cannot be opened: it runs, or is damaged.
     Open(String, Box<StoreError>),
@@ -101,7 +102,7 @@ impl fmt::Display for RescaleError {
             ),
             RescaleError::Leftover(path) => write!(
                 f,
-                "{} is there: an earlier rescaling was interrupted, or its old state is still kept\n  help: \
+                "{} is there: an earlier rescaling was interrupted\n  help: \
                  `before-rescaling` holds what was before, `rescaling` what was to come; move them away",
                 path.display()
             ),
@@ -129,9 +130,9 @@ pub fn rescale(
     let io = |error: std::io::Error| RescaleError::Write(role.to_string(), error.to_string());
     let begun = Nodes::of(&deployment.data_dir).map_err(io)?;
     let mut deployment = deployment.clone();
-    // The file may have the new number already.
-    if let Some(before) = begun.partitions(role) {
-        deployment.roles[usize::from(number)].partitions = before;
+    // The file may have new numbers already, also for roles whose turn is yet to come.
+    for role in &mut deployment.roles {
+        role.partitions = begun.partitions(&role.name).unwrap_or(role.partitions);
     }
     let deployment = &deployment;
     let mut after = deployment.clone();
@@ -140,10 +141,8 @@ pub fn rescale(
     after.roles.iter_mut().for_each(|r| r.addresses.clear());
     let (staging, before) =
         (deployment.data_dir.join(store::RESCALING), deployment.data_dir.join("before-rescaling"));
-    for folder in [&staging, &before] {
-        if folder.exists() {
-            return Err(RescaleError::Leftover(folder.clone()));
-        }
+    if staging.exists() {
+        return Err(RescaleError::Leftover(staging));
     }
 
     // Folders are renamed: a link would leave its disk behind, and a mount point would stop the work half way.
@@ -209,6 +208,12 @@ pub fn rescale(
         before: before.clone(),
     };
 
+    // Who recovers from an interruption must find nothing there but what this rescaling has moved.
+    if before.exists() {
+        let free = (1..).map(|n| before.with_extension(n.to_string())).find(|older| !older.exists());
+        std::fs::rename(&before, free.expect("numbers do not end")).map_err(io)?;
+        sync(&deployment.data_dir).map_err(io)?;
+    }
     let write = |seat: Seat, error: &dyn fmt::Display| {
         RescaleError::Write(deployment.seat_name(seat), error.to_string())
     };

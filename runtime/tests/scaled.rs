@@ -319,11 +319,13 @@ fn rows_move_when_the_number_of_partitions_changes() {
         }
     });
     cluster.stop();
+    std::fs::create_dir(after.data_dir.join("rescaling")).expect("made");
     match rescale(works::protocol(), &after, "worker", 1) {
-        Err(RescaleError::Leftover(path)) => std::fs::remove_dir_all(path).expect("removed"),
-        other => panic!("what was before is still kept: {other:?}"),
+        Err(RescaleError::Leftover(path)) => std::fs::remove_dir(path).expect("removed"),
+        other => panic!("an interruption was not noticed: {other:?}"),
     }
     let done = rescale(works::protocol(), &after, "worker", 1).expect("rescaled");
+    assert!(done.before.with_extension("1").join("worker.0.0").is_dir(), "the first one's folders are kept");
     assert_eq!(done.rows["kept"], [80, 80, 80]);
     let cluster = LocalCluster::start(protocol(), deployment(2, 1).durable_in(&folder)).expect("start");
     runtime().block_on(async {
