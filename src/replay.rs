@@ -35,10 +35,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         eprintln!("drawn: {}", path.display());
     }
     if let Some(path) = &args.test {
-        // A program has the name of its crate.
-        let program = std::env::current_exe().unwrap_or_default();
-        let krate = program.file_stem().unwrap_or_default().to_string_lossy().replace('-', "_");
-        let protocol = format!("{krate}::{}::protocol()", file.protocol);
+        let protocol = format!("{}::protocol()", protocol.module());
         write(path, &file.as_test(&protocol, &args.file.display().to_string()))?;
         eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
     }

@@ -316,6 +316,10 @@ pub trait Node: Send {
 pub trait Protocol: Send + Sync {
     /// Its name.
     fn name(&self) -> &'static str;
+    /// The Rust path of its module, from the name of its crate on.
+    fn module(&self) -> &'static str {
+        std::any::type_name::<Self>().rsplit_once("::").map_or("", |(module, _)| module)
+    }
     /// Its canonical text.
     fn text(&self) -> &'static str;
     /// Where a rule stands in the user's source (`file:line`), by its number in the canonical text.

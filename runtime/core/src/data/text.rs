@@ -100,6 +100,9 @@ impl Schema {
                     None => write!(out, "@{index}"),
                 };
             }
+            (Schema::Duration, Value::Int(ms)) => {
+                let _ = write!(out, "{ms}ms");
+            }
             (_, Value::Id(id)) => {
                 let _ = write!(out, "{id:?}");
             }

@@ -714,6 +714,11 @@ impl<O: Outside> Host<O> {
         &*self.node
     }
 
+    /// When its next timer is due, by its clock.
+    pub fn next_due_ms(&mut self) -> Option<u64> {
+        self.node.next_due_ms()
+    }
+
     /// Whether it has met all others.
     pub fn is_ready(&self) -> bool {
         self.ready
