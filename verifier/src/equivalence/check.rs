@@ -9,10 +9,10 @@
 //! shows.
 //!
 //! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new, and a tenth
-//! to those that end with the same read twice, and a fifth to [longer ones](super::lockstep) that are run once. If there are timers, another fifth goes to long runs of the long ones, with crashes.
+//! each to those that end with the same read twice, or have one request from a second client, too; and a fifth to [longer ones](super::lockstep) that are run once. If there are timers, another fifth goes to long runs of the long ones, with crashes.
 //!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
-//! are such runs, too, where instances send to each other: what can be gone through has one of them, or two.
+//! are such runs, too, where instances send to each other or a majority is asked for: what can be gone through has one of them, or two.
 //!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
 //!
@@ -22,26 +22,25 @@
 //! where timers fire a few times only, the base may leave any client waiting, so that a protocol which answers nobody shows nothing but
 //! histories of the base. So it is *different*, too, if it never answers a request, not even in a scope of which all was seen and in which the base does.
 
-use super::course::{Course, Turn};
+mod stages;
+
 use super::late::late;
-use super::lockstep::Parting;
 use super::long::Trouble;
-use super::scopes::{Weather, each_role, layout, needed, sizes, timers, weathers};
-use super::script::{Plan, across, owed, plans, script};
-use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, deep, lockstep, long, some_or_all};
+use super::scopes::{layout, timers};
+use super::script::{Plan, script};
+use super::{Compared, Difference, Verdict, Worlds, long};
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
-use crate::explore::command::{dealt, have_places, outlast_clients};
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
-use crate::world::flow::draws_apart;
 use crate::world::local::endless;
 use crate::world::system::{plain, rules_of};
-use crate::world::{Call, Scope, System};
+use crate::world::{Call, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId};
+use anabranch_dsl::ir::{Head, Protocol};
+use stages::Stages;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -146,16 +145,18 @@ pub struct Checked {
     pub long: usize,
     /// [Long lists](super::lockstep) that were run once.
     pub lockstep: usize,
-    /// The difference is one of long runs.
-    pub sampled: bool,
-    /// It is one only for a client that lets the nodes come to rest before each request.
-    pub settled: bool,
+    /// Params that had other values than their own where it was found.
+    pub params: BTreeMap<String, Value>,
+    /// What the difference rests on.
+    pub evidence: Evidence,
     /// Rules of the derived protocol that never gave anything: role and text.
     pub silent: Vec<String>,
     /// The nodes were compiled ones, which do not tell of all rules.
     pub compiled: bool,
     /// Its messages that were never sent. That is known also where rules are compiled.
     pub unsent: BTreeSet<String>,
+    /// Its durable events. No client sees them, so they are not compared.
+    pub events: Vec<String>,
     /// By role of the base: the numbers of instances that were tried.
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
     /// By role of the derived protocol that is partitioned: into how many.
@@ -178,6 +179,18 @@ pub struct Checked {
     pub looked: usize,
     /// All that stops a node of the base in some run.
     pub breaks: BTreeSet<String>,
+}
+
+/// What was seen of the base, where it never showed what the derived protocol did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Evidence {
+    /// All orders of events.
+    #[default]
+    AllOrders,
+    /// All in which the client lets the nodes come to rest before each request.
+    AtRest,
+    /// A sample of long runs.
+    Sample,
 }
 
 /// The judgement.
@@ -261,6 +274,14 @@ impl Checked {
         out
     }
 
+    /// How many instances of each role there were: `1 or 2 front, 3 witness`.
+    pub fn instances(&self) -> String {
+        let size = |(role, sizes): (&String, &BTreeSet<u32>)| {
+            format!("{} {role}", sizes.iter().map(u32::to_string).collect::<Vec<_>>().join(" or "))
+        };
+        self.sizes.iter().map(size).collect::<Vec<_>>().join(", ")
+    }
+
     /// For programs.
     pub fn json(&self) -> serde_json::Value {
         serde_json::json!({
@@ -284,8 +305,14 @@ impl Checked {
             "symbols": self.symbols,
             "panics": self.panics,
             "base_stops": self.stops(),
+            "params": BTreeMap::from_iter(self.params.iter().map(|(name, value)| (name, format!("{value:?}")))),
             "difference": self.different.as_ref().map(|found| found.talk.clone()),
         })
+    }
+
+    /// Whether a stage that may look at so much in all is over.
+    fn is_done(&self, until: usize) -> bool {
+        self.looked >= until || self.different.is_some()
     }
 
     /// Compares long runs until so much was looked at. Every pair of requests has its turn, and one more follows now and then.
@@ -299,19 +326,19 @@ impl Checked {
         in_turns: bool,
     ) -> Result<(), String> {
         let mut spare = Vec::new();
-        if in_turns && self.looked < until && self.different.is_none() {
+        if in_turns && !self.is_done(until) {
             let (mut dice, layout) = (Dice::new(wanted.seed), &pair.base.system.layout);
             let calls = script(requests, Plan::alone(0), layout, roles, &mut dice).remove(0);
             spare = long::spare(&mut pair.base, calls, &mut dice)?;
         }
-        while self.looked < until && self.different.is_none() {
+        while !self.is_done(until) {
             let (mut dice, kinds) = (Dice::part(!wanted.seed, self.long as u64), requests.all.len());
             let first = [Some(self.long % kinds), Some(self.long / kinds % kinds), None];
             let plan =
                 Plan { first, requests: wanted.requests.unwrap_or(dice.within(2, 3)), ..Plan::alone(0) };
             let calls = script(requests, plan, &pair.base.system.layout, roles, &mut dice).remove(0);
             let trouble = if wanted.crashes == Some(0) { Trouble::Delays } else { Trouble::Any };
-            self.long_run(&mut pair, (calls, requests.pause(&mut dice)), trouble, &spare, &mut dice)?;
+            self.long_run(&mut pair, calls, requests.pause(&mut dice), trouble, &spare, &mut dice)?;
         }
         Ok(())
     }
@@ -319,7 +346,8 @@ impl Checked {
     fn long_run(
         &mut self,
         pair: &mut Worlds,
-        (calls, pause): (Vec<Call>, u64),
+        calls: Vec<Call>,
+        pause: u64,
         trouble: Trouble,
         spare: &[u64],
         dice: &mut Dice,
@@ -330,7 +358,9 @@ impl Checked {
         self.saw(pair);
         self.long += 1;
         self.looked += outcome.looked + FIXED;
-        (self.sampled, self.different) = (outcome.different.is_some(), outcome.different);
+        if outcome.different.is_some() {
+            (self.evidence, self.different) = (Evidence::Sample, outcome.different);
+        }
         Ok(())
     }
 
@@ -345,11 +375,11 @@ impl Checked {
     ) -> Result<(), String> {
         let until = self.looked + more;
         for calls in lists.iter().cycle() {
-            if self.looked >= until || self.different.is_some() {
+            if self.is_done(until) {
                 break;
             }
             pair.mirror(dice.percent(50));
-            self.long_run(pair, (calls.clone(), 0), Trouble::Loss, &[], dice)?;
+            self.long_run(pair, calls.clone(), 0, Trouble::Loss, &[], dice)?;
         }
         Ok(())
     }
@@ -357,6 +387,7 @@ impl Checked {
     /// Notes the size of a pair that has been compared, and what was sent.
     fn saw(&mut self, Worlds { base, derived }: &Worlds) {
         self.pause = self.pause.max(base.scope.pause);
+        self.params.clone_from(&base.system.params);
         for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
             self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
         }
@@ -407,18 +438,23 @@ impl fmt::Display for Checked {
             Judgement::Matched => writeln!(f, "matched: no difference in {}", self.covered())?,
             Judgement::Different => match &self.different {
                 Some(found) => {
-                    let base = match self.sampled {
-                        true => format!(
+                    let base = match self.evidence {
+                        Evidence::Sample => format!(
                             "showed in none of {} runs with the same pauses of the client, in which timers fire, and the same faults",
                             long::SAMPLE
                         ),
-                        false if self.settled => {
+                        Evidence::AtRest => {
                             "never shows, if all messages arrive before the client asks again".into()
                         }
-                        false => "never shows".into(),
+                        Evidence::AllOrders => "never shows".into(),
                     };
                     writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
                     write!(f, "{}", found.talk)?;
+                    if !self.params.is_empty() {
+                        let each =
+                            self.params.iter().map(|(name, value)| format!(" --param {name}={value:?}"));
+                        writeln!(f, "  in both, large params were made small:{}", each.collect::<String>())?;
+                    }
                     writeln!(f, "how it came about:\n{}", found.story)?;
                 }
                 None if !self.new_panics.is_empty() => {
@@ -450,15 +486,12 @@ impl fmt::Display for Checked {
                 )?;
             }
         }
-        let size = |(role, sizes): (&String, &BTreeSet<u32>)| {
-            format!("{} {role}", sizes.iter().map(u32::to_string).collect::<Vec<_>>().join(" or "))
-        };
         if self.different.is_none() {
-            let ((base, derived), sizes) = (self.states, self.sizes.iter().map(size).collect::<Vec<_>>());
+            let (base, derived) = self.states;
             writeln!(
                 f,
                 "  looked at: {}; {base} states of the base, {derived} of the derived protocol; {} complete histories",
-                sizes.join(", "),
+                self.instances(),
                 self.histories.1
             )?;
             if !self.partitions.is_empty() {
@@ -468,6 +501,13 @@ impl fmt::Display for Checked {
             }
             if self.pause > 0 {
                 writeln!(f, "  `now_ms()` went on between requests only, by up to {} ms", self.pause)?;
+            }
+            if !self.events.is_empty() {
+                writeln!(
+                    f,
+                    "  not compared, since no client sees durable events: {}",
+                    self.events.join(", ")
+                )?;
             }
             if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
@@ -516,15 +556,6 @@ impl fmt::Display for Checked {
     }
 }
 
-/// How large a search is, roughly: the place of its size among all; requests, clients, at how many moments nodes may crash, and how
-/// often timers fire.
-type Shape = (usize, [usize; 4]);
-
-/// Whether what was too large is no larger than something.
-fn too_large(known: &[Shape], shape: &Shape) -> bool {
-    known.iter().any(|(size, all)| *size == shape.0 && all.iter().zip(&shape.1).all(|(a, b)| a <= b))
-}
-
 /// Compares two protocols in many small scopes. `two` gives them as a reading of their symbols has them; where all is known there
 /// is one reading. `requests` are those of the base.
 ///
@@ -550,357 +581,11 @@ pub fn check(
         _ => None,
     });
     checked.unsent = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
-    let place = |name: &str| {
-        let found =
-            base.relations.iter().find(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)));
-        found.and_then(|r| r.role).map_or(0, RoleId::index)
-    };
-    let roles: Vec<usize> = requests.all.iter().map(|r| place(&r.name)).collect();
-    let sizes = sizes(wanted, &base, &derived)?;
-    let sized = |size: &BTreeMap<String, u32>, base: &System, derived: &System| {
-        let sized =
-            |system: &System| system.clone().sized(layout(&system.protocol, size, &wanted.partitions));
-        Worlds::new(&Pair { base: sized(base), derived: sized(derived), scope: Scope::default() })
-    };
-    let made = |(size, variant): (usize, usize), late: bool| {
-        let two = read(variant);
-        let base = if late { two.late.as_ref()? } else { &two.base };
-        Some(sized(&sizes[size], base, &two.derived))
-    };
-    let worlds = |same| made(same, false).expect("each has a base");
-    let states = (wanted.budget / 20).clamp(3000, 30_000);
-    // A search of a base goes no further. What its nodes do is found out once, so this is not said in states alone.
-    let patience = wanted.budget.clamp(50_000, 500_000);
-
-    // What it takes to find out about timers is bounded, and does not count.
-    let smallest = sizes.iter().position(|size| size.values().all(|n| *n == 1)).unwrap_or(0);
-    let mut small = worlds((smallest, 0))?;
-    small.base.patience = patience;
-    let of_layout = |size: usize| layout(&base, &sizes[size], &wanted.partitions);
-    let alone = (0..requests.all.len().min(4)).map(|request| {
-        let mut dice = Dice::new(wanted.seed);
-        script(requests, Plan::alone(request), &of_layout(smallest), &roles, &mut dice).remove(0).remove(0)
-    });
-    let (needed, ends) = needed(&mut small, &alone.collect::<Vec<Call>>(), wanted, states / 4)?;
-    let course = Course::new(plans(requests, wanted), weathers(&base, &needed, ends, wanted), wanted);
-    checked.limited = !ends;
-    drop(small);
-
-    let mut budget = wanted.budget;
-    let free = wanted.asks.is_empty() && wanted.scripts.is_none() && wanted.clients.is_none_or(|n| n == 1);
-    let peers = base.roles.iter().zip(0..).any(|(role, id)| {
-        base.has_peers(RoleId(id))
-            && !wanted.instances.contains_key(&role.name)
-            && base.several_instances(&role.name) > 1
-    });
-    if (!ends || peers) && free {
-        let sixteenth = if ends { budget / 48 } else { budget / 24 };
-        budget /= if ends { 1 } else { 3 };
-        // Instances of each role, the reading, whether in turns, and the share in sixteenths. Where a node is alone, no other makes up for it.
-        let other = 1 % all.len();
-        let kinds = [
-            (2, 0, false, 2),
-            (1, 0, false, 2),
-            (2, 0, true, 7),
-            (3, 0, true, 1),
-            (3, 0, false, 2),
-            (2, other, false, 2),
-        ];
-        let mut until = 0;
-        for (size, reading, in_turns, share) in kinds {
-            let size = each_role(wanted, &base, &derived, &|_| size).unwrap_or_else(|_| sizes[0].clone());
-            let pair = sized(&size, &read(reading).base, &read(reading).derived)?;
-            until += share * sixteenth;
-            checked.long_runs(pair, requests, &roles, wanted, until, in_turns)?;
-        }
-    }
-    let long = std::mem::take(&mut checked.looked);
-
-    let draws = if draws_apart(&base) { 2 } else { 1 };
-    let scope = |clients: &[Vec<Call>], plan: Plan, weather: &Weather| Scope {
-        clients: clients.to_vec(),
-        crashes: plan.crashes,
-        timers: plan.timers,
-        limits: weather.firings.clone(),
-        anew: weather.anew.clone(),
-        frail: weather.frail.clone(),
-        still: weather.still,
-        unhurried: true,
-        draws,
-        repeats: wanted.repeats,
-        // Requests of two clients may come together: whoever counts or numbers them tells the difference.
-        together: if plan.clients > 1 && plan.crashes == 0 {
-            wanted.together.max(2)
-        } else {
-            wanted.together
-        },
-        ..Scope::default()
-    };
-    let forgets: Vec<String> = outlast_clients(&read(0).base, &Scope::default());
-    // `same` is the size and the reading of the pair.
-    let compare = |pair: &mut Worlds, same, scope: &Scope, budget: Budget, last: bool, seed: u64| {
-        pair.again(scope)?;
-        let mut compared = some_or_all(pair, budget, states / 3, last, seed);
-        // A crash that has no part in it would send the reader the wrong way.
-        if compared.verdict.refuted() && scope.crashes > 0 {
-            pair.again(&Scope { crashes: 0, anew: BTreeMap::new(), ..scope.clone() })?;
-            let plain = some_or_all(pair, budget, states / 3, false, seed);
-            if plain.verdict.refuted() {
-                compared = plain;
-            }
-        }
-        if compared.verdict.refuted()
-            && let Some(late) = made(same, true)
-        {
-            let mut late = late?;
-            late.mirror(pair.base.system.mirrored);
-            // A `forget` may never happen, also when all has come to rest.
-            late.again(&Scope { settled: false, ..scope.clone() })?;
-            let budget = Budget { base: 8 * budget.base, ..budget };
-            let again = some_or_all(&mut late, budget, states / 3, false, seed);
-            compared.looked += again.looked;
-            // What could not be gone through takes nothing back.
-            if !again.open[0] {
-                compared = Compared { looked: compared.looked, ..again };
-            }
-        }
-        // Rules that have forgotten a request answer it anew, which no client lives to see.
-        let may_fire =
-            |timer: &String| scope.limits.get(timer) != Some(&0) || scope.anew.get(timer) > Some(&0);
-        let repeated = |name: &str| {
-            base.relations
-                .iter()
-                .any(|r| r.name == name && matches!(&r.kind, RelationKind::Request(q) if q.resend))
-        };
-        compared.contradicts.take_if(|request| repeated(request) && forgets.iter().any(may_fire));
-        Ok::<Compared, String>(compared)
-    };
-    // Requests that were chosen are compared in the first weather: with the timers that it takes to answer.
-    let chosen = |clients: &[Vec<Call>], crashes: u32, pause: u64| {
-        let timers = wanted.timers.unwrap_or(0);
-        let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        Scope { pause, ..scope(clients, plan, &course.weathers(&plan)[0]) }
-    };
-    let partitioned = derived.roles.iter().any(|role| role.partitioned);
-    let named = |size: &usize| checked.named && have_places(&wanted.asks, &base, &of_layout(*size));
-    let named: Vec<usize> = (0..sizes.len()).filter(named).collect();
-    if checked.named && named.is_empty() {
-        return Err(
-            "a request names an instance that is not there\n  help: `--nodes ROLE=N` gives more".into()
-        );
-    }
-    let pauses: Vec<u64> = [0].into_iter().chain(requests.spans().last().map(|span| span + 1)).collect();
-    for size in named {
-        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), &base, &of_layout(size));
-        let ways = [false, true].into_iter().take(1 + usize::from(partitioned));
-        let ways = ways.flat_map(|way| pauses.iter().map(move |pause| (way, *pause)));
-        for ((mirrored, pause), clients) in
-            ways.flat_map(|way| lists.iter().map(move |list| (way, list.clone())))
-        {
-            if checked.different.is_some() {
-                break;
-            }
-            let (scope, most) = (chosen(&clients, wanted.crashes.unwrap_or(0), pause), wanted.budget / 10);
-            let budget = Budget { derived: most, base: most };
-            checked.crashes |= scope.crashes > 0;
-            let mut pair = worlds((size, 0))?;
-            pair.mirror(mirrored);
-            (pair.base.patience, pair.derived.patience) = (4 * wanted.budget, 4 * wanted.budget);
-            let compared = compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?;
-            let too_large = compared.open[0];
-            checked.add(&clients, compared);
-            checked.saw(&pair);
-            if too_large && clients.len() == 1 && scope.crashes > 0 {
-                checked.repairs(&mut pair, &clients, most, &mut Dice::new(wanted.seed))?;
-            }
-        }
-    }
-    // What could not be gone through, of the base and of the derived protocol.
-    let (mut large, mut many): (Vec<Shape>, Vec<Shape>) = (Vec::new(), Vec::new());
-    let mut known: BTreeMap<(usize, usize, bool), Worlds> = BTreeMap::new();
-    // What pairs do not answer, or cannot show, has the second half of the budget.
-    let mut unanswered: Option<Vec<Plan>> = None;
-    'scripts: for number in 0..wanted.scripts.unwrap_or(usize::MAX) {
-        if checked.looked >= budget || checked.different.is_some() || !wanted.asks.is_empty() {
-            break;
-        }
-        if unanswered.is_none() && wanted.requests.is_none() && checked.looked >= budget / 2 {
-            let found = checked.unanswered();
-            let kinds = 0..requests.all.len();
-            let found: Vec<usize> = kinds.filter(|n| found.contains(&&*requests.all[*n].name)).collect();
-            let across = across(if partitioned { requests.all.len() } else { 0 }, read(0).derived.parting);
-            unanswered = Some([across, owed(requests.all.len(), &found)].concat());
-        }
-        let besides = unanswered.as_mut().and_then(Vec::pop).map(|plan| course.besides(number, plan));
-        let Some(turn) = besides.or_else(|| course.turn(number)) else { continue };
-        let Turn { number, mut plan, weather, dice, step } = turn;
-        let start = if course.timed { smallest } else { 0 };
-        let mut tried = 0;
-        let (clients, compared) = loop {
-            let size = (start + step + tried) % sizes.len();
-            let crashes = plan.crashes as usize * if weather.still { 1 } else { 2 };
-            let shape = (size, [plan.requests, plan.clients, crashes, weather.weight(wanted)]);
-            let last = tried + 1 >= sizes.len() && (plan.requests < 2 || wanted.requests.is_some());
-            if too_large(&large, &shape) && !last {
-                tried += 1;
-                if tried == sizes.len() {
-                    tried = 0;
-                    plan.requests -= 1;
-                    plan.clients = plan.clients.min(plan.requests);
-                }
-                continue;
-            }
-            if too_large(&large, &shape) && checked.histories.1 > 0 {
-                checked.looked += FIXED;
-                continue 'scripts;
-            }
-            // Scripts in one size and under one reading share what is known of single nodes.
-            let same = (size, step % all.len(), plan.crashes > 0);
-            if known.values().map(|worlds| worlds.derived.effort().1).sum::<usize>() > MOST {
-                known.clear();
-            }
-            let mut pair = match known.remove(&same) {
-                Some(worlds) => worlds,
-                None => worlds((same.0, same.1))?,
-            };
-            let mut dice = dice.clone();
-            let clients = script(requests, plan, &of_layout(size), &roles, &mut dice);
-            let scope = Scope { pause: requests.pause(&mut dice), ..scope(&clients, plan, &weather) };
-            (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
-            let derived = if too_large(&many, &shape) { 0 } else { states / 5 };
-            let seed = wanted.seed ^ number as u64;
-            let budget = Budget { derived, base: states };
-            let compared = compare(&mut pair, (same.0, same.1), &scope, budget, last, seed)?;
-            if !compared.open[0] || last {
-                checked.saw(&pair);
-            }
-            known.insert(same, pair);
-            match compared.open {
-                // To find a size costs nothing: it is bounded.
-                [true, _] if !last => large.push(shape),
-                [_, open] => {
-                    if open && derived > 0 {
-                        many.push(shape);
-                    }
-                    checked.crashes |= plan.crashes > 0;
-                    break (clients, compared);
-                }
-            }
-        };
-        checked.add(&clients, compared);
-    }
-    if free && wanted.requests.is_none() && checked.different.is_none() {
-        let (mut pair, mut dice) = (worlds((smallest, 0))?, Dice::new(wanted.seed));
-        let (until, mut lists) = (checked.looked + wanted.budget / 5, Vec::new());
-        // Once the base is too large to be gone through, long runs have to do.
-        let (mut fits, mut pairs, mut watched, mut leading) = (ends, false, Vec::new(), Vec::new());
-        // Whether all of the base could be seen, so that the list counts.
-        let in_all_orders = |checked: &mut Checked, pair: &mut Worlds, same, scope: Scope| {
-            (pair.base.patience, pair.derived.patience) = (patience, 2 * states);
-            let compared = compare(
-                pair,
-                same,
-                &scope,
-                Budget { derived: states / 5, base: states },
-                false,
-                wanted.seed,
-            )?;
-            let fits = !compared.open[0];
-            if fits {
-                checked.add(&scope.clients, compared);
-                checked.saw(pair);
-            }
-            Ok::<bool, String>(fits)
-        };
-        while checked.looked < until && checked.different.is_none() {
-            // An unlucky argument bars a way, so lists grow anew while there is time.
-            if lists.is_empty() {
-                let most = checked.looked + (until - checked.looked) / 3;
-                let found = deep::lists(
-                    &mut pair.base,
-                    requests,
-                    &roles,
-                    pairs,
-                    &mut dice,
-                    &mut checked.looked,
-                    most,
-                )?;
-                pairs = !pairs;
-                lists = found.deep;
-                leading.extend(lists.iter().cloned());
-                watched.extend(found.watched);
-                lists.retain(|calls| calls.len() > 2);
-                lists.reverse();
-            }
-            let Some(calls) = lists.pop() else { break };
-            pair.mirror(partitioned && !pair.base.system.mirrored);
-            fits = fits
-                && in_all_orders(
-                    &mut checked,
-                    &mut pair,
-                    (smallest, 0),
-                    chosen(std::slice::from_ref(&calls), 0, 0),
-                )?;
-            if !fits {
-                checked.long_run(&mut pair, (calls, 0), Trouble::Delays, &[], &mut dice)?;
-            }
-        }
-        // No long run would come upon the one order that matters here.
-        let until = checked.looked + wanted.budget / 10;
-        watched.sort_by_key(Vec::len);
-        for calls in watched {
-            pair.mirror(partitioned && !pair.base.system.mirrored);
-            let over = checked.looked >= until || checked.different.is_some();
-            if over
-                || !in_all_orders(
-                    &mut checked,
-                    &mut pair,
-                    (smallest, 0),
-                    chosen(std::slice::from_ref(&calls), 0, 0),
-                )?
-            {
-                break;
-            }
-        }
-        if ends && wanted.crashes != Some(0) && !timers(&base).is_empty() {
-            checked.repairs(&mut pair, &leading, wanted.budget / 5, &mut dice)?;
-        }
-        // Whether the base could be gone through so far: with any client, and with one that lets it come to rest.
-        let (until, mut fit) = (checked.looked + wanted.budget / 5, [ends, true]);
-        while checked.looked < until && checked.different.is_none() {
-            // Few states of nodes come twice, so each list has worlds of its own.
-            let same = (dice.below(sizes.len()), dice.below(all.len()));
-            let (mut pair, may_crash) = (worlds(same)?, wanted.crashes != Some(0));
-            let parting =
-                lockstep::parting(&mut pair, requests, &roles, may_crash, &mut dice, &mut checked.looked)?;
-            checked.looked += FIXED;
-            checked.lockstep += 1;
-            checked.saw(&pair);
-            let Some(Parting { calls, how }) = parting else { continue };
-            let crashes = u32::from(how.restart.is_some());
-            let scope = Scope {
-                frail: None,
-                still: true,
-                ..chosen(std::slice::from_ref(&calls), crashes, how.pause)
-            };
-            // In some order the base, too, answers without a change that is still on its way. It does not when all has come to rest.
-            for (settled, fits) in [false, true].into_iter().zip(&mut fit) {
-                if *fits && checked.different.is_none() {
-                    *fits = in_all_orders(&mut checked, &mut pair, same, Scope { settled, ..scope.clone() })?;
-                    checked.settled = settled && checked.different.is_some();
-                }
-            }
-            if !fit[1] && checked.different.is_none() {
-                checked.long_run(&mut pair, (calls, how.pause), Trouble::Delays, &[], &mut dice)?;
-            }
-        }
-    }
-    // Single requests never meet. Where two were too much to go through, long runs have to do.
-    if free && wanted.requests.is_none() && checked.longest < 2 && checked.long == 0 {
-        let until = checked.looked + wanted.budget / 3;
-        checked.long_runs(worlds((0, 0))?, requests, &roles, wanted, until, false)?;
-    }
-    checked.looked += long;
+    checked.events =
+        derived.relations.iter().filter(|r| r.is_event() && r.durable).map(|r| r.name.clone()).collect();
+    Stages::new(&read, all.len(), requests, wanted)?.run(&mut checked)?;
+    let (differs, own) = (checked.different.is_some(), &read(0).base.params);
+    checked.params.retain(|name, value| differs && own.get(name) != Some(value));
     let answers = |rule: &usize| {
         let request = base.rules[*rule].head.relation().map(|rel| &base.relation(rel).name);
         request.is_some() && request == checked.contradicts.as_ref()
@@ -1001,9 +686,6 @@ fn few(p: &Protocol, defaults: &BTreeMap<String, Value>) -> BTreeMap<String, Val
         .map(|(name, _)| (name.clone(), Value::Int(1)))
         .collect()
 }
-
-/// Worlds that know more states of nodes than this begin anew: each holds a whole engine.
-const MOST: usize = 20_000;
 
 /// What a script costs besides its moves.
 const FIXED: usize = 100;

@@ -51,7 +51,7 @@ pub(super) fn lists(
     let kinds = requests.all.iter().enumerate().flat_map(|(kind, request)| vec![kind; variants(request)]);
     let kinds: Vec<usize> = kinds.collect();
     let mut found = Lists::default();
-    let (mut writes, mut written) = (BTreeSet::new(), Vec::new());
+    let (mut writes, mut written, mut alone) = (BTreeSet::new(), Vec::new(), Vec::new());
     let mut open = VecDeque::from([(Script::new(1, if pairs { 65 } else { 90 }), None)]);
     'grow: while let Some((before, rows)) = open.pop_front() {
         for (tries, kind) in kinds.iter().copied().cycle().take(TRIES * kinds.len()).enumerate() {
@@ -70,6 +70,9 @@ pub(super) fn lists(
                 writes.insert(kind);
                 written.extend(other_state.then(|| (script.clone(), kind)));
             }
+            if rows.is_none() {
+                alone.push((end.rows.values().sum::<usize>(), kind));
+            }
             if other_state && calls.len() < LONGEST {
                 open.push_back((script, Some(end.rows)));
             }
@@ -79,6 +82,25 @@ pub(super) fn lists(
             }
         }
     }
+    // The second of two writes to one key may overtake the first on its way to another role. Only by itself a request shows whether it writes:
+    // later, rows may come of messages that were under way.
+    let least = alone.iter().map(|(rows, _)| *rows).min();
+    let those = |write: bool| {
+        BTreeSet::from_iter(
+            alone.iter().filter(|(rows, _)| (Some(*rows) > least) == write).map(|(_, kind)| *kind),
+        )
+    };
+    let (adding, reading) = (those(true), those(false));
+    for (first, second) in adding.iter().flat_map(|first| adding.iter().map(move |second| (*first, *second)))
+    {
+        for &read in reading.iter().filter(|read| first != second && roles[**read] != roles[first]) {
+            let mut script = Script::new(1, 100);
+            [first, second, read]
+                .into_iter()
+                .for_each(|kind| script.ask(&requests, Some(kind), &layout, roles, dice, |_, _| {}));
+            found.watched.push(last_twice(script));
+        }
+    }
     for (script, write) in written {
         // What another role answers hangs on messages, which may overtake each other.
         let mut reads: Vec<usize> = (0..requests.all.len()).filter(|kind| !writes.contains(kind)).collect();
@@ -86,12 +108,16 @@ pub(super) fn lists(
         for read in reads {
             let mut script = script.clone();
             script.ask(&requests, Some(read), &layout, roles, dice, |_, _| {});
-            let mut calls = script.calls().remove(0);
-            calls.extend(calls.last().cloned());
-            found.watched.push(calls);
+            found.watched.push(last_twice(script));
         }
     }
     Ok(found)
+}
+
+fn last_twice(script: Script) -> Vec<Call> {
+    let mut calls = script.calls().remove(0);
+    calls.extend(calls.last().cloned());
+    calls
 }
 
 /// What kind of value this is: its variants, and whether its lists are empty.

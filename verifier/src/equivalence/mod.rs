@@ -253,7 +253,7 @@ pub fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
 
 /// Compares; where something seems to differ once more, with a wider scope for the base.
 fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Compared {
-    let first = compare(worlds);
+    let mut first = compare(worlds);
     if !first.verdict.refuted() || !widen(&mut worlds.base) {
         return first;
     }
@@ -263,6 +263,11 @@ fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Com
     worlds.base.patience = patience;
     let looked = first.looked + again.looked;
     // What could not be gone through takes nothing back.
+    if let (Verdict::Counterexample(found), true) =
+        (&mut first.verdict, again.open[0] && worlds.base.seeded())
+    {
+        found.talk += "  only some of what `choose` and `index()` may give was tried: if another choice explains this, it is no difference\n";
+    }
     Compared { looked, ..if again.open[0] { first } else { again } }
 }
 

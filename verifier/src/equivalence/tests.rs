@@ -1,6 +1,9 @@
+use super::check::Evidence;
 use super::sample::{Runs, sampled};
 use super::*;
 use crate::soundness::pairs::ALL;
+use crate::world::Call;
+use anabranch_core::value::Value;
 
 /// Random runs with a search for each find most of what the exhaustive comparison finds, and no more.
 #[test]
@@ -154,7 +157,7 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
         [("r, 7", "r, 8", "always answered:   7"), ("n > 9", "n == 9", "is never answered")]
     {
         let wrong = compared(from, to);
-        assert!(wrong.sampled && wrong.to_string().contains(says), "{to}: {wrong}");
+        assert!(wrong.evidence == Evidence::Sample && wrong.to_string().contains(says), "{to}: {wrong}");
     }
 }
 
@@ -185,7 +188,10 @@ fn lists_grow_while_they_lead_somewhere() {
     let right = compared(7);
     assert!(right.judgement() == Judgement::Matched && right.longest >= 6, "{right}");
     let wrong = compared(8);
-    assert!(!wrong.sampled && wrong.to_string().contains("could only answer: Some(7)"), "{wrong}");
+    assert!(
+        wrong.evidence != Evidence::Sample && wrong.to_string().contains("could only answer: Some(7)"),
+        "{wrong}"
+    );
 }
 
 /// A program against itself with one change.
@@ -205,7 +211,7 @@ fn a_long_list_is_cut_down_to_what_differs() {
         view size(k => count(r)) <= all(k, r); reply get(r, size[k].unwrap_or(0)) <~ get(r, k); }";
     let wrong = against_changed(text, "unwrap_or(0)", "unwrap_or(0) % 6", 200_000);
     let talk = wrong.different.as_ref().map_or("", |found| &found.talk);
-    assert!(!wrong.sampled && talk.matches(" asks ").count() == 7, "{wrong}");
+    assert!(wrong.evidence != Evidence::Sample && talk.matches(" asks ").count() == 7, "{wrong}");
 }
 
 /// The base, too, may be read before its copy has come.
@@ -215,7 +221,64 @@ fn a_change_that_never_arrives_is_told_from_a_late_one() {
         message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
     let wrong = against_changed(text, "kept(k) <= copy(k)", "kept(k) <= copy(k), if k > 0", 50_000);
-    assert!(wrong.settled && wrong.to_string().contains("could only answer: true"), "{wrong}");
+    assert!(
+        wrong.evidence == Evidence::AtRest && wrong.to_string().contains("could only answer: true"),
+        "{wrong}"
+    );
+}
+
+/// Nothing can be taken before a request has put it there, so the race takes three requests.
+#[test]
+fn two_clients_meet_in_a_state_that_took_requests() {
+    let text = "protocol p; role node; request open(k: String) -> () at node; request fill(k: String) -> () at node;
+        request take(k: String) -> (got: bool) at node;
+        at node { table opened(k: String); table full(k: String);
+        on open(r, k) { opened(k) <+; reply open(r) <~; } reply fill(r) <~ fill(r, _); full(k) <+ fill(_, k), opened(k);
+        event wins(k, choose(r)) <= take(r, k), full(k); full(k) <- wins(k, _);
+        reply take(r, true) <~ wins(_, r); reply take(r, false) <~ take(r, k), !wins(k, r); }";
+    let wrong = against_changed(text, "choose(r)", "r", 100_000);
+    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
+}
+
+#[test]
+fn a_timer_may_have_another_name() {
+    let text = "protocol p; role node; request lock() -> (was: bool) at node;
+        at node { durable table held(n: u64); timer expire after 1s while held(_); held(_) <- expire();
+        held(1) <+ lock(_); reply lock(r, true) <~ lock(r), held(_); reply lock(r, false) <~ lock(r), !held(_); }";
+    let same = against_changed(text, "expire", "release", 50_000);
+    assert_eq!(same.judgement(), check::Judgement::Matched, "{same}");
+    // The base, too, forgets if its timer fires.
+    let wrong = against_changed(text, "durable ", "", 50_000);
+    assert!(wrong.to_string().contains("(`--firings`): expire=0"), "{wrong}");
+}
+
+#[test]
+fn a_named_list_is_compared_at_rest_and_params_are_told() {
+    let text = "protocol p; role front; role back; param most: u64 = 20; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
+        message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
+        at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
+    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let call = |request: &str| Call { request: request.into(), at: 0, args: vec![Value::Int(0)] };
+    let wanted = check::Wanted { asks: vec![call("add"), call("has")], ..Default::default() };
+    let lossy = program(&text.replace("<= copy(k)", "<= copy(k), if k > 0"));
+    let wrong =
+        check::of_sources(&program(text), &lossy, &Default::default(), &wanted).expect("two programs");
+    assert_eq!(wrong.evidence, Evidence::AtRest, "{wrong}");
+    let wrong = against_changed(text, "<= copy(k)", "<= copy(k), if most > 1", 50_000);
+    assert!(wrong.to_string().contains("made small: --param most=1\n"), "{wrong}");
+}
+
+#[test]
+fn the_second_of_two_writes_may_overtake_the_first() {
+    let text = "protocol p; role front; role back; request up(k: u64) -> () at front; request off(k: u64) -> () at front;
+        request is(k: u64) -> (yes: bool) at back; message copy(k: u64, state: (u64, bool)) to back;
+        at front { table version(k: u64 => n: u64); event wish(k: u64, to: bool); wish(k, true) <= up(_, k); wish(k, false) <= off(_, k);
+        event last(k => max(to)) <= wish(k, to); reply up(r) <~ up(r, _); reply off(r) <~ off(r, _);
+        on last(k, to), let n = version[k].unwrap_or(0) + 1, back(b) { version(k, n) <+; copy(k, (n, to)) @ b <~; } }
+        at back { table kept(k: u64 => state: (u64, bool)); kept(k, max(s)) <+ copy(k, s), if Some(s) > kept[k];
+        reply is(r, kept[k].is_some_and(|s| s.1)) <~ is(r, k); }";
+    let wrong = against_changed(text, ", if Some(s) > kept[k]", "", 100_000);
+    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
 }
 
 #[test]

@@ -85,6 +85,11 @@ impl Constants {
         all.collect::<BTreeSet<u64>>().into_iter().collect()
     }
 
+    /// No pause, and one that outlasts all [spans](Constants::spans) if there are any.
+    pub fn pauses(&self) -> Vec<u64> {
+        [0].into_iter().chain(self.spans().pop().map(|span| span + 1)).collect()
+    }
+
     /// Adds the parts of a value, such as a parameter that a deployment sets.
     pub fn add(&mut self, value: &Value) {
         match value {
@@ -168,6 +173,7 @@ impl Constants {
                     let TokenTree::Ident(ty) = &all[i - 3] else { continue };
                     let (ty, name) = (ty.to_string(), name.to_string());
                     let upper = |s: &str| s.starts_with(|c: char| c.is_ascii_uppercase());
+                    self.ints.extend(limit(&ty, &name));
                     // Neither a function of a module nor a constant.
                     if !upper(&ty) || !upper(&name) || !name.contains(|c: char| c.is_ascii_lowercase()) {
                         continue;
@@ -182,6 +188,17 @@ impl Constants {
                 _ => {}
             }
         }
+    }
+}
+
+/// The value of `u64::MAX` and its like.
+fn limit(ty: &str, name: &str) -> Option<i128> {
+    let bits: u32 =
+        ty.strip_prefix(['u', 'i'])?.replace("size", "64").parse().ok().filter(|n| (8..=64).contains(n))?;
+    match (ty.starts_with('i'), name) {
+        (signed, "MAX") => Some((1 << (bits - u32::from(signed))) - 1),
+        (true, "MIN") => Some(-(1 << (bits - 1))),
+        _ => None,
     }
 }
 

@@ -324,7 +324,7 @@ impl Requests {
 
     /// How long a client pauses between requests, in milliseconds: not at all, or so that a time of the program is over after one or two.
     pub fn pause(&self, dice: &mut Dice) -> u64 {
-        let spans = self.spans();
+        let spans = self.constants.spans();
         if spans.is_empty() || dice.percent(35) {
             return 0;
         }
@@ -332,9 +332,9 @@ impl Requests {
         *dice.pick(&[span / 2 + 1, span, span + 1])
     }
 
-    /// See [`Constants::spans`].
-    pub fn spans(&self) -> Vec<u64> {
-        self.constants.spans()
+    /// See [`Constants::pauses`].
+    pub fn pauses(&self) -> Vec<u64> {
+        self.constants.pauses()
     }
 
     /// The requests whose answers fit a request best: by the names of its arguments, or by types that say what they are.

@@ -32,6 +32,11 @@ pub(crate) fn reference(value: &Value) -> Option<(u32, &[Value], &Value)> {
     }
 }
 
+/// Whether a value holds a part of an answer.
+pub(crate) fn is_told(value: &Value) -> bool {
+    fill(value, &mut |_, _| None) != *value
+}
+
 /// One client's requests without one. Those that held a part of its answer have the substitute.
 pub(crate) fn without(calls: &[Call], gone: usize) -> Vec<Call> {
     let mut renumbered = |part: &Value| {

@@ -106,10 +106,10 @@ impl World {
                         let given = self.answers.get(*answer);
                         let values: Vec<String> = given.values.iter().map(|v| self.show(v)).collect();
                         let verb = if given.refused { "refuses" } else { "answers" };
-                        let number = self.offsets[*client as usize] + *op as usize;
+                        let req = self.system.req(*client as usize, *op as usize);
                         let _ = writeln!(
                             out,
-                            "       {verb} #{number} of client.{client}: {}",
+                            "       {verb} {req:?} of client.{client}: {}",
                             if values.is_empty() { "done".into() } else { values.join(", ") }
                         );
                     }

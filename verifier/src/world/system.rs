@@ -473,6 +473,11 @@ impl System {
         (0..1000).map(|high| high << 32 | usual).find(fits).unwrap_or(usual)
     }
 
+    /// That of a client's operation.
+    pub(super) fn req(&self, client: usize, op: usize) -> Req {
+        Req { session: self.session(client), number: op as u64 + 1 }
+    }
+
     /// A call as its node and fact.
     pub(super) fn call(
         &self,
@@ -492,7 +497,7 @@ impl System {
         if columns != call.args.len() {
             return Err(format!("`{name}` has {columns} arguments, not {}", call.args.len()));
         }
-        let req = Req { session: self.session(client), number: op as u64 + 1 };
+        let req = self.req(client, op);
         facts.pin(&call.args);
         let row: Vec<Value> = std::iter::once(Value::Req(req)).chain(call.args.iter().cloned()).collect();
         let relation = self.protocol.relation(rel);
