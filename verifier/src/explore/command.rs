@@ -4,7 +4,7 @@
 //! Exit codes: 0 passed; 1 a violation; 4 a `sometimes` that never held; 5 incomplete.
 
 use super::search::search;
-use super::{Options, Report};
+use super::{Bound, Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
 use crate::workload::Constants;
@@ -102,53 +102,47 @@ impl Wanted {
         Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
     }
 
-    /// The clients' scripts: what is asked for, or requests of all kinds in turn, with small arguments that are equal or differ.
+    /// The clients' scripts: what is asked for, or requests of these kinds with such arguments. Each at different instances, then at one.
     fn scripts(
         &self,
         descriptor: &dyn Protocol,
-        equal: bool,
+        kinds: &[usize],
+        arguments: &[Arguments],
         system: &System,
     ) -> Result<Vec<Vec<Vec<Call>>>, String> {
-        let mut all = asked(descriptor, &self.asks, self.clients)?;
-        if all.is_empty() {
-            for (number, request) in descriptor.requests().iter().cycle().take(self.requests).enumerate() {
+        let (requests, mut scripts) = (descriptor.requests(), Vec::new());
+        for arguments in arguments {
+            let mut all = asked(descriptor, &self.asks, self.clients)?;
+            for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let args =
-                    request.args.iter().map(|(_, schema)| sample(schema, if equal { 0 } else { number }));
+                    request.args.iter().enumerate().map(|(place, (_, schema))| {
+                        arguments.value(schema, number, place, request.args.len())
+                    });
                 all.push(Call { request: request.name.into(), at: ANY, args: args.collect() });
             }
-        }
-        Ok(dealt(&all, self.clients, &system.protocol, &system.layout))
-    }
-
-    /// Searches a protocol exhaustively: with requests whose arguments differ, then with equal ones, so that keys meet; each at different
-    /// instances, then at one. If rules read the clock, all again with pauses that outlast every time which they name.
-    pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
-        let system = self.system(descriptor)?;
-        let mut lists = self.scripts(descriptor, false, &system)?;
-        let equal = self.scripts(descriptor, true, &system)?;
-        if equal != lists {
-            lists.extend(equal);
-        }
-        let mut all: Vec<Told> = Vec::new();
-        let mut constants = Constants::of(&system.protocol);
-        system.params.values().for_each(|value| constants.add(value));
-        let pauses = [0].into_iter().chain(constants.spans().pop().map(|span| span + 1));
-        for (pause, clients) in pauses.flat_map(|pause| lists.iter().map(move |list| (pause, list.clone()))) {
-            let scope = Scope {
-                clients,
-                pause,
-                crashes: self.crashes,
-                timers: self.timers,
-                limits: self.limits.clone(),
-                repeats: self.repeats,
-                together: self.together,
-                ..Scope::default()
-            };
-            if all.push_mut(self.search(descriptor, scope)?).code == 1 {
-                break;
+            for script in dealt(&all, self.clients, &system.protocol, &system.layout) {
+                if !scripts.contains(&script) {
+                    scripts.push(script);
+                }
             }
         }
-        let mut text = all.iter().map(|told| told.text.as_str()).collect::<Vec<_>>().join("\n");
+        Ok(scripts)
+    }
+
+    /// Searches a protocol exhaustively, and tells what came of it.
+    pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
+        let system = self.system(descriptor)?;
+        let searches = self.searches(descriptor, &system)?;
+        let Searches { all, skipped, .. } = &searches;
+        let wrong = |wanted: u8| all.iter().find(|searched| code(&searched.report) == wanted);
+        let (told, report) = match wrong(1).or(wrong(5)) {
+            Some(Searched { asked, notes, report, story, .. }) => {
+                (format!("{asked}\n{notes}{report}{story}"), report.clone())
+            }
+            None => searches.together(),
+        };
+        let mut text = format!("{}\n{told}", counted(descriptor.roles().iter().copied(), &system.layout));
+        let code = code(&report);
         let spared = [
             (self.crashes == 0, "crashes (--crashes 1)"),
             (self.together < 2, "two inputs in one tick (--together 2)"),
@@ -158,27 +152,138 @@ impl Wanted {
             ),
         ];
         let spared: Vec<&str> = spared.iter().filter(|(is, _)| *is).map(|(_, what)| *what).collect();
-        if !spared.is_empty() && all.iter().all(|told| told.code != 1) {
-            text += &format!("\nnot tried: {}\n", spared.join(", "));
+        if !spared.is_empty() && code != 1 {
+            text += &format!("not tried: {}\n", spared.join(", "));
         }
-        // One search that is vacuous takes nothing from the others.
-        let weight = |told: &Told| [4, 0, 5, 1].iter().position(|code| *code == told.code);
-        let searches: Vec<_> = all.iter().map(|told| told.json.clone()).collect();
-        let mut told = Told { text, ..all.into_iter().rev().max_by_key(weight).expect("there is a list") };
-        if searches.len() > 1 {
-            let verdict = told.json["verdict"].as_str().unwrap_or_default();
-            told.text += &format!("all {} searches together: {verdict}\n", searches.len());
+        if let Some(asked) = skipped {
+            text += &format!(
+                "not tried: further lists (a greater --max-states, or --ask), of which the next is: {asked}\n"
+            );
         }
-        told.json["searches"] = searches.into();
-        Ok(told)
+        let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
+        json["searches"] = all.iter().map(|searched| searched.json(&searched.report)).collect();
+        json["all_choices"] = (skipped.is_none() && matches!(code, 0 | 4)).into();
+        Ok(Told { text, json, code })
     }
 
-    fn search(&self, descriptor: &'static dyn Protocol, mut scope: Scope) -> Result<Told, String> {
+    /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
+    /// outlast every time which they name.
+    fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
+        use Arguments::{Different, Equal, Last, OneKey, Two, Zero};
+        let mut constants = Constants::of(&system.protocol);
+        system.params.values().for_each(|value| constants.add(value));
+        let requests = if self.asks.is_empty() { self.requests } else { 0 };
+        let with = |arguments: &'static [Arguments]| {
+            choices(descriptor.requests().len(), requests).map(move |choice| (choice, arguments))
+        };
+        let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
+        for (number, (choice, arguments)) in
+            with(&[Two, Equal]).chain(with(&[OneKey, Zero, Last, Different])).enumerate()
+        {
+            let mut scripts = self.scripts(descriptor, &choice, arguments, system)?;
+            scripts.retain(|script| !known.contains(script));
+            for (pause, clients) in
+                constants.pauses().into_iter().flat_map(|pause| scripts.iter().map(move |s| (pause, s)))
+            {
+                let most = if number == 0 { self.max_states } else { left };
+                let mut searched = self.search(descriptor, clients, pause, most)?;
+                let states = searched.report.states + SEARCH;
+                if number == 0 {
+                    done.first += 1;
+                } else if searched.report.stopped == Some(Bound::States) {
+                    return Ok(Searches { skipped: Some(searched.asked), ..done });
+                } else {
+                    left = left.saturating_sub(states);
+                }
+                // A crash that has no part in it would send the reader the wrong way.
+                if code(&searched.report) == 1 && self.crashes > 0 {
+                    let plain = Wanted { crashes: 0, ..self.clone() }.search(
+                        descriptor,
+                        clients,
+                        pause,
+                        2 * states,
+                    )?;
+                    searched = if code(&plain.report) == 1 { plain } else { searched };
+                }
+                if code(&done.all.push_mut(searched).report) == 1 {
+                    return Ok(done);
+                }
+            }
+            if done.all.iter().any(|searched| code(&searched.report) == 5) {
+                break;
+            }
+            known.extend(scripts);
+        }
+        Ok(done)
+    }
+
+    fn search(
+        &self,
+        descriptor: &'static dyn Protocol,
+        clients: &[Vec<Call>],
+        pause: u64,
+        max_states: usize,
+    ) -> Result<Searched, String> {
         let mut system = self.system(descriptor)?.insisting();
         system.places = (0..system.protocol.rules.len() as u32)
             .map_while(|rule| descriptor.rule_place(rule))
             .map(String::from)
             .collect();
+        let mut scope = Scope {
+            clients: clients.to_vec(),
+            pause,
+            crashes: self.crashes,
+            timers: self.timers,
+            limits: self.limits.clone(),
+            repeats: self.repeats,
+            together: self.together,
+            ..Scope::default()
+        };
+        let lists = self.texts(descriptor, clients, &system);
+        let asks = lists.iter().enumerate().map(|(i, list)| format!("client.{i} asks {}", list.join(", ")));
+        let waits = (pause > 0).then(|| format!("`now_ms()` goes on by {pause} ms after each answer"));
+        let asked = asks.chain(waits).collect::<Vec<_>>().join("; ");
+        let late = outlast_clients(&system, &scope);
+        scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
+        let mut notes = String::from_iter(late.iter().map(|name| {
+            format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
+        }));
+        if system.protocol.relations.iter().any(|r| r.call == Some(anabranch_dsl::ir::Call::Made)) {
+            notes += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
+        }
+        if system.draws() {
+            scope.seeds = SEEDS;
+            notes += &format!("`random()` is tried with {SEEDS} numbers for each draw; no others are\n");
+        }
+        let mut world = World::new(system, scope)?;
+        let options = Options {
+            keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),
+            max_states,
+            max_seconds: self.max_seconds,
+            ..Options::default()
+        };
+        let report = search(&mut world, &options);
+        let mut requests = Vec::new();
+        for (client, (calls, texts)) in (0..).zip(clients.iter().zip(&lists)) {
+            for (op, (call, text)) in (0..).zip(calls.iter().zip(texts)) {
+                let request = if self.asks.is_empty() {
+                    (None, call.request.clone())
+                } else {
+                    (Some((client, op)), placed(text).0.into())
+                };
+                requests.push((request, report.answered.contains(&(client, op))));
+            }
+        }
+        let mut story = String::new();
+        for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
+            story += &world.story(&found.moves);
+            story += &world.rows_after(&found.moves);
+        }
+        Ok(Searched { lists, pause, asked, notes, report, requests, story })
+    }
+
+    /// Each client's requests, as `--ask` takes them.
+    fn texts(&self, descriptor: &dyn Protocol, clients: &[Vec<Call>], system: &System) -> Vec<Vec<String>> {
         let (requests, roles) = (descriptor.requests(), descriptor.roles());
         let call = |call: &Call| {
             let columns = requests.iter().filter(|r| r.name == call.request).flat_map(|r| &r.args);
@@ -192,60 +297,118 @@ impl Wanted {
             free.map_or(String::new(), |r| format!(" at {}.{}", roles[usize::from(r.role)], call.at))
         };
         let texts = |(i, calls): (usize, &Vec<Call>)| -> Vec<String> {
-            let mut given = self.asks.iter().skip(i).step_by(scope.clients.len());
+            let mut given = self.asks.iter().skip(i).step_by(clients.len());
             let text = |one: &Call| {
                 given.next().map_or_else(|| call(one), |text| placed(text).0.into()) + &place(one)
             };
             calls.iter().map(text).collect()
         };
-        let lists: Vec<Vec<String>> = scope.clients.iter().enumerate().map(texts).collect();
-        let asks = |(i, list): (usize, &Vec<String>)| format!("client.{i} asks {}\n", list.join(", "));
-        let mut asked: String = lists.iter().enumerate().map(asks).collect();
-        if scope.pause > 0 {
-            asked += &format!("`now_ms()` goes on by {} ms after each answer\n", scope.pause);
+        clients.iter().enumerate().map(texts).collect()
+    }
+}
+
+/// Choices of requests after the first have this fraction of the bound on states, together: some seconds, unless more is asked for.
+const FURTHER: usize = 50;
+/// What it costs to begin a search, in states.
+const SEARCH: usize = 200;
+
+/// Choices of so many requests among some kinds: first the kinds in turn, then all others, each in the order of declaration.
+fn choices(kinds: usize, requests: usize) -> impl Iterator<Item = Vec<usize>> {
+    let first: Vec<usize> = (0..kinds).cycle().take(requests).collect();
+    let next = move |last: &Vec<usize>| {
+        let place = last.iter().rposition(|kind| kind + 1 < kinds)?;
+        Some([&last[..place], &vec![last[place] + 1; requests - place]].concat())
+    };
+    let all = std::iter::successors(Some(vec![0; first.len()]), next);
+    [first.clone()].into_iter().chain(all.filter(move |choice| *choice != first))
+}
+
+/// What the requests of a list come with.
+#[derive(Clone, Copy)]
+enum Arguments {
+    /// Two values in turn.
+    Two,
+    Equal,
+    Different,
+    /// The first is equal, and the others differ.
+    OneKey,
+    /// The same, but other integers are 0, at which versions and counts begin.
+    Zero,
+    /// Only the last differs: the others may be a key together.
+    Last,
+}
+
+impl Arguments {
+    /// The argument at a place, `of` so many, of the request with a number.
+    fn value(self, schema: &Schema, number: usize, place: usize, of: usize) -> Value {
+        match (self, schema, place) {
+            (Arguments::Last, ..) if place == 0 || place + 1 < of => sample(schema, 0),
+            (Arguments::Equal, ..) | (Arguments::OneKey | Arguments::Zero, _, 0) => sample(schema, 0),
+            (Arguments::Zero, Schema::Int { .. }, _) => Value::Int(0),
+            (Arguments::Two, ..) => sample(schema, number % 2),
+            _ => sample(schema, number),
         }
-        let late = outlast_clients(&system, &scope);
-        scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
-        asked.extend(late.iter().map(|name| {
-            format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
-        }));
-        if system
-            .protocol
-            .relations
-            .iter()
-            .any(|r| r.call.is_some_and(|call| call == anabranch_dsl::ir::Call::Made))
-        {
-            asked += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
+    }
+}
+
+/// A request of a list that was named, with its client and place; or else a kind of requests.
+type Request = (Option<(u32, u32)>, String);
+
+/// The searches of one command.
+#[derive(Default)]
+struct Searches {
+    all: Vec<Searched>,
+    /// How many of them are of the first choice of requests.
+    first: usize,
+    /// The list for which [`FURTHER`] did not do.
+    skipped: Option<String>,
+}
+
+impl Searches {
+    /// What they saw together, if none found anything or was stopped.
+    fn together(&self) -> (String, Report) {
+        let (shown, others) = self.all.split_at(self.first);
+        let mut text = String::from_iter(shown.iter().map(|searched| format!("{}\n", searched.asked)));
+        if !others.is_empty() {
+            let which = if self.skipped.is_some() { "some other choices" } else { "every other choice" };
+            text +=
+                &format!("and {} more lists, with other arguments and {which} of requests\n", others.len());
         }
-        if system.draws() {
-            scope.seeds = SEEDS;
-            asked += &format!("`random()` is tried with {SEEDS} numbers for each draw; no others are\n");
+        let report = self.all[1..].iter().fold(shown[0].report.clone(), |sum, one| sum.and(&one.report));
+        text += &format!("{}{report}", shown[0].notes);
+        let mut answered: BTreeMap<&Request, bool> = BTreeMap::new();
+        for (request, was) in self.all.iter().flat_map(|searched| &searched.requests) {
+            *answered.entry(request).or_default() |= was;
         }
-        let mut world = World::new(system, scope)?;
-        let options = Options {
-            keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),
-            max_states: self.max_states,
-            max_seconds: self.max_seconds,
-            ..Options::default()
-        };
-        let report = search(&mut world, &options);
-        let mut text = format!("{}\n{asked}{report}", counted(roles.iter().copied(), &world.system.layout));
-        for (client, list) in (0..).zip(&lists).filter(|_| report.stopped.is_none() && !report.is_empty()) {
-            let vain = (0..).zip(list).filter(|(op, _)| !report.answered.contains(&(client, *op)));
-            text.extend(
-                vain.map(|(_, request)| format!("in no run answered, unless by a refusal: {request}\n")),
-            );
+        for ((_, request), _) in answered.iter().filter(|(_, was)| !**was && !report.is_empty()) {
+            text += &format!("in no run answered, unless by a refusal: {request}\n");
         }
-        for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
-            text += &world.story(&found.moves);
-            text += &world.rows_after(&found.moves);
-        }
-        let code = code(&report);
+        (text, report)
+    }
+}
+
+/// One search, and what is told of it.
+struct Searched {
+    lists: Vec<Vec<String>>,
+    pause: u64,
+    /// Both, in a line.
+    asked: String,
+    /// What the scope leaves out.
+    notes: String,
+    report: Report,
+    /// Each, and whether it was answered in some run.
+    requests: Vec<(Request, bool)>,
+    /// How it came to what was found.
+    story: String,
+}
+
+impl Searched {
+    fn json(&self, report: &Report) -> serde_json::Value {
         let names = |all: &[super::Found]| all.iter().map(|f| f.name.clone()).collect::<Vec<_>>();
-        let json = serde_json::json!({
-            "verdict": match code { 0 => "passed", 1 => "violation", 4 => "vacuous", _ => "incomplete" },
-            "asks": lists,
-            "pause_ms": world.scope.pause,
+        serde_json::json!({
+            "verdict": match code(report) { 0 => "passed", 1 => "violation", 4 => "vacuous", _ => "incomplete" },
+            "asks": self.lists,
+            "pause_ms": self.pause,
             "states": report.states,
             "transitions": report.transitions,
             "depth": report.depth,
@@ -256,8 +419,7 @@ impl Wanted {
             "cut_short": names(&report.cut_short),
             "never_held": report.never_held,
             "crashes": report.kinds[2],
-        });
-        Ok(Told { text, json, code })
+        })
     }
 }
 
@@ -392,11 +554,13 @@ fn sample(schema: &Schema, number: usize) -> Value {
     match schema {
         Schema::Unit => Value::Unit,
         Schema::Bool => Value::Bool(number.is_multiple_of(2)),
-        Schema::Int { .. } => Value::Int(number as i128 % 2 + 1),
-        Schema::Duration => Value::Duration(std::time::Duration::from_millis(number as u64 % 2 + 1)),
-        Schema::Str => Value::str(["a", "b"][number % 2]),
-        Schema::Bytes => Value::Bytes(anabranch_core::data::Bytes::from_static([b"yes", b"no!"][number % 2])),
-        Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: 0, serial: number as u64 % 2 }),
+        Schema::Int { .. } => Value::Int(number as i128 % 100 + 1),
+        Schema::Duration => Value::Duration(std::time::Duration::from_millis(number as u64 + 1)),
+        Schema::Str => Value::str(&char::from(b'a' + (number % 26) as u8).to_string()),
+        Schema::Bytes => Value::Bytes(
+            (["yes", "no!"][number % 2].to_owned() + &"!".repeat(number / 2)).into_bytes().into(),
+        ),
+        Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: 0, serial: number as u64 }),
         Schema::Req => Value::Req(anabranch_core::id::Req { session: 0, number: number as u64 }),
         Schema::Addr(role) => Value::Addr(*role, 0),
         Schema::Tuple(items) => Value::tuple(items.iter().map(|s| sample(s, number))),

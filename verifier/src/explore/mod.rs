@@ -176,6 +176,20 @@ impl Report {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())
     }
 
+    /// What two searches that finished without a finding saw together.
+    fn and(mut self, other: &Report) -> Report {
+        self.states += other.states;
+        self.transitions += other.transitions;
+        self.depth = self.depth.max(other.depth);
+        self.divided += other.divided;
+        self.kinds = std::array::from_fn(|kind| self.kinds[kind] + other.kinds[kind]);
+        self.effort = (self.effort.0 + other.effort.0, self.effort.1 + other.effort.1);
+        self.never_held.retain(|name| other.never_held.contains(name));
+        self.answered.extend(&other.answered);
+        self.waits |= other.waits;
+        self
+    }
+
     /// Whether everything in scope was seen and nothing is wrong.
     pub fn passed(&self) -> bool {
         self.stopped.is_none()
