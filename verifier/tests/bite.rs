@@ -195,10 +195,10 @@ fn an_acceptor_that_forgets_its_promise_and_its_vote() {
 /// Only the promise is lost. It takes a proposer that has its promises, and asks for votes only when one of the
 /// acceptors has promised a higher ballot since and has crashed since, while another acceptor has heard nothing of it. In
 /// runs whose faults are spread over seconds this does not come about (none of 8,000); in those that hurry, with some ways
-/// much longer than others, it does: from seed 0 on after 3,958 runs, which take a minute.
+/// much longer than others, it does: from seed 0 on after some 4,450 runs, which take a minute.
 #[test]
 fn an_acceptor_that_forgets_its_promise_alone() {
-    let case = Case { first: 3900, ..Case::of(paxos::paxos_unpromised::protocol(), &[2, 3]) };
+    let case = Case { first: 4400, ..Case::of(paxos::paxos_unpromised::protocol(), &[2, 3]) };
     case.caught(100);
 }
 

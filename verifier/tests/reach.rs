@@ -492,7 +492,8 @@ mod expressions {
                 is({ let (mut ys, mut i) = (xs, 9); ys[i] = { i = 1; 5 }; ys }, vec![3, 5, 2]) <=;
                 reply go(req) <~;
             }
-            is(collect(y), vec![2, 4, 6]) <= go(_), let xs = vec![3u64, 1, 2], for y in xs.iter().map(|x| x * 2);
+            event went() <= go(_);
+            is(collect(y), vec![2, 4, 6]) <= went(), let xs = vec![3u64, 1, 2], for y in xs.iter().map(|x| x * 2);
             view all(count(got)) <= is(got, _);
         }
         never wrong(got, wanted) <= is(got, wanted) at _, if got != wanted;

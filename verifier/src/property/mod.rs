@@ -138,8 +138,7 @@ impl Properties {
         if !read.any(|(atom, _)| atom.rel == rel) {
             return Vec::new();
         }
-        let (name, seat) = (&self.protocol.relation(rel).name, self.show_seat(seat));
-        rows.take(3).map(|row| format!("{name}{} at {seat}", self.show(row))).collect()
+        rows.take(3).map(|row| self.show_row(&Held { seat, rel, row: row.columns().to_vec() })).collect()
     }
 
     /// The positive atoms of a property over state, each with a bit of its own.
@@ -188,8 +187,9 @@ impl Properties {
     /// The `never`s that hold in a state, with one witness each.
     pub fn check(&self, states: &[NodeState<'_>]) -> Vec<Violation> {
         let never = |i: &usize| self.of(*i).1 == PropertyKind::Never;
-        let found =
-            (0..self.len()).filter(never).filter_map(|i| Some(self.violation(i, self.holds(i, states)?)));
+        let found = (0..self.len())
+            .filter(never)
+            .filter_map(|i| Some(self.violation(i, self.holds(i, states)?, states)));
         found.collect()
     }
 
@@ -199,15 +199,12 @@ impl Properties {
     }
 
     /// A violation with its message.
-    pub fn violation(&self, property: usize, witness: Witness) -> Violation {
+    pub fn violation(&self, property: usize, witness: Witness, states: &[NodeState<'_>]) -> Violation {
         let name = self.of(property).0.to_string();
         let args: Vec<String> = witness.args.iter().map(|v| self.show(v)).collect();
         let mut message = format!("`{name}({})` holds, which must never be", args.join(", "));
         for held in &witness.rows {
-            let relation = self.protocol.relation(held.rel);
-            let values: Vec<String> = held.row.iter().map(|v| self.show(v)).collect();
-            let at = self.show_seat(held.seat);
-            message += &format!("\n  {}({}) at {at}", relation.name, values.join(", "));
+            message += &format!("\n  {}", self.show_row(held));
             let writers: Vec<String> = self.writers(held.rel).collect();
             if !writers.is_empty() {
                 message += &format!(", by the rule at {}", writers.join(" or "));
@@ -217,7 +214,20 @@ impl Properties {
             let totals: Vec<String> = witness.totals.iter().map(|v| self.show(v)).collect();
             message += &format!("\n  its sums and counts, from the left: {}", totals.join(", "));
         }
+        if let Some(counted) = self.counted(property, states, &witness.binding) {
+            message += &format!("\n  it counts {counted}");
+        }
         Violation { property, name, witness, message }
+    }
+
+    fn show_row(&self, held: &Held) -> String {
+        let values: Vec<String> = held.row.iter().map(|v| self.show(v)).collect();
+        format!(
+            "{}({}) at {}",
+            self.protocol.relation(held.rel).name,
+            values.join(", "),
+            self.show_seat(held.seat)
+        )
     }
 
     /// Where the rules stand that may have written a relation.

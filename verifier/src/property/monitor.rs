@@ -1,7 +1,7 @@
 //! Properties along a run: told of changes, it looks only at what they can have completed.
 
 use super::solve::Driver;
-use super::{Held, NodeState, Properties, Violation, Witness};
+use super::{NodeState, Properties, Violation, Witness};
 use crate::engine::{Facts, Row};
 use anabranch_core::node::Seat;
 use anabranch_dsl::ir::*;
@@ -98,18 +98,8 @@ impl<'p> Monitor<'p> {
     }
 
     /// Some of what a property's counts and sums go through, for people.
-    pub fn counted(&self, property: usize) -> Vec<String> {
-        let properties = self.properties;
-        let held = |held: &Held| {
-            let row = properties.show(&anabranch_core::value::Value::tuple(held.row.iter().cloned()));
-            format!(
-                "{}{row} at {}",
-                properties.protocol.relation(held.rel).name,
-                properties.show_seat(held.seat)
-            )
-        };
-        let matches = properties.counted(property, &self.states(), 5);
-        matches.iter().map(|rows| rows.iter().map(held).collect::<Vec<_>>().join(" with ")).collect()
+    pub fn counted(&self, property: usize) -> Option<String> {
+        self.properties.counted(property, &self.states(), &[])
     }
 
     fn states(&self) -> Vec<NodeState<'_>> {
@@ -236,7 +226,9 @@ impl<'p> Monitor<'p> {
             }
             match (witness, kind) {
                 (None, _) => {}
-                (Some(witness), PropertyKind::Never) => violations.push(properties.violation(i, witness)),
+                (Some(witness), PropertyKind::Never) => {
+                    violations.push(properties.violation(i, witness, &states))
+                }
                 (Some(witness), _) => held.push((i, witness)),
             }
         }

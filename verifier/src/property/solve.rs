@@ -63,28 +63,38 @@ impl Properties {
         Some(Witness { binding, args, rows: found.rows, totals: found.totals })
     }
 
-    /// The rows of some of the matches that a property's counts and sums go through, if it has any.
-    pub(super) fn counted(&self, property: usize, states: &[NodeState<'_>], most: usize) -> Vec<Vec<Held>> {
+    /// The rows of some of the matches that a property's counts and sums go through, for people: with these values of its variables, or with any.
+    pub(super) fn counted(
+        &self,
+        property: usize,
+        states: &[NodeState<'_>],
+        given: &[(String, Value)],
+    ) -> Option<String> {
+        const MOST: usize = 5;
         let body = &self.protocol.invariants[property].body;
+        let given =
+            Found { vars: given.iter().map(|(name, v)| (&**name, v.clone())).collect(), ..Found::default() };
         let mut all = Vec::new();
         for (place, literal) in body.iter().enumerate() {
             let (Literal::If(e) | Literal::Let(_, e)) = literal else { continue };
             for a in
                 e.holes.iter().filter_map(|hole| if let Hole::Aggregate(a) = hole { Some(a) } else { None })
             {
-                self.search(&body[..place], 0, None, states, Found::default(), &mut |found| {
+                self.search(&body[..place], 0, None, states, given.clone(), &mut |found| {
                     let start = Found { vars: found.vars, ..Found::default() };
                     self.search(&a.over, 0, None, states, start, &mut |found| {
-                        if all.len() < most && !all.contains(&found.rows) {
+                        if !found.rows.is_empty() && !all.contains(&found.rows) {
                             all.push(found.rows);
                         }
-                        all.len() == most
+                        all.len() > MOST
                     })
                 });
             }
         }
-        all.retain(|rows| !rows.is_empty());
-        all
+        let one =
+            |rows: &Vec<Held>| rows.iter().map(|held| self.show_row(held)).collect::<Vec<_>>().join(" with ");
+        let some: Vec<String> = all.iter().take(MOST).map(one).collect();
+        (!all.is_empty()).then(|| some.join(", ") + if all.len() > MOST { " …" } else { "" })
     }
 
     /// Depth first through the literals from `next` on. Each solution is told, until one is enough; whether one was.

@@ -4,7 +4,7 @@
 //! the first counts.
 
 use super::check::Check;
-use super::faults::{Kind, Tally};
+use super::faults::{Faults, Kind, Tally};
 use super::file::Counterexample;
 use super::plan::{Plan, Shape};
 use super::shapes::place_name;
@@ -187,6 +187,8 @@ pub struct Report {
     pub span_us: u64,
     /// Requests by how they ended: answered, failed, unknown.
     pub requests: [u64; 3],
+    /// Those that failed because the protocol refused them.
+    pub refused: u64,
     /// Requests answered in each run.
     pub answered: Spread,
     /// Faults that happened in each run.
@@ -231,6 +233,7 @@ impl Report {
         self.ticks += outcome.ticks;
         self.compared += outcome.compared;
         self.undone += outcome.undone;
+        self.refused += outcome.refused;
         self.cut_off += outcome.cut_off;
         self.span_us += outcome.span_us;
         let mut answered = 0;
@@ -263,6 +266,7 @@ impl Report {
         self.ticks += other.ticks;
         self.compared += other.compared;
         self.undone += other.undone;
+        self.refused += other.refused;
         self.cut_off += other.cut_off;
         self.span_us += other.span_us;
         (0..3).for_each(|i| self.requests[i] += other.requests[i]);
@@ -280,7 +284,7 @@ impl fmt::Display for Report {
         let [ok, fail, unknown] = self.requests;
         writeln!(
             f,
-            "{} runs passed{}: {} messages, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
+            "{} runs passed{}: {} messages with those of clients, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
             self.passed,
             if self.failure.is_some() { ", and one failed; in all runs that were begun" } else { "" },
             self.messages,
@@ -288,7 +292,8 @@ impl fmt::Display for Report {
             self.compared,
             self.span_us as f64 / 1e6
         )?;
-        writeln!(f, "requests: {ok} answered, {fail} refused or not done, {unknown} unknown")?;
+        let (refused, undone) = (self.refused, fail.saturating_sub(self.refused));
+        writeln!(f, "requests: {ok} answered, {refused} refused, {undone} not done, {unknown} unknown")?;
         writeln!(f, "faults: {}", self.faults)?;
         if self.undone + self.cut_off > 0 {
             writeln!(
@@ -301,6 +306,10 @@ impl fmt::Display for Report {
         write!(f, "{:.1} s, {:.0} messages a second", self.elapsed.as_secs_f64(), self.rate())
     }
 }
+
+/// For a kind of faults that never happened, at most so many seeds are run again, with [`DENSE`] times as many of it planned.
+const DENSE_RUNS: u64 = 50;
+const DENSE: f64 = 25.0;
 
 /// Runs a campaign. Each thread makes its own tester.
 pub fn campaign(
@@ -368,6 +377,18 @@ pub fn campaign(
         }
     });
     let mut found = found.into_inner().expect("as before");
+    // Some kinds strike only where something is under way, which in a quiet protocol it seldom is.
+    for number in 0..options.seeds.min(DENSE_RUNS) {
+        let faults = options.shape.faults.missing(&report.faults, DENSE);
+        if found.is_some() || faults == Faults::none() {
+            break;
+        }
+        let seed = options.first + number;
+        let plan = tester.plan(&Shape { faults, ..options.shape.clone() }, workload, seed);
+        let outcome = tester.run(&plan);
+        report.faults.merge(&outcome.faults);
+        found = outcome.violation.is_some().then_some((seed, plan, outcome));
+    }
     let mut left = if found.is_none() && options.compare > 1 { options.watch } else { 0 };
     for number in (0..options.seeds).filter(|number| options.compare > 1 && number % options.compare > 0) {
         if left == 0 || report.reach.silent(&tester).next().is_none() {
@@ -463,6 +484,13 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     let [nothing, some] = report.reach.unasked(tester);
     report.vacuous.extend(nothing);
     report.untried.splice(0..0, some);
+    if report.faults.0.contains_key(&Kind::Replace) {
+        let ghosts = tester.ir().relations.iter().filter(|r| r.ghost && r.durable);
+        let lost = ghosts.map(|r| {
+            format!("whether what the ghost `{}` noted survives `replace`: it is lost with the disk", r.name)
+        });
+        report.untried.splice(0..0, lost);
+    }
     if options.shape.speculates && report.undone == 0 {
         report.untried.insert(0, "no node ever had to go back".into());
     }
@@ -472,7 +500,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     for kind in options.shape.faults.kinds() {
         if !report.faults.0.contains_key(&kind) {
             let why = if kind == Kind::Reorder {
-                ": it takes messages that are under way together; more `--seeds` or `--requests`, or `--arg`, may bring them"
+                ": it takes messages between nodes; more `--requests`, or `--arg`, may bring them"
             } else {
                 ""
             };

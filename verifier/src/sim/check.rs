@@ -333,7 +333,7 @@ impl<'p> Checks<'p> {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };
             let late = |since: &u64| *since > rest_us + within_ms * 1000;
             if self.since_us.get(&i).is_none_or(late) {
-                let how = if always { "did not hold from then on, beginning" } else { "did not hold" };
+                let how = if always { "did not come to hold for good" } else { "did not hold" };
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");
                 return wrong(name, text + &self.left(properties, i, view.layout));
             }
@@ -353,13 +353,8 @@ impl<'p> Checks<'p> {
 
     /// Rows that a property counts, or else some that it reads, as they are in the end.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
-        let counted = self.monitor.as_ref().map(|monitor| monitor.counted(property)).unwrap_or_default();
-        if !counted.is_empty() {
-            return format!(
-                "; in the end it counts {}{}",
-                counted.join(", "),
-                if counted.len() < 5 { "" } else { " …" }
-            );
+        if let Some(counted) = self.monitor.as_ref().and_then(|monitor| monitor.counted(property)) {
+            return format!("; in the end it counts {counted}");
         }
         let (mut rows, mut all) = (Vec::new(), 0);
         for (number, seen) in self.seen.iter().enumerate() {

@@ -99,10 +99,24 @@ impl World<'_> {
         match script.get(next) {
             Some(ask) => {
                 let at = (self.now_us + ask.think_us).next_multiple_of(self.plan.vary.beat_us.max(1));
+                let at = self.at_a_timer(ask.think_us).unwrap_or(at);
                 self.schedule(at, Event::Think { client });
             }
             None => self.busy -= 1,
         }
+    }
+
+    /// Where clients ask together, some ask so that it arrives in the tick of a timer which is due soon. A request's own `think_us`
+    /// decides, so that it does the same in a run that is made smaller.
+    fn at_a_timer(&mut self, think_us: u64) -> Option<u64> {
+        let (vary, mut dice) = (self.plan.vary, Dice::new(think_us));
+        if vary.beat_us == 0 || !dice.percent(35) {
+            return None;
+        }
+        let tick =
+            self.next_timer_us(dice.below(self.nodes() as usize) as u32)?.next_multiple_of(vary.gather_us());
+        Some(tick - vary.gather_us() + 1)
+            .filter(|at| (self.now_us..self.now_us + 4 * vary.beat_us).contains(at))
     }
 
     /// The next request of its script.
@@ -245,7 +259,10 @@ impl World<'_> {
         let call = &mut self.clients[client as usize].calls[number as usize - 1];
         let end = match outcome {
             Ok(reply) => End::Ok(reply),
-            Err(CallError::Refused(error)) => End::Fail(self.shapes.refusal(call.tag, &error)),
+            Err(CallError::Refused(error)) => {
+                self.outcome.refused += 1;
+                End::Fail(self.shapes.refusal(call.tag, &error))
+            }
             Err(CallError::NotSent(why)) => End::Fail(why),
             Err(CallError::Unknown(why)) => End::Unknown(why),
         };

@@ -147,6 +147,12 @@ impl Faults {
         self.rates.keys().copied()
     }
 
+    /// The kinds of which none has happened, so many times as often.
+    pub(super) fn missing(&self, happened: &Tally, times: f64) -> Faults {
+        let missing = self.rates.iter().filter(|(kind, _)| !happened.0.contains_key(kind));
+        Faults { rates: missing.map(|(kind, rate)| (*kind, (rate * times).min(1000.0))).collect() }
+    }
+
     /// Takes away what cannot happen to a protocol in its deployment; with reasons.
     pub fn leave_out(&mut self, tester: &Tester, speculates: bool) -> Vec<String> {
         let ir = tester.ir();
@@ -514,7 +520,13 @@ fn draw(
         Kind::Reorder => {
             // Long enough for a retry, and what comes of it, to overtake the first message.
             let by_us = lasting(500, if span.slow { 600 } else { 200 });
-            FaultKind::Reorder { node, by_us, for_us: lasting(5000, 400) }
+            // It strikes only what arrives meanwhile, which in a quiet protocol is little.
+            let brief = lasting(5000, 400);
+            FaultKind::Reorder {
+                node,
+                by_us,
+                for_us: if dice.percent(50) { brief } else { brief.max(left_us) },
+            }
         }
         Kind::Skew => {
             FaultKind::Skew { node, by_ms: dice.word() % 20_000, rate: dice.below(401) as i32 - 200 }

@@ -249,7 +249,7 @@ impl Onlooker for Eye<'_, '_> {
             return world.violation(INTERPRETER, format!("{}: {difference}\n{help}", world.place(number)));
         }
         if result.is_err() {
-            return;
+            return world.tell_broken(number);
         }
         world.copy(number, args, node, out);
         world.fold(world.now_us ^ u64::from(number) << 48);
@@ -275,8 +275,14 @@ impl World<'_> {
         {
             wait += if vary { by / 2 + home.dice.word() % by.max(1) } else { by };
         }
-        let gather = if self.plan.vary.beat_us > 0 { 1000 } else { 1 };
-        self.round_by(node, (now + wait).next_multiple_of(gather));
+        self.round_by(node, (now + wait).next_multiple_of(self.plan.vary.gather_us()));
+    }
+
+    /// When a node's next timer is due.
+    pub(super) fn next_timer_us(&mut self, node: u32) -> Option<u64> {
+        let home = &mut self.homes[node as usize];
+        let due_us = home.life.as_mut()?.next_due_ms()?.checked_mul(1000)?;
+        (due_us > home.clock_us(self.now_us)).then(|| home.when(due_us))
     }
 
     fn round_by(&mut self, node: u32, at: u64) {
@@ -560,7 +566,7 @@ impl World<'_> {
         }
         let at = match idle {
             0 => now + 500 + home.dice.word() % 20_000, // left over: it fires later
-            _ => home.when(clock_us + idle).max(now + 1),
+            _ => home.when(clock_us + idle).max(now + 1).next_multiple_of(self.plan.vary.gather_us()),
         };
         self.round_by(node, at);
     }

@@ -75,6 +75,8 @@ pub struct Outcome {
     pub messages: u64,
     /// Ticks of all nodes.
     pub ticks: u64,
+    /// Requests that the protocol refused. Others that failed were never taken.
+    pub refused: u64,
     /// Times that a node went back, since its state rested on what another had lost.
     pub undone: u64,
     /// Times that a node was cut off, and gave up what it had done since.

@@ -55,7 +55,7 @@ impl Default for Shape {
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             insists: false,
             repeats: true,
-            crowds: false,
+            crowds: true,
             runtime: Runtime::default(),
         }
     }
@@ -112,6 +112,7 @@ pub struct Vary {
     #[serde(default)]
     pub insists: bool,
     /// If not 0, clients ask only at multiples of it, and nodes take what has come within a millisecond together: so requests meet in one tick.
+    /// Some ask when a timer is due.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub beat_us: u64,
 }
@@ -121,6 +122,11 @@ fn is_zero(n: &u64) -> bool {
 }
 
 impl Vary {
+    /// Nodes have their rounds at multiples of this.
+    pub(super) fn gather_us(self) -> u64 {
+        if self.beat_us > 0 { 1000 } else { 1 }
+    }
+
     /// Everything varies; nodes do not speculate.
     pub const ALL: Vary = Vary {
         delays: true,
@@ -240,7 +246,7 @@ impl Plan {
             if shape.crowds && Dice::part(seed, 11).percent(33) { think.next_multiple_of(1000) } else { 0 };
         // Each request may take a client's whole patience.
         let slowest =
-            |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + beat_us + patience_us).sum::<u64>();
+            |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + 4 * beat_us + patience_us).sum::<u64>();
         let busy_us = clients.iter().map(slowest).max().unwrap_or(0);
         Plan {
             seed,

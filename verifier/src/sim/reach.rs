@@ -151,12 +151,14 @@ impl Reach {
                 let some = silent[..silent.len().min(4)].join(", ");
                 let alike =
                     ways.iter().all(|((from, to), met)| *met == (from.map(|p| p.1) == to.map(|p| p.1)));
-                let why = if alike {
-                    "; so it is where one key chooses both, and they have as many instances"
+                let why = if alike && ways.len() > silent.len() + 1 {
+                    ". One key may choose both ends: give the two roles different numbers of instances (`--nodes`)"
                 } else {
                     ""
                 };
-                out.push(format!("of {} like ways nothing ever went from {some}{more}{why}", ways.len()));
+                out.push(format!(
+                    "nothing ever went from {some}{more}, though it did between other instances{why}"
+                ));
             }
         }
     }

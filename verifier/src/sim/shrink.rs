@@ -13,7 +13,7 @@ use super::plan::{Ask, Plan, Vary};
 use super::tester::Tester;
 use super::{Outcome, Violation};
 use crate::random::Dice;
-use anabranch_core::node::{Layout, RoleLayout};
+use anabranch_core::node::{Layout, Seat};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -318,32 +318,15 @@ impl Search<'_> {
         }
     }
 
+    /// The fewest instances first: with another number a key belongs to another one, so it may fail with one and not with two.
     fn fewer_nodes(&mut self) {
         for role in 0..self.best.plan.layout.roles.len() {
-            while self.left > 0 {
-                let plan = &self.best.plan;
-                let sizes = plan.layout.roles[role];
-                if sizes.instances <= 1 {
-                    break;
-                }
-                let mut smaller = plan.clone();
-                // The last instance goes, with all its partitions.
-                let seat = anabranch_core::node::Seat {
-                    role: role as u16,
-                    instance: sizes.instances - 1,
-                    partition: 0,
-                };
-                let first = plan.layout.index(seat).0;
-                for place in (first..first + sizes.partitions).rev() {
-                    smaller = without_place(&smaller, place);
-                }
-                let mut roles: Vec<RoleLayout> = plan.layout.roles.clone();
-                roles[role].instances -= 1;
-                smaller.layout = Arc::new(Layout { roles });
-                if !self.try_any(&smaller) {
-                    break;
-                }
+            let mut smaller = vec![self.best.plan.clone()];
+            while let Some(plan) = smaller.last().filter(|plan| plan.layout.roles[role].instances > 1) {
+                smaller.push(without_last(plan, role));
             }
+            let mut fewest = smaller[1..].iter().rev();
+            let _ = fewest.any(|plan| self.left > 0 && self.try_any(plan));
         }
     }
 
@@ -430,6 +413,26 @@ fn plainer(what: &FaultKind) -> Vec<FaultKind> {
         _ => {}
     }
     all
+}
+
+/// A plan without the last instance of a role. Its crashes befall the first, which may have its keys now.
+fn without_last(plan: &Plan, role: usize) -> Plan {
+    let sizes = plan.layout.roles[role];
+    let place = |instance| plan.layout.index(Seat { role: role as u16, instance, partition: 0 }).0;
+    let (first, last) = (place(0), place(sizes.instances - 1));
+    let mut smaller = plan.clone();
+    for fault in &mut smaller.faults {
+        if let FaultKind::Crash { node, .. } = &mut fault.what
+            && (last..last + sizes.partitions).contains(node)
+        {
+            *node -= last - first;
+        }
+    }
+    let smaller =
+        (last..last + sizes.partitions).rev().fold(smaller, |plan, place| without_place(&plan, place));
+    let mut roles = plan.layout.roles.clone();
+    roles[role].instances -= 1;
+    Plan { layout: Arc::new(Layout { roles }), ..smaller }
 }
 
 /// A plan without a place: faults that concern it go, others are renumbered. The layout is left to the caller if

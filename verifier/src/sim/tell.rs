@@ -1,7 +1,7 @@
 //! Telling a run: the world's events as a [`Trace`], in the protocol's own words.
 //!
 //! Kept apart from the world, which calls it at a few places and otherwise runs as if nobody listened. Messages
-//! travel in frames; here each has a number of its own, found again by its bytes (of two equal ones the earlier).
+//! travel in frames; here each has a number of its own, found again by its bytes (of two equal ones the earlier, unless a crash may have taken it).
 
 use super::Violation;
 use super::client::{Call, End, session};
@@ -53,6 +53,8 @@ struct Pending {
     bytes: Vec<u8>,
     fact: Fact,
     sent: bool,
+    /// One of its ends has crashed since it was sent.
+    doubtful: bool,
 }
 
 /// What was told of a node.
@@ -242,6 +244,19 @@ impl World<'_> {
         }
     }
 
+    /// A tick that broke has no result to tell, but what it took.
+    pub(super) fn tell_broken(&mut self, node: u32) {
+        if let Some((teller, _)) = self.teller() {
+            let inputs: Vec<String> =
+                teller.nodes[node as usize].inputs.iter().map(Fact::to_string).collect();
+            let with = if inputs.is_empty() { "no input".into() } else { inputs.join(", ") };
+            teller.step(What::Note {
+                at: Some(Peer::Node(node as usize)),
+                text: format!("a tick with {with} breaks"),
+            });
+        }
+    }
+
     pub(super) fn tell_start(&mut self, node: u32, incarnation: u64) {
         let (Some(_), Some(life)) = (&self.teller, &self.homes[node as usize].life) else { return };
         let role = self.plan.layout.seat(NodeIndex(node)).map_or(0, |seat| seat.role);
@@ -271,10 +286,11 @@ impl World<'_> {
             Vec::new()
         };
         teller.crashes.push((teller.time_us, node));
-        for ((from, _), pending) in &mut teller.pending {
+        for ((from, to), pending) in &mut teller.pending {
             if *from == node {
                 pending.retain(|p| p.sent);
             }
+            pending.iter_mut().for_each(|p| p.doubtful |= p.sent && [*from, *to].contains(&node));
         }
         teller.step(What::Crash { node: node as usize, incarnation, lost });
     }
@@ -316,7 +332,7 @@ impl World<'_> {
             if to == node {
                 own.push((number, fact.clone()));
             }
-            let pending = Pending { number, bytes, fact, sent: to == node };
+            let pending = Pending { number, bytes, fact, sent: to == node, doubtful: false };
             teller.pending.entry((node, to)).or_default().push(pending);
         }
         let replies = replies
@@ -430,7 +446,7 @@ impl World<'_> {
         let fact = fact(info.name, Some(&schemas), &row, shapes.roles());
         let number = teller.number();
         teller.send(number, node, node, fact.clone());
-        let pending = Pending { number, bytes: bytes.to_vec(), fact, sent: true };
+        let pending = Pending { number, bytes: bytes.to_vec(), fact, sent: true, doubtful: false };
         teller.pending.entry((node, node)).or_default().push(pending);
     }
 
@@ -439,7 +455,8 @@ impl World<'_> {
         let Some((teller, shapes)) = self.teller() else { return };
         for message in shapes.split(bytes).unwrap_or_default() {
             let pending = teller.pending.entry((from, node)).or_default();
-            let at = pending.iter().position(|p| p.sent && p.bytes == message);
+            let equal = (0..pending.len()).filter(|at| pending[*at].sent && pending[*at].bytes == message);
+            let at = equal.min_by_key(|at| pending[*at].doubtful);
             let key = (from, node, message.to_vec());
             let number = match at {
                 Some(at) => {

@@ -267,7 +267,7 @@ impl<'a> Teller<'a> {
             Some(client) => format!("{} to {}", r.text, self.trace.name(Peer::Client(*client))),
             None => r.text.clone(),
         });
-        self.list("says", says.collect::<Vec<_>>());
+        self.list("reply", says.collect::<Vec<_>>());
     }
 }
 

@@ -23,7 +23,7 @@ seed 1
                               new   begin(#0.8f3a88d21111, req 0.1)   two_pc.rs:31: begin(unique(), req, payload) <= commit(req, payload)
                                     active(#0.8f3a88d21111, req 0.1)  two_pc.rs:33: active(txn, req) <=
                               sends [2]
-                              says  nothing yet to client.0
+                              reply nothing yet to client.0
      2.074 ms  coordinator.0  sends prepare(coordinator.0, #0.8f3a88d21111, "pay 1") to participant.0 [2]"##;
     assert_eq!(until(&told, "takes [2]"), expected);
 }
