@@ -47,7 +47,7 @@ pub enum Command {
     /// Give the instances of a role another number of partitions, while no node runs
     ///
     /// Moves durable rows to the partitions that their tables' `routed by` now names, and writes the number into
-    /// the deployment file. The folders as they were stay in `before-rescaling`, in the data directory.
+    /// the deployment file. The folders as they were stay in `before-rescaling`, in the data directory; older ones get a number.
     Rescale(Rescale),
     /// Let a node begin again whose durable state is lost
     ///
@@ -198,7 +198,7 @@ pub struct Explain {
     /// A Rust file with `protocol!` blocks
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Only this role, with all details
+    /// Only this role, with the reasons and steps of each way that holds
     #[arg(value_name = "ROLE")]
     pub role: Option<String>,
     /// Only this key for partitions: a column, `relation.column` or `relation by expression`
@@ -432,9 +432,9 @@ pub struct Rescale {
     /// The deployment file; none of its nodes may run
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The role and how many partitions each of its instances is to have
-    #[arg(long, value_name = "ROLE=N")]
-    pub partitions: String,
+    /// The role and how many partitions each of its instances is to have; once for each role
+    #[arg(long, value_name = "ROLE=N", required = true)]
+    pub partitions: Vec<String>,
     /// How to report
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,

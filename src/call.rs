@@ -51,7 +51,9 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         let (began, patience) = (Instant::now(), Duration::from_millis(timeout));
         let mut client = match Client::connect_within(protocol, &deployment, patience).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
-                return Ok(Err(CallError::NotSent(error.to_string())));
+                return Ok(Err(CallError::NotSent(format!(
+                    "too few nodes are up for any request; for one, {error}"
+                ))));
             }
             client => client.map_err(|e| CommandError::failure(e.to_string()))?,
         };

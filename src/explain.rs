@@ -37,7 +37,9 @@ pub fn run(args: &Explain) -> Result {
             let file = args.file.display();
             print!("{}", table(&p.name, &file.to_string(), &roles));
             if args.details || args.role.is_some() {
-                roles.iter().for_each(|role| details(&args.file, &text, role));
+                roles
+                    .iter()
+                    .for_each(|role| details(&args.file, &text, role, args.details || args.key.is_some()));
             } else {
                 println!(
                     "\nWhy, and how to write it into a plan: anabranch explain {file} ROLE [--key COLUMN]"
@@ -77,8 +79,8 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
     }
 }
 
-/// What prevents partitioning; every way that holds, with its argument and its steps of a plan; then every other reason, once.
-fn details(file: &Path, text: &str, role: &Outlook) {
+/// What prevents partitioning; every way that holds, with its argument and its steps of a plan; then every other reason, once: if `all` are wanted, or no way holds.
+fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     println!("\n== {}", role.role);
     let tell = |obstacle: &Obstacle| {
         println!("\nno   {}", obstacle.refusal.item);
@@ -108,7 +110,15 @@ fn details(file: &Path, text: &str, role: &Outlook) {
         println!();
         way.step().lines().for_each(|line| println!("     {line}"));
     }
-    role.obstacles.iter().filter(|o| !o.whole).for_each(tell);
+    if role.ways.iter().any(|way| way.verdict.is_ok() && way.title.contains('#')) {
+        println!("\n`name#0` is the first rule with the head `name`, `name#1` the second.");
+    }
+    let others: Vec<&Obstacle> = role.obstacles.iter().filter(|o| !o.whole).collect();
+    if all || role.ways.iter().all(|way| way.verdict.is_err()) {
+        others.into_iter().for_each(tell);
+    } else if !others.is_empty() {
+        println!("\nOther keys and splits are refused; `--details` says why.");
+    }
 }
 
 fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {

@@ -5,7 +5,7 @@ use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Protocol, Relation};
+use anabranch_dsl::ir::{Column, Protocol, Relation, Role};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
@@ -40,6 +40,12 @@ pub fn run(args: &Rewrite) -> Result {
         for role in base.roles.iter().filter(|role| role.part_of.is_none()) {
             let deployed =
                 || deployment.get("roles")?.get(&role.name)?.get("instances")?.as_integer()?.try_into().ok();
+            if deployment.get("roles").and_then(|roles| roles.get(&role.name)).is_none() {
+                eprintln!(
+                    "note: the crate's deployment.toml has no role `{}`, so its instances are not taken from there",
+                    role.name
+                );
+            }
             let instances = &mut plan.roles.entry(role.name.clone()).or_default().instances;
             *instances = if chosen { deployed().or(*instances) } else { instances.or_else(deployed) };
         }
@@ -90,6 +96,16 @@ pub fn run(args: &Rewrite) -> Result {
         write(out, &derivation, &plan, params, &checked, args.steps)?;
     }
     if chosen {
+        let whole = |role: &&Role| {
+            role.part_of.is_none() && plan.steps.iter().all(|step| step.rewrite.role() != role.name)
+        };
+        for role in base.roles.iter().filter(whole) {
+            println!(
+                "`{0}` stays as it is: `anabranch explain {1} {0}` says what would allow more",
+                role.name,
+                args.file.display()
+            );
+        }
         let (base, scaled) = (&base.name, &derivation.protocol.name);
         println!(
             "\nThe rules do not say which role is busy, nor how many keys are in use at once. `bench {base} {scaled}` shows whether this plan gains anything."
@@ -165,8 +181,9 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
                 rules => format!("; of its rules {rules} never gave anything"),
             };
             return Ok(format!(
-                "Compared with `{}` when it was written: {}{silent}{but}{order}.",
+                "Compared with `{}` when it was written, with {}: {}{silent}{but}{order}.",
                 base.name,
+                checked.instances(),
                 checked.covered()
             ));
         }
@@ -315,7 +332,14 @@ fn write(
         "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`",
         rules.display()
     );
-    println!("wrote {}: see to its `instances`; its nodes begin without data", deployment.display());
+    let data = match *name == derivation.base {
+        true => "; to keep yours, keep your own file and `rescale` it",
+        false => "",
+    };
+    println!(
+        "wrote {}: see to its `instances` and addresses; its nodes begin without data{data}",
+        deployment.display()
+    );
     if steps {
         for (n, step) in derivation.steps.iter().enumerate() {
             put(&out.join(name).join(plan::diff::file_name(n, step)), &plan::diff::unified(step))?;

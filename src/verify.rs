@@ -4,6 +4,7 @@ use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::core::data::Schema;
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
@@ -28,7 +29,18 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-const SLOW: &str = "still running. A run may last as long as its longest timer, and its shortest fires all the while: durations that are closer together (`--param NAME=VALUE`) or fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without";
+/// What is said of a campaign that takes long.
+fn slow(protocol: &dyn Protocol) -> String {
+    let timers = match protocol.params().iter().any(|param| param.schema == Schema::Duration) {
+        true => {
+            ". A run may last as long as its longest timer, and its shortest fires all the while: bring durations closer together by `--param NAME=VALUE`"
+        }
+        false => "",
+    };
+    format!(
+        "still running; fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without{timers}"
+    )
+}
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
@@ -84,7 +96,6 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             requests: args.requests.unwrap_or(60),
             faults,
             speculates: args.speculative || speculates,
-            crowds: true,
             ..Shape::default()
         },
         ..Options::default()
@@ -114,13 +125,18 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
                 .map(|path| first_saved.get_or_init(|| path))
                 .map(|path| format!("saved as {}; ", path.display()))
                 .unwrap_or_default();
-            bar.suspend(|| eprintln!("violated: {failure}\n{path}now the run is made smaller"));
+            bar.suspend(|| {
+                eprintln!(
+                    "violated: seed {}: {}\n{path}now the run is made smaller",
+                    failure.seed, failure.violation
+                )
+            });
         }
         show(&bar, progress);
     };
     // Without a terminal there is no bar.
     *running.lock().expect("nobody has it") =
-        (bar.is_hidden() && !args.json).then(|| after_a_while(SLOW.into()));
+        (bar.is_hidden() && !args.json).then(|| after_a_while(slow(protocol)));
     let mut report = campaign(&tester, &workload, &options, &tell_now)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     drop(running);
@@ -150,7 +166,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
     if let Some(first) = first_saved.get().filter(|first| Some(*first) != saved.as_ref()) {
-        eprintln!("looked at after every step, the run violates another property before that one");
+        eprintln!(
+            "looked at after every step, the run violates another property before that one; {} is removed",
+            first.display()
+        );
         let _ = std::fs::remove_file(first);
     }
     match args.json {
@@ -433,11 +452,11 @@ fn tell(report: &Report, saved: Option<&Path>) {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
     }
     let [answered, refused, _] = report.requests;
-    let mostly_refused = refused > 2 * answered && report.failure.is_none();
+    let mostly_refused = refused > 2 * answered && answered < 5 * report.passed && report.failure.is_none();
     if mostly_refused {
         println!("not tried: much of what answers lead to, since most requests were refused or not done");
     }
-    if mostly_refused || report.untried.iter().any(|what| !what.contains(" like ways ")) {
+    if mostly_refused || report.untried.iter().any(|what| !what.starts_with("nothing ever went from ")) {
         println!(
             "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`"
         );

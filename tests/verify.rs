@@ -370,6 +370,102 @@ anabranch::protocol! {
     never twice(seat) <= sold(seat, a) at _, sold(seat, b) at _, if a != b;
 }
 
+anabranch::protocol! {
+    /// Only its last kind of request does harm, and only the second time. Few requests lead to a message.
+    protocol third;
+    role server;
+    role archive;
+    request look() -> () at server;
+    request note(n: u64) -> () at server;
+    request enter(guest: u64) -> () at server;
+    param room: u64 = 1;
+    message noted(n: u64) to archive;
+    at server {
+        table inside(guest: u64);
+        reply look(req) <~ look(req);
+        reply note(req) <~ note(req, _);
+        on enter(req, guest) {
+            inside(guest) <=;
+            reply enter(req) <~;
+        }
+        noted(guest) @ archive.at(0) <~ new inside(guest);
+    }
+    at archive {
+        table notes(n: u64);
+        notes(n) <= noted(n);
+    }
+    never crowded() <= server(_), if count(<= inside(_) at _) > room;
+    sometimes used() <= inside(_) at _;
+}
+
+#[test]
+fn a_search_asks_every_choice_of_requests() {
+    let said = check(&["verify", "third", "--exhaustive"], 1);
+    assert!(said.contains("client.0 asks enter(1); client.1 asks enter(2)\n"), "{said}");
+    assert!(said.contains("it counts inside(1) at server.0, inside(2) at server.0"), "{said}");
+    // What holds for one list has held.
+    let roomy = ["verify", "third", "--exhaustive", "--param", "room=2"];
+    let said = check(&roomy, 0);
+    assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
+    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
+    assert!(said.contains("not tried: further lists") && said.contains("`sometimes used`"), "{said}");
+}
+
+#[test]
+fn a_fault_that_seldom_strikes_is_planned_more_often() {
+    let line = [
+        "verify",
+        "third",
+        "--param",
+        "room=1000",
+        "--nodes",
+        "archive=1",
+        "--seeds",
+        "10",
+        "--faults",
+        "reorder=0.2",
+    ];
+    let said = check(&line, 0);
+    assert!(said.contains("; 0 to 0, median 0 faults"), "it struck in none of the runs as they were: {said}");
+}
+
+anabranch::protocol! {
+    /// Settles a deal both ways if it is confirmed in the tick of its deadline.
+    protocol escrow;
+    role agent;
+    request pay(deal: u64) -> () at agent by deal;
+    request confirm(deal: u64) -> () at agent by deal;
+    param patience: Duration = 2s;
+    at agent {
+        table open(deal: u64);
+        table settled(deal: u64, paid: bool);
+        timer deadline(deal: u64) after patience while open(deal);
+        reply pay(req) <~ pay(req, _);
+        reply confirm(req) <~ confirm(req, _);
+        open(deal) <+ pay(_, deal), !open(deal), !settled(deal, _);
+        settled(deal, true) <+ confirm(_, deal), open(deal);
+        settled(deal, false) <+ deadline(deal), open(deal);
+        open(deal) <- confirm(_, deal), open(deal);
+        open(deal) <- deadline(deal);
+    }
+    never both(deal) <= settled(deal, true) at _, settled(deal, false) at _;
+}
+
+#[test]
+fn a_request_meets_a_timer_in_one_tick() {
+    let dir = folder("escrow");
+    let line =
+        ["verify", "escrow", "--faults", "none", "--param", "patience=3s", "--out", dir.to_str().unwrap()];
+    let said = check(&line, 1);
+    assert!(said.contains("patience=3000ms") && said.contains("nodes: 1,"), "{said}");
+}
+
+#[test]
+fn a_search_leaves_out_a_crash_that_has_no_part() {
+    let said = check(&["verify", "third", "--exhaustive", "--crashes", "1"], 1);
+    assert!(said.contains(" 0 crashes") && said.contains("answers req 2.1 of client.1"), "{said}");
+}
+
 #[test]
 fn requests_meet_in_one_tick_without_any_fault() {
     let dir = folder("oversold");
@@ -379,7 +475,7 @@ fn requests_meet_in_one_tick_without_any_fault() {
 #[test]
 fn a_search_lets_time_pass() {
     let said = check(&["verify", "lease", "--exhaustive"], 1);
-    assert!(said.contains("no violation found") && said.contains("5001 ms pass"), "{said}");
+    assert!(said.contains("goes on by 5001 ms") && said.contains("5001 ms pass"), "{said}");
 }
 
 #[test]
@@ -425,6 +521,8 @@ fn as_command() {
         lease::protocol(),
         fan::protocol(),
         oversold::protocol(),
+        third::protocol(),
+        escrow::protocol(),
         borrower::protocol(),
         hoard::protocol(),
         sites::protocol(),
@@ -505,8 +603,7 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
 
     // The test that it wrote is the one that `tests/exported.rs` compiles and runs.
     let exported = std::fs::read_to_string(test).unwrap().replace(file, "tests/counterexamples/leaky.json");
-    let own = std::env::current_exe().unwrap().file_stem().unwrap().to_string_lossy().replace('-', "_");
-    assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", &format!("{own}::")));
+    assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", "verify::"));
     let saved = std::fs::read_to_string(file).unwrap();
     if std::env::var_os("ANABRANCH_UPDATE").is_some() {
         std::fs::write("tests/counterexamples/leaky.json", &saved).unwrap();
@@ -571,7 +668,7 @@ fn a_search_asks_what_it_is_told_to() {
     let said = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
     assert!(said.contains("client.0 asks wait(0), look()\n"), "{said}");
     let two = ["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()", "--clients", "2"];
-    assert!(check(&two, 0).contains("client.0 asks wait(0)\nclient.1 asks look()\n"));
+    assert!(check(&two, 0).contains("client.0 asks wait(0); client.1 asks look()\n"));
     // The first number is the same in both.
     let against = ["verify", "skipping", "--against", "sound", "--ask", "draw()", "--ask", "draw()"];
     assert!(check(&against[..6], 0).contains("lists of up to 1 requests"));
