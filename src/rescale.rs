@@ -16,11 +16,14 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
         let wrong = || format!("{given:?} names no role and number\n  help: --partitions ender=3");
         all.push(number.ok_or_else(|| CommandError::usage(wrong()))?);
     }
-    all.into_iter().try_for_each(|(role, n)| one(args, protocols, role, n))?;
+    for (place, (role, n)) in all.iter().enumerate() {
+        one(args, protocols, role, *n, place + 1 == all.len())?;
+    }
     Ok(Exit::Ok)
 }
 
-fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32) -> Result<()> {
+/// Only of the `last` role is it said where its old folders are: each rescaling gives those of the one before another name.
+fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) -> Result<()> {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     // The file must say so before anything starts again: whether it can is known before rows move.
     let path = &file_of(&args.deployment);
@@ -49,7 +52,7 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32) -> Result<()> 
             "{}",
             json!({
                 "role": done.role, "from": done.partitions.0, "to": done.partitions.1, "moved": done.moved,
-                "rows": done.rows, "kept": done.before,
+                "rows": done.rows, "kept": last.then_some(&done.before),
             })
         ),
         Format::Text => {
@@ -61,7 +64,14 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32) -> Result<()> 
                 let rows: Vec<String> = rows.iter().map(usize::to_string).collect();
                 println!("  {table}: {} rows", rows.join(" + "));
             }
-            println!("the folders as they were: {}", done.before.display());
+            if last {
+                let others = if args.partitions.len() > 1 {
+                    "; those of the other roles are beside it, numbered"
+                } else {
+                    ""
+                };
+                println!("the folders as they were: {}{others}", done.before.display());
+            }
         }
     }
     Ok(())

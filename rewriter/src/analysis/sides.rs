@@ -404,7 +404,7 @@ fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>
             let message = match wanted.rule {
                 Some(n) if !all.is_empty() => {
                     format!(
-                        "`{}` has {} rules in `{}`, so there is no `#{n}`",
+                        "`{}` has {} rules in `{}`, counted from 0, so there is no `#{n}`",
                         wanted.head,
                         all.len(),
                         cut.role

@@ -282,6 +282,14 @@ fn the_second_of_two_writes_may_overtake_the_first() {
 }
 
 #[test]
+fn a_majority_is_tried_where_it_is_not_all() {
+    let text = "protocol p; role front; role back; request least() -> (n: u64) at front;
+        at front { reply least(r, back.majority() as u64) <~ least(r); }";
+    let wrong = against_changed(text, "back.majority()", "back.len()", 100_000);
+    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
+}
+
+#[test]
 fn long_lists_have_restarts() {
     let text = "protocol p; role node; request add(k: String) -> () at node; request many(k: String) -> (yes: bool) at node;
         at node { durable table all(k: String, r: Req); all(k, r) <= add(r, k); reply add(r) <~ add(r, _);

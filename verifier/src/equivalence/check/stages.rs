@@ -14,8 +14,9 @@ use crate::world::ask::is_told;
 use crate::world::flow::draws_apart;
 use crate::world::{Call, Scope, System};
 use anabranch_core::node::Layout;
+use anabranch_dsl::check::walk;
 use anabranch_dsl::ir::{Protocol, RelationKind, RoleId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Worlds that know more states of nodes than this begin anew: each holds a whole engine.
 const MOST: usize = 20_000;
@@ -143,8 +144,9 @@ impl<'a> Stages<'a> {
                 && base.several_instances(&role.name) > 1
         });
         // Of one or two instances a majority is all.
-        let majority = anabranch_dsl::print::print(base).contains(".majority()");
-        if free && (!ends || peers || majority) {
+        let mut words = BTreeSet::new();
+        base.rules.iter().flat_map(walk::exprs).for_each(|e| walk::idents(&e.tokens.0, &mut words));
+        if free && (!ends || peers || words.contains("majority")) {
             self.long_runs(checked, wanted.budget / if ends { 48 } else { 24 })?;
         }
         self.short_lists(checked, if free && !ends { wanted.budget / 3 } else { wanted.budget })?;
