@@ -106,17 +106,18 @@ impl World<'_> {
         }
     }
 
-    /// Where clients ask together, some ask so that it arrives in the tick of a timer which is due soon. A request's own `think_us`
+    /// Where clients ask together, most ask so that it arrives in the tick of a timer which is due soon. A request's own `think_us`
     /// decides, so that it does the same in a run that is made smaller.
     fn at_a_timer(&mut self, think_us: u64) -> Option<u64> {
         let (vary, mut dice) = (self.plan.vary, Dice::new(think_us));
-        if vary.beat_us == 0 || !dice.percent(35) {
+        if vary.beat_us == 0 || !dice.percent(75) {
             return None;
         }
-        let tick =
-            self.next_timer_us(dice.below(self.nodes() as usize) as u32)?.next_multiple_of(vary.gather_us());
-        Some(tick - vary.gather_us() + 1)
-            .filter(|at| (self.now_us..self.now_us + 4 * vary.beat_us).contains(at))
+        let (gather, soon) = (vary.gather_us(), self.now_us..self.now_us + vary.wait_for_timer_us());
+        let due = (0..self.nodes()).filter_map(|node| self.next_timer_us(node));
+        let before = due.map(|due| due.next_multiple_of(gather) - gather + 1);
+        let times: Vec<u64> = before.filter(|at| soon.contains(at)).collect();
+        (!times.is_empty()).then(|| *dice.pick(&times))
     }
 
     /// The next request of its script.

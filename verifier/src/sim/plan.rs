@@ -37,8 +37,6 @@ pub struct Shape {
     pub insists: bool,
     /// Whether half of the runs repeat what may repeat ([`Vary::repeats`]). Nodes tell all their rows at each tick for that.
     pub repeats: bool,
-    /// Whether clients ask at the same moments in a third of the runs ([`Vary::beat_us`]). Tests that time requests by hand do without.
-    pub crowds: bool,
     /// Deliberate faults of the runtime: for tests of the verifier itself.
     pub runtime: Runtime,
 }
@@ -55,7 +53,6 @@ impl Default for Shape {
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             insists: false,
             repeats: true,
-            crowds: true,
             runtime: Runtime::default(),
         }
     }
@@ -112,7 +109,7 @@ pub struct Vary {
     #[serde(default)]
     pub insists: bool,
     /// If not 0, clients ask only at multiples of it, and nodes take what has come within a millisecond together: so requests meet in one tick.
-    /// Some ask when a timer is due.
+    /// If a timer is due soon, most ask then.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub beat_us: u64,
 }
@@ -125,6 +122,11 @@ impl Vary {
     /// Nodes have their rounds at multiples of this.
     pub(super) fn gather_us(self) -> u64 {
         if self.beat_us > 0 { 1000 } else { 1 }
+    }
+
+    /// For so long at most a client holds a request back, that it may meet a timer.
+    pub(super) fn wait_for_timer_us(self) -> u64 {
+        4 * self.beat_us
     }
 
     /// Everything varies; nodes do not speculate.
@@ -242,12 +244,26 @@ impl Plan {
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
-        let beat_us =
-            if shape.crowds && Dice::part(seed, 11).percent(33) { think.next_multiple_of(1000) } else { 0 };
+        // Only slow runs have requests meet the longer timers.
+        let together = Dice::part(seed, 11).percent(if span.slow { 66 } else { 33 });
+        // In half of the runs all is forgotten that may be, as nodes outside of this world do.
+        let vary = Vary {
+            forgets: Dice::part(seed, 3).percent(50),
+            uneven: Dice::part(seed, 6).percent(40),
+            repeats: Dice::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
+            speculates: shape.speculates,
+            committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
+            insists: shape.insists,
+            beat_us: if together { think.next_multiple_of(1000) } else { 0 },
+            cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
+            ..Vary::ALL
+        };
         // Each request may take a client's whole patience.
-        let slowest =
-            |asks: &Vec<Ask>| asks.iter().map(|ask| ask.think_us + 4 * beat_us + patience_us).sum::<u64>();
+        let slowest = |asks: &Vec<Ask>| {
+            asks.iter().map(|ask| ask.think_us + vary.wait_for_timer_us() + patience_us).sum::<u64>()
+        };
         let busy_us = clients.iter().map(slowest).max().unwrap_or(0);
+        let settle_us = shape.settle_us.max(2 * span_us + busy_us + patience_us);
         Plan {
             seed,
             layout,
@@ -255,20 +271,9 @@ impl Plan {
             clients,
             faults,
             calm_us,
-            settle_us: shape.settle_us.max(2 * span_us + busy_us + patience_us),
+            settle_us,
             patience_us,
-            // In half of the runs all is forgotten that may be, as nodes outside of this world do.
-            vary: Vary {
-                forgets: Dice::part(seed, 3).percent(50),
-                uneven: Dice::part(seed, 6).percent(40),
-                repeats: Dice::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
-                speculates: shape.speculates,
-                committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
-                insists: shape.insists,
-                beat_us,
-                cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
-                ..Vary::ALL
-            },
+            vary,
             runtime: shape.runtime,
         }
     }

@@ -65,10 +65,12 @@ impl Workload {
 
     /// What the clients of one run ask for: a mix of its own, with values that its requests share.
     pub fn some(&self, dice: &mut Dice) -> Workload {
-        match self.is_empty() || self.generator.is_some() {
-            true => self.clone(),
-            false => Workload { drawn: self.drawn.some(dice), ..self.clone() },
+        if self.is_empty() || self.generator.is_some() {
+            return self.clone();
         }
+        let drawn = self.drawn.some(dice);
+        let drawn = if dice.percent(50) { drawn.about_few(dice) } else { drawn };
+        Workload { drawn, ..self.clone() }
     }
 
     /// The request with this number, at once.

@@ -264,6 +264,8 @@ pub struct Requests {
     sources: Arc<[Vec<(usize, usize, usize)>]>,
     /// Whether answers are used also where only their shape fits: a revision for `base`, say.
     pub eager: bool,
+    /// See [`Requests::about_few`]: the seed of their values.
+    subjects: Option<u64>,
 }
 
 impl Requests {
@@ -282,7 +284,7 @@ impl Requests {
         let sources = sources.collect();
         let weights = vec![1; all.len()];
         let (pool, constants) = (Pool::new(constants, layout), Arc::new(constants.clone()));
-        Requests { all: all.into(), pool, constants, weights, sources, eager: false }
+        Requests { all: all.into(), pool, constants, weights, sources, eager: false, subjects: None }
     }
 
     /// Those of one run: some values only, so that requests meet, and another mix of requests.
@@ -302,6 +304,24 @@ impl Requests {
             weights.fill(1);
         }
         Requests { pool: self.pool.some(dice), weights, ..self.clone() }
+    }
+
+    /// The same about few things at a time: all arguments of one name have one to three values, which change slowly. So requests agree
+    /// in several arguments at once, as the steps in the life of one order or lease do.
+    pub fn about_few(self, dice: &mut Dice) -> Requests {
+        Requests { subjects: Some(dice.word()), ..self }
+    }
+
+    fn argument(&self, name: &str, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
+        match (self.subjects, schema) {
+            (Some(seed), Schema::Int { .. } | Schema::Str) if dice.percent(90) => {
+                let mut named = Dice::part(seed, Value::str(name).route().into());
+                let (values, lasts) = (named.within(1, 3), *named.pick(&[20, u32::MAX]));
+                let which = u64::from(number / lasts) + dice.below(values) as u64;
+                self.pool.draw(schema, &mut Dice::part(named.word(), which), number)
+            }
+            _ => self.pool.draw(schema, dice, number),
+        }
     }
 
     /// The same with so few values that any two arguments are often equal, and without the program's constants.
@@ -363,7 +383,7 @@ impl Requests {
     /// The request with a number, if it is known which.
     pub fn one(&self, request: usize, dice: &mut Dice, number: u32) -> Asked {
         let mut args: Vec<Value> =
-            self.all[request].args.iter().map(|(_, s)| self.pool.draw(s, dice, number)).collect();
+            self.all[request].args.iter().map(|(name, s)| self.argument(name, s, dice, number)).collect();
         self.shorten(request, &mut args);
         Asked { request, args, after: self.after(request, dice) }
     }
@@ -442,6 +462,23 @@ mod tests {
         };
         let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
         assert_eq!(parents, [Value::Option(None), Value::Option(Some(Box::new(id)))].into());
+    }
+
+    #[test]
+    fn requests_about_few_things_agree_in_all_arguments() {
+        let args = ["place", "unit", "patient"]
+            .map(|name| (name.to_string(), Schema::Int { signed: false, bits: 64 }));
+        let all = vec![Request::new("reserve", args.to_vec(), vec![])];
+        let any = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[8])));
+        let repeats = |requests: Requests, seed: u64| {
+            let mut dice = Dice::new(seed);
+            let drawn: Vec<Asked> = (0..10).map(|number| requests.draw(&mut dice, number)).collect();
+            drawn.windows(2).filter(|pair| pair[0] == pair[1]).count()
+        };
+        let few: usize =
+            (0..100).map(|seed| repeats(any.clone().about_few(&mut Dice::new(seed)), seed)).sum();
+        let others: usize = (0..100).map(|seed| repeats(any.clone(), seed)).sum();
+        assert!(few > 100 && others < 10, "{few} and {others} of 900");
     }
 
     #[test]
