@@ -16,7 +16,8 @@ macro_rules! commands {
 }
 
 // Each with its number of words as Redis counts them: exactly so many, or at least so many if negative; 0 is what no client
-// can name. Their places in this list are in logs on disk: new ones go to the end.
+// can name. Their places in this list are in logs on disk: new ones go to the end, and so does one whose effect changes.
+// `SPopByHash` is what `SPOP` was before it drew uniformly.
 commands! {
     Exec 0, Versions 0,
     Get 2, Set -3, SetNx 3, SetEx 4, PSetEx 4, GetSet 3, GetDel 2, GetEx -2, MGet -2, MSet -3, MSetNx -3,
@@ -26,11 +27,11 @@ commands! {
     Ttl 2, PTtl 2, Expire -3, PExpire -3, ExpireAt -3, PExpireAt -3, Persist 2,
     HSet -4, HMSet -4, HSetNx 4, HGet 3, HMGet -3, HGetAll 2, HDel -3, HExists 3, HLen 2, HStrLen 3, HKeys 2,
     HVals 2, HIncrBy 4, HScan -3,
-    SAdd -3, SRem -3, SMembers 2, SIsMember 3, SMIsMember -3, SCard 2, SPop -2, SRandMember -2, SScan -3,
+    SAdd -3, SRem -3, SMembers 2, SIsMember 3, SMIsMember -3, SCard 2, SPopByHash 0, SRandMember -2, SScan -3,
     SUnion -2, SInter -2, SDiff -2, SMove 4,
     Backup 1,
     Time 1, ExpireTime 2, PExpireTime 2, RenameNx 3, SUnionStore -3, SInterStore -3, SDiffStore -3,
-    SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Say 0,
+    SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Say 0, SPop -2,
 }
 
 impl Op {
@@ -104,7 +105,8 @@ impl Op {
     }
     /// Whether it can say the same at length as often as it is asked; `SPOP` can, of a set that is copied each time.
     pub fn repeats(self) -> bool {
-        self.reads() || matches!(self, Op::GetEx | Op::SPop | Op::SRandMember | Op::RandomKey)
+        self.reads()
+            || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
     }
     /// Those of its arguments that are keys. Commands without any are about all keys that there are.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
@@ -150,9 +152,14 @@ impl Op {
     }
     /// Whether it can have so many arguments.
     pub fn takes(self, args: usize) -> bool {
-        let (arity, words) = (ALL[self as usize].2, args + 1);
-        if arity < 0 { words >= usize::from(arity.unsigned_abs()) } else { words == usize::from(arity as u8) }
+        fits(ALL[self as usize].2, args)
     }
+}
+
+/// Whether a command with this number of words, as Redis counts them, can have so many arguments.
+pub fn fits(arity: i8, args: usize) -> bool {
+    let (least, words) = (usize::from(arity.unsigned_abs()), args + 1);
+    words == least || arity < 0 && words > least
 }
 
 /// An entry of the reply to `COMMAND`, as Redis 7 has it. `keys` are the places of the first and the last one, and how far apart they are.

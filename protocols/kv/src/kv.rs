@@ -18,7 +18,7 @@ use anabranch::core::data::StableHasher;
 use anabranch::core::machine::{Machine, PIECE, whole};
 use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::iter::{from_fn, once};
 
@@ -431,15 +431,23 @@ fn scanned(out: &mut Replies, next: u64, items: usize) {
     out.array(items);
 }
 
-/// A row at random: the first one from some place on.
-fn any<V: Clone>(dict: &Sorted<V>, dice: u64) -> Option<&Bytes> {
-    round(dict, dice).next()
+/// A number that nobody foresees and all replicas agree on (Steele, Lea, Flood: *Fast splittable pseudorandom number
+/// generators*, OOPSLA 2014).
+fn roll(dice: &mut u64) -> u64 {
+    *dice = dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let z = (*dice ^ *dice >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ z >> 31
 }
 
-/// All rows from some place on, and round.
-fn round<V: Clone>(dict: &Sorted<V>, dice: u64) -> impl Iterator<Item = &Bytes> {
-    let rows = dict.rows_from(dice & u64::from(u32::MAX)).chain(dict.iter());
-    rows.take(dict.len()).map(|((_, key), _)| key)
+/// All rows in a random order: a shuffle that keeps only the places which it has changed.
+fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> {
+    let mut moved = BTreeMap::new();
+    (0..dict.len()).rev().filter_map(move |last| {
+        let at = (roll(&mut dice) % (last as u64 + 1)) as usize;
+        let spare = moved.remove(&last).unwrap_or(last);
+        dict.nth(if at == last { spare } else { moved.insert(at, spare).unwrap_or(at) })
+    })
 }
 
 /// A key that is absent is as good as an empty text.
@@ -474,7 +482,7 @@ impl KvStore {
     /// All that is `within` a transaction is done, also if not all can be told: nobody is to try that again.
     fn run(&mut self, op: Op, args: &[&[u8]], out: &mut Replies, within: bool) {
         let done = match op {
-            Op::GetEx | Op::SPop if within && out.is_long() => {
+            Op::GetEx | Op::SPop | Op::SPopByHash if within && out.is_long() => {
                 self.execute(op, args, &mut Replies::default()).and(Err(TOO_LONG.into()))
             }
             _ if op.repeats() && out.is_long() => Err(TOO_LONG.into()),
@@ -626,20 +634,19 @@ impl KvStore {
         }
         Ok(found)
     }
-    fn pop(&mut self, key: &[u8]) -> Done<Option<Bytes>> {
-        let dice = self.roll();
-        let Some(member) = any(self.members(key)?, dice).cloned() else { return Ok(None) };
+    fn pop(&mut self, op: Op, key: &[u8]) -> Done<Option<Bytes>> {
+        let dice = roll(&mut self.dice);
+        let members = self.members(key)?;
+        let member = match op {
+            Op::SPopByHash => {
+                let from = members.rows_from(dice & u64::from(u32::MAX));
+                from.chain(members.iter()).next().map(|((_, member), ())| member)
+            }
+            _ => shuffled(members, dice).next(),
+        };
+        let Some(member) = member.cloned() else { return Ok(None) };
         self.remove_member(key, &member)?;
         Ok(Some(member))
-    }
-
-    /// A number that nobody foresees and all replicas agree on (Steele, Lea, Flood: *Fast splittable pseudorandom number
-    /// generators*, OOPSLA 2014).
-    fn roll(&mut self) -> u64 {
-        self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.dice ^ self.dice >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
     }
 
     /// The moment that a time means: `EX` and `PX` from now on, `EXAT` and `PXAT` since 1970.
@@ -868,8 +875,8 @@ impl KvStore {
                 out.int(free.into());
             }
             (Op::RandomKey, []) => {
-                let dice = self.roll();
-                out.maybe(any(&self.keys, dice));
+                let dice = roll(&mut self.dice);
+                out.maybe(shuffled(&self.keys, dice).next());
             }
             (Op::FlushDb | Op::FlushAll, options) => {
                 let known =
@@ -963,13 +970,13 @@ impl KvStore {
                 }
                 out.count(gone);
             }
-            (Op::SPop, [key]) => out.maybe(self.pop(key)?.as_ref()),
-            (Op::SPop, [key, count]) => {
+            (Op::SPop | Op::SPopByHash, [key]) => out.maybe(self.pop(op, key)?.as_ref()),
+            (Op::SPop | Op::SPopByHash, [key, count]) => {
                 let count = integer(count).and_then(|n| usize::try_from(n).ok()).ok_or(NOT_POSITIVE)?;
                 self.members(key)?;
                 let mut popped = Vec::new();
                 while popped.len() < count
-                    && let Some(member) = self.pop(key)?
+                    && let Some(member) = self.pop(op, key)?
                 {
                     popped.push(member);
                 }
@@ -977,15 +984,15 @@ impl KvStore {
                 popped.iter().for_each(|member| out.bulk(member));
             }
             (Op::SRandMember, [key]) => {
-                let dice = self.roll();
-                out.maybe(any(self.members(key)?, dice));
+                let dice = roll(&mut self.dice);
+                out.maybe(shuffled(self.members(key)?, dice).next());
             }
             (Op::SRandMember, [key, count]) => {
                 let count = integer(count).and_then(|n| usize::try_from(n).ok()).ok_or(NOT_POSITIVE)?;
-                let dice = self.roll();
+                let dice = roll(&mut self.dice);
                 let members = self.members(key)?;
                 out.array(count.min(members.len()));
-                round(members, dice).take(count).for_each(|member| out.bulk(member));
+                shuffled(members, dice).take(count).for_each(|member| out.bulk(member));
             }
             (Op::SMove, [from, to, member]) => {
                 let there = self.members(from)?.get(place(member)).is_some();

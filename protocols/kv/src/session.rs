@@ -343,7 +343,7 @@ impl Session {
                     }
                     (None, _) => {
                         transaction.broken = true;
-                        match own(name).is_some() {
+                        match own(name).is_some_and(|(_, arity)| commands::fits(*arity, args.len())) {
                             true => {
                                 self.out.error("ERR this command cannot stand between MULTI and EXEC here")
                             }
@@ -469,6 +469,7 @@ impl Session {
                     out.bulk(value);
                 }
             }
+            (b"CONFIG", [what]) if what.eq_ignore_ascii_case(b"GET") => out.error(&wrong_number("config|get")),
             (b"CONFIG", [what, ..]) => out.error(&unknown_part(name, what)),
             (b"INFO", _) => out.bulk(
                 format!("# Server\r\nredis_version:{VERSION}\r\nredis_mode:standalone\r\narch_bits:64\r\n\

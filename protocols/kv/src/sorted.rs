@@ -17,15 +17,14 @@ pub type Place<'a> = (u64, &'a [u8]);
 #[derive(Clone, Debug)]
 pub struct Sorted<V> {
     root: Option<Arc<Node<V>>>,
-    len: usize,
 }
 
 /// None is empty.
 #[derive(Clone, Debug)]
 enum Node<V> {
     Leaf(Vec<Row<V>>),
-    /// Each child has its least possible place, which says nothing for the first.
-    Inner(Vec<Child<V>>),
+    /// Each child has its least possible place, which says nothing for the first. With the number of rows below them.
+    Inner(Vec<Child<V>>, usize),
 }
 
 type Child<V> = Row<Arc<Node<V>>>;
@@ -78,11 +77,40 @@ fn take<T>(rows: &mut Vec<Row<T>>, at: usize) -> T {
     row.value
 }
 
+impl<V> Node<V> {
+    fn above(children: Vec<Child<V>>) -> Node<V> {
+        let len = children.iter().map(|child| child.value.len()).sum();
+        Node::Inner(children, len)
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Node::Leaf(rows) => rows.len(),
+            Node::Inner(_, len) => *len,
+        }
+    }
+
+    fn nth(&self, mut n: usize) -> Option<&Bytes> {
+        match self {
+            Node::Leaf(rows) => Some(&rows.get(n)?.name),
+            Node::Inner(children, _) => {
+                for child in children {
+                    match n.checked_sub(child.value.len()) {
+                        Some(rest) => n = rest,
+                        None => return child.value.nth(n),
+                    }
+                }
+                None
+            }
+        }
+    }
+}
+
 impl<V: Clone> Node<V> {
     fn into_child(self) -> Child<V> {
         let (number, name) = match &self {
             Node::Leaf(rows) => (rows[0].number, rows[0].name.clone()),
-            Node::Inner(children) => (children[0].number, children[0].name.clone()),
+            Node::Inner(children, _) => (children[0].number, children[0].name.clone()),
         };
         Row { number, name, value: Arc::new(self) }
     }
@@ -97,10 +125,15 @@ impl<V: Clone> Node<V> {
                     Err(add(rows, at, row).map(Node::Leaf))
                 }
             },
-            Node::Inner(children) => {
+            Node::Inner(children, len) => {
                 let at = child(children, place);
                 let inserted = Arc::make_mut(&mut children[at].value).insert(place, name, value);
-                inserted.map_err(|upper| add(children, at + 1, upper?.into_child()).map(Node::Inner))
+                inserted.map_err(|upper| {
+                    *len += 1;
+                    let upper = Node::above(add(children, at + 1, upper?.into_child())?);
+                    *len -= upper.len();
+                    Some(upper)
+                })
             }
         }
     }
@@ -112,9 +145,10 @@ impl<V: Clone> Node<V> {
                 let at = find(rows, place).ok()?;
                 Some((take(rows, at), rows.is_empty()))
             }
-            Node::Inner(children) => {
+            Node::Inner(children, len) => {
                 let at = child(children, place);
                 let (value, was_last) = Arc::make_mut(&mut children[at].value).remove(place)?;
+                *len -= 1;
                 if was_last {
                     take(children, at);
                 }
@@ -127,15 +161,19 @@ impl<V: Clone> Node<V> {
 impl<V> Sorted<V> {
     /// Without rows.
     pub const fn new() -> Sorted<V> {
-        Sorted { root: None, len: 0 }
+        Sorted { root: None }
     }
     /// The number of rows.
     pub fn len(&self) -> usize {
-        self.len
+        self.root.as_ref().map_or(0, |root| root.len())
+    }
+    /// The name of the row that has so many before it.
+    pub fn nth(&self, n: usize) -> Option<&Bytes> {
+        self.root.as_ref()?.nth(n)
     }
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.root.is_none()
     }
 }
 
@@ -152,7 +190,7 @@ impl<V: Clone> Sorted<V> {
         loop {
             match node {
                 Node::Leaf(rows) => return Some(&rows[find(rows, place).ok()?].value),
-                Node::Inner(children) => node = &children[child(children, place)].value,
+                Node::Inner(children, _) => node = &children[child(children, place)].value,
             }
         }
     }
@@ -162,7 +200,7 @@ impl<V: Clone> Sorted<V> {
         loop {
             match Arc::make_mut(node) {
                 Node::Leaf(rows) => return find(rows, place).ok().map(|at| &mut rows[at].value),
-                Node::Inner(children) => {
+                Node::Inner(children, _) => {
                     let at = child(children, place);
                     node = &mut children[at].value;
                 }
@@ -184,22 +222,20 @@ impl<V: Clone> Sorted<V> {
             Err(None) => {}
             Err(Some(upper)) => {
                 let lower = Row { number: 0, name: Bytes::new(), value: root.clone() };
-                *root = Arc::new(Node::Inner(vec![lower, upper.into_child()]));
+                *root = Arc::new(Node::above(vec![lower, upper.into_child()]));
             }
         }
-        self.len += 1;
         None
     }
     /// Takes a row out.
     pub fn remove(&mut self, place: Place) -> Option<V> {
         let (value, was_last) = Arc::make_mut(self.root.as_mut()?).remove(place)?;
         self.root.take_if(|_| was_last);
-        while let Some(Node::Inner(children)) = self.root.as_deref()
+        while let Some(Node::Inner(children, _)) = self.root.as_deref()
             && let [only] = &children[..]
         {
             self.root = Some(only.value.clone());
         }
-        self.len -= 1;
         Some(value)
     }
     /// The first place.
@@ -208,7 +244,7 @@ impl<V: Clone> Sorted<V> {
         loop {
             match node {
                 Node::Leaf(rows) => return Some((rows[0].number, &rows[0].name)),
-                Node::Inner(children) => node = &children[0].value,
+                Node::Inner(children, _) => node = &children[0].value,
             }
         }
     }
@@ -235,7 +271,7 @@ impl<'a, V> Rows<'a, V> {
     fn descend(&mut self, node: &'a Node<V>, number: u64) {
         match node {
             Node::Leaf(rows) => self.leaf = rows[find(rows, (number, &[])).unwrap_or_else(|at| at)..].iter(),
-            Node::Inner(children) => {
+            Node::Inner(children, _) => {
                 let at = child(children, (number, &[]));
                 self.above.push(children[at + 1..].iter());
                 self.descend(&children[at].value, number);
@@ -273,12 +309,11 @@ impl<V: Clone> FromIterator<(u64, Bytes, V)> for Sorted<V> {
             }
         }
         leaves.last_mut().into_iter().for_each(Vec::shrink_to_fit);
-        let len = leaves.iter().map(Vec::len).sum();
         let mut level: Vec<_> = leaves.into_iter().map(|leaf| Node::Leaf(leaf).into_child()).collect();
         while level.len() > 1 {
-            level = level.chunks(FULL * 3 / 4).map(|some| Node::Inner(some.to_vec()).into_child()).collect();
+            level = level.chunks(FULL * 3 / 4).map(|some| Node::above(some.to_vec()).into_child()).collect();
         }
-        let mut sorted = Sorted { root: level.pop().map(|root| root.value), len };
+        let mut sorted = Sorted { root: level.pop().map(|root| root.value) };
         others.into_iter().for_each(|row| drop(sorted.insert_shared((row.number, &row.name), row.value)));
         sorted
     }

@@ -141,6 +141,7 @@ fn a_sorted_map_is_made_of_rows_in_any_order() {
         let map: Sorted<u64> = rows.clone().map(|((n, name), value)| (n, name.into(), value)).collect();
         let twin: BTreeMap<Place, u64> = rows.collect();
         assert!(map.len() == twin.len() && map.iter().map(plain).eq(twin.iter().map(row)));
+        assert!(twin.keys().enumerate().all(|(n, key)| map.nth(n).is_some_and(|name| name == key.1)));
         assert!((0..12_000).map(place).all(|key| map.get(key) == twin.get(&key)));
     }
 }
@@ -267,11 +268,41 @@ fn a_sorted_map_is_as_a_btree_map() {
         }
         if step % 1000 == 0 {
             copies.push((map.clone(), twin.clone()));
+            assert!((0..).map_while(|n| map.nth(n)).eq(map.iter().map(|((_, name), _)| name)));
             assert!(map.rows_from(key.0).map(plain).eq(twin.range((key.0, &[][..])..).map(row)));
         }
     }
     assert!(map.is_empty() && map.first().is_none());
     assert!(copies.iter().all(|(map, twin)| map.iter().map(plain).eq(twin.iter().map(row))));
+}
+
+#[test]
+fn all_candidates_are_drawn_equally_often() {
+    let mut store = KvStore::default();
+    KEYS.iter().for_each(|key| drop(ask(&mut store, 0, Op::SAdd, &[&[*key][..], &KEYS].concat())));
+    let draws: [(Op, &[&str], usize); 4] = [
+        (Op::RandomKey, &[], 6),
+        (Op::SPop, &["a"], 6),
+        (Op::SRandMember, &["a"], 6),
+        (Op::SRandMember, &["a", "3"], 120),
+    ];
+    for (op, args, ways) in draws {
+        let mut drawn = BTreeMap::<Bytes, u32>::new();
+        for slot in 0..200 * ways as u64 {
+            *drawn.entry(store.clone().apply(slot, &batch(0, &[(op, args)])).replies).or_default() += 1;
+        }
+        assert!(drawn.len() == ways && drawn.values().all(|n| (145..255).contains(n)), "{op:?}: {drawn:?}");
+    }
+}
+
+/// A log that is carried out again must take the member that its client was told.
+#[test]
+fn a_pop_in_an_earlier_log_takes_what_it_took() {
+    let mut store = KvStore::default();
+    ask(&mut store, 0, Op::SAdd, &["s", "a", "b", "c", "d", "e", "f"]);
+    assert_eq!(Op::SPopByHash as u8, 60);
+    let command = batch(0, &[(Op::SPopByHash, &["s", "3"])]);
+    assert_eq!(&store.apply(7, &command).replies[..], b"*3\r\n$1\r\nc\r\n$1\r\nf\r\n$1\r\na\r\n");
 }
 
 /// Cursors and images outlast versions of the program, and replicas of two versions must draw alike.
