@@ -882,17 +882,17 @@ pub struct Verify {
     /// Exhaustive: at most so many crashes; none if absent. With --against: without it, none in some cases and one in others
     #[arg(long, value_name = "N")]
     pub crashes: Option<u32>,
-    /// Exhaustive: at most so many timer rows that fire while anything else is under way; none if absent
+    /// Exhaustive, or with --against: at most so many timer rows that fire while anything else is under way; none if absent
     #[arg(long, value_name = "N")]
     pub timers: Option<u32>,
-    /// Exhaustive: at most so many rows of a timer fire in all; without it a timer whose firings are counted, such as one
+    /// Exhaustive, or with --against: at most so many rows of a timer fire in all; without it a timer whose firings are counted, such as one
     /// that draws ballots, makes the search endless. `_` stands for all other timers
     #[arg(long, value_name = "TIMER=N,…", value_delimiter = ',')]
     pub firings: Vec<String>,
-    /// Exhaustive: how often a client repeats a request declared `resend` that waits while nothing is under way
+    /// Exhaustive, or with --against: how often a client repeats a request declared `resend` that waits while nothing is under way
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub repeats: u32,
-    /// Exhaustive: a tick takes at most so many messages, requests and timer rows
+    /// Exhaustive, or with --against: a tick takes at most so many messages, requests and timer rows
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub together: usize,
     /// Exhaustive: stop after so many states, ten million if absent, which makes the search incomplete. With --against: look

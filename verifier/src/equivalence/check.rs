@@ -9,7 +9,7 @@
 //! shows.
 //!
 //! These scripts are short. A fifth more goes to [long ones](super::deep), which grow for as long as they lead to something new, and a tenth
-//! each to those that end with the same read twice, or have one request from a second client, too; and a fifth to [longer ones](super::lockstep) that are run once. If there are timers, another fifth goes to long runs of the long ones, with crashes.
+//! each to those that end with the same read twice, have one request from a second client, too, or meet a timer in one tick; and a fifth to [longer ones](super::lockstep) that are run once. If there are timers, another fifth goes to long runs of the long ones, with crashes.
 //!
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
 //! are such runs, too, where instances send to each other or a majority is asked for: what can be gone through has one of them, or two.

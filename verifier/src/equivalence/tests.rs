@@ -203,6 +203,27 @@ fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Ch
         .expect("two programs")
 }
 
+/// Without the guard a take and the end of its time in one tick are both noted.
+#[test]
+fn a_timer_meets_the_request_of_a_single_client() {
+    let text = "protocol p; role node; request open() -> () at node; request offer() -> () at node; request take() -> () at node;
+        at node { table opened(x: u64); table offered(x: u64); table end(x: u64 => taken: bool); view runs(x) <= offered(x), !end(x, _);
+        timer late(x: u64) after 2s while runs(x); opened(0) <= open(_); offered(x) <= offer(_), old opened(x);
+        end(x, true) <+ take(_), old offered(x), runs(x), !late(x); end(x, false) <+ late(x);
+        reply open(r) <~ open(r); reply offer(r) <~ offer(r); reply take(r) <~ take(r); }";
+    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let asks = ["open", "offer", "take"]
+        .map(|request| Call { request: request.into(), at: 0, args: Vec::new() })
+        .to_vec();
+    for asks in [asks, Vec::new()] {
+        let wanted = check::Wanted { budget: 50_000, clients: Some(1), asks, ..Default::default() };
+        let (right, wrong) = (program(text), program(&text.replace(", !late(x)", "")));
+        let compared =
+            |derived| check::of_sources(&right, derived, &Default::default(), &wanted).expect("two programs");
+        assert!(compared(&right).different.is_none() && compared(&wrong).different.is_some());
+    }
+}
+
 /// After one request no other relation fills, and it takes seven to tell.
 #[test]
 fn a_long_list_is_cut_down_to_what_differs() {

@@ -156,6 +156,10 @@ impl<'a> Stages<'a> {
         let mut dice = Dice::new(wanted.seed);
         let grown = self.grown_lists(checked, &mut dice)?;
         self.lockstep(checked, &mut dice)?;
+        let with_timers = grown
+            .iter()
+            .filter_map(|calls| self.with_timers(&self.chosen(std::slice::from_ref(calls), 0, 0)));
+        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, with_timers)?;
         if wanted.clients.is_none() {
             self.races(checked, &grown)?;
         }
@@ -222,6 +226,11 @@ impl<'a> Stages<'a> {
                 checked.saw(&pair);
                 if too_large && clients.len() == 1 && scope.crashes > 0 {
                     checked.repairs(&mut pair, clients, most, &mut Dice::new(wanted.seed))?;
+                }
+                if let Some(scope) =
+                    self.with_timers(&scope).filter(|_| !too_large && checked.different.is_none())
+                {
+                    self.in_all_orders(checked, &mut pair, (size, 0), &scope)?;
                 }
                 if clients.len() == 1 && wanted.asks.len() > 1 && checked.different.is_none() {
                     self.at_rest(checked, &mut pair, (size, 0), &scope)?;
@@ -522,6 +531,12 @@ impl<'a> Stages<'a> {
             together: self.wanted.together.max(if meet { 2 } else { 0 }),
             ..Scope::default()
         }
+    }
+
+    /// A scope in which ticks take one input, but a timer may fire in the tick of a request; none if there is no such timer.
+    fn with_timers(&self, scope: &Scope) -> Option<Scope> {
+        (self.ends && scope.together < 2 && !timers(self.base).is_empty())
+            .then(|| Scope { together: 2, ..scope.clone() })
     }
 
     /// Requests that were chosen are compared in the first weather: with the timers that it takes to answer.
