@@ -259,15 +259,17 @@ fn params(
     }
 }
 
-/// How many nodes there are, unless said otherwise: three of each role that does not serve alone.
+/// How many nodes there are, unless said otherwise: three of each role that does not serve alone, and two of one that does but shares others.
 fn usual_layout(
     protocol: &dyn Protocol,
     given: &BTreeMap<String, u32>,
     params: &BTreeMap<String, Value>,
 ) -> Layout {
     let ir = rules_of(protocol, params).ok();
-    let wanted =
-        |role: usize| if ir.as_ref().is_some_and(|ir| ir.serves_alone(RoleId(role as u32))) { 1 } else { 3 };
+    let wanted = |role: usize| match (&ir, RoleId(role as u32)) {
+        (Some(ir), role) if ir.serves_alone(role) => 1 + u32::from(ir.is_named_to_others(role)),
+        _ => 3,
+    };
     let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));
     let permitted = permitted.unwrap_or_default();
     let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));

@@ -88,6 +88,14 @@ impl Protocol {
             && !self.has_peers(role)
     }
 
+    /// Whether another role is told which instance of this one a message is about: several would meet there.
+    pub fn is_named_to_others(&self, role: RoleId) -> bool {
+        let own = |other: RoleId| self.family(other) == self.family(role);
+        let messages =
+            self.relations.iter().filter(|r| r.kind == RelationKind::Message && !r.role.is_some_and(own));
+        messages.flat_map(|r| &r.columns).any(|c| c.ty.0.to_string() == self.role(self.family(role)).name)
+    }
+
     /// Whether the instances of a role send to each other, so that one alone does not show what the rules do.
     pub fn has_peers(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);

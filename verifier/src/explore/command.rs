@@ -17,7 +17,7 @@ use anabranch_core::id::Id;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, Timer};
+use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
 use std::collections::BTreeMap;
 
 /// What is asked for.
@@ -151,7 +151,15 @@ impl Wanted {
                 "timers that fire while messages are under way (--timers 1)",
             ),
         ];
-        let spared: Vec<&str> = spared.iter().filter(|(is, _)| *is).map(|(_, what)| *what).collect();
+        let mut spared: Vec<String> =
+            spared.iter().filter(|(is, _)| *is).map(|(_, what)| what.to_string()).collect();
+        for ((role, size), id) in system.protocol.roles.iter().zip(&system.layout.roles).zip(0..) {
+            let (name, several) = (&role.name, system.protocol.several_instances(&role.name));
+            let shares = role.part_of.is_none() && system.protocol.is_named_to_others(RoleId(id));
+            if shares && size.instances < several && !self.instances.contains_key(name) {
+                spared.push(format!("several instances of `{name}` (--nodes {name}={several})"));
+            }
+        }
         if !spared.is_empty() && code != 1 {
             text += &format!("not tried: {}\n", spared.join(", "));
         }

@@ -335,7 +335,11 @@ impl<'p> Checks<'p> {
             if self.since_us.get(&i).is_none_or(late) {
                 let how = if always { "did not come to hold for good" } else { "did not hold" };
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");
-                return wrong(name, text + &self.left(properties, i, view.layout));
+                let instead = match self.since_us.get(&i) {
+                    Some(since) => format!(", but only after {} ms", (since - rest_us) / 1000),
+                    None => self.left(properties, i, view.layout),
+                };
+                return wrong(name, text + &instead);
             }
         }
         None
