@@ -102,7 +102,7 @@ fn rows(
         if args.node.is_none() && tables.iter().any(|t| t.name == table) {
             return Ok(Ok(()));
         }
-        let all: Vec<&str> = tables.iter().filter(|t| t.role == role).map(|t| t.name).collect();
+        let all: Vec<&str> = tables.iter().filter(|t| t.role == role && !t.ghost).map(|t| t.name).collect();
         let role = protocol.roles()[usize::from(role)];
         let message = format!("`{role}` has no table or view `{table}`\n  help: it has {}", all.join(", "));
         return Err(CommandError::usage(message));

@@ -318,6 +318,8 @@ pub struct Outlook {
     pub then: BTreeMap<String, Vec<(String, String)>>,
     /// If it can be partitioned by a column of ids: the columns by which ids spread that are not drawn for a `Req` or an id, as `join(mode)`.
     pub spread: BTreeSet<String>,
+    /// If it can be partitioned: whether a crash of one partition then takes the others of its instance down.
+    pub share_fate: bool,
     /// What stands against the others, each reason once: first what keeps the role from being partitioned at all, then what
     /// prevents most.
     pub obstacles: Vec<Obstacle>,
@@ -442,7 +444,19 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     };
     let best = ways.iter().find(|way| way.partitions() && way.verdict.is_ok());
     let spread = if best.is_some_and(by_id) { ids_spread_by(p) } else { BTreeSet::new() };
-    Outlook { role: p.role(role).name.clone(), partitioned, ways, nearly, tried, then, spread, obstacles }
+    let after = best.and_then(|way| carry_out(p, &way.rewrite).ok());
+    let share_fate = after.is_some_and(|done| done.protocol.role(role).shares_fate);
+    Outlook {
+        role: p.role(role).name.clone(),
+        partitioned,
+        ways,
+        nearly,
+        tried,
+        then,
+        spread,
+        share_fate,
+        obstacles,
+    }
 }
 
 /// An id routes like the first column of the event that it is drawn for. These are such columns that may have few values.

@@ -157,7 +157,11 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
             return Err(c.expected("`at` and the role that takes the request"));
         }
         let at = c.ident("a role")?;
-        let by = if c.eat_word("by").is_some() { Some(c.ident("a column of the request")?) } else { None };
+        let several = "`by` names one column: the first of a key will do, or one that holds a tuple";
+        let by = c
+            .eat_word("by")
+            .map(|_| c.ident("a column of the request").map_err(|e| e.help(several)))
+            .transpose()?;
         if by.is_some() && c.at_group(proc_macro2::Delimiter::Parenthesis) {
             return Err(c
                 .expected("`;`")

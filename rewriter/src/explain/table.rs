@@ -37,6 +37,12 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         match (key, &role.nearly) {
             (Some(way), nearly) => {
                 row(what(way), gain(way));
+                if role.share_fate {
+                    row(
+                        String::new(),
+                        "but an instance's partitions restart together: see `fate` in the details".into(),
+                    );
+                }
                 for column in &role.spread {
                     row(String::new(), format!("but ids drawn for the same `{column}` lie together"));
                 }
@@ -49,7 +55,10 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
             (None, None) if role.obstacles.is_empty() => {
                 row("nothing".into(), "no rule to split off, no column to partition by".into())
             }
-            (None, None) => row("no partitioning yet".into(), why),
+            (None, None) => match &role.tried {
+                Some(key) => row(format!("no partitioning by `{key}` yet"), why),
+                None => row("no partitioning yet".into(), why),
+            },
         }
         // Streams of ticks would bind a part to one node.
         let split =
