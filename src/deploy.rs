@@ -270,6 +270,8 @@ impl Report {
                     };
                     format!("{} ended: {}; it is started again {when}{with}", ended.name, ended.how)
                 });
+                let fate = format!("it shares the fate of {}, which has ended", ended.name);
+                self.running.down.extend(with.into_iter().map(|other| (other, fate.clone())));
                 self.running.down.insert(ended.name, ended.how);
             }
         }

@@ -296,8 +296,12 @@ fn free_port() -> io::Result<TcpListener> {
 fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
     let deployment = folder.with_file_name(DEPLOYMENT);
     let node = folder.file_name().filter(|_| deployment.is_file());
-    let node = node
-        .ok_or_else(|| CommandError::usage(format!("{} is no node's folder of a store", folder.display())))?;
+    let node = node.ok_or_else(|| {
+        CommandError::usage(format!(
+            "{} is no node's folder of a store: there is no {DEPLOYMENT} beside it\n  help: if that was removed, a start of the store writes it again",
+            folder.display()
+        ))
+    })?;
     crate::replace::run(
         &Replace { deployment, node: node.to_string_lossy().into(), force, format },
         protocols,

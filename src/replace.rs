@@ -5,10 +5,11 @@ use crate::args::{Format, Replace};
 use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
-use anabranch::core::node::{NodeIndex, Protocol, votes};
+use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
 use anabranch::members::Survey;
 use anabranch::replace::{ReplaceError, has_state, replace};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 /// Runs the command.
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
@@ -16,6 +17,13 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let index = nodes(&deployment, Some(&args.node))?[0];
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
+    // A launcher that keeps trying a node starts those with it that share its fate, each time for a moment.
+    let began = Instant::now();
+    while !survey.runs(index) && survey.survivor(index).is_some() && began.elapsed() < Duration::from_secs(3)
+    {
+        std::thread::sleep(Duration::from_millis(100));
+        survey = Survey::take(protocol, &reached);
+    }
     let name = deployment.node_name(index);
     // The lock of its folder tells only of this machine.
     if survey.runs(index) {
@@ -41,10 +49,16 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         ReplaceError::Nothing { .. } | ReplaceError::InLog { .. } => CommandError::usage(error.to_string()),
         error => CommandError::failure(format!("{name}: {error}")),
     })?;
+    let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
+    let with: Vec<String> =
+        group.filter(|other| *other != index).map(|other| deployment.node_name(other)).collect();
     match args.format {
-        Format::Json => println!("{}", json!({ "node": name, "kept": kept })),
+        Format::Json => println!("{}", json!({ "node": name, "kept": kept, "with": with })),
         Format::Text => {
             println!("{name} begins without its state when it is started next");
+            if !with.is_empty() {
+                println!("so do those that share its fate: {}", with.join(", "));
+            }
             if let Some(kept) = kept {
                 println!("what was in its folder: {}", kept.display());
             }

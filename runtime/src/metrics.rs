@@ -221,7 +221,7 @@ impl NodeStats {
             let name = &peer.node;
             if peer.given_up {
                 let text = format!(
-                    "{name} fell too far behind, and messages to it are dropped until it has started anew: if it runs, it ends by itself \
+                    "{name} fell too far behind, or had left, and messages to it are dropped until it has started anew: if it runs, it ends by itself \
                      when the two meet; or this node does, if that holds of most of a role"
                 );
                 say(name, text);

@@ -299,7 +299,7 @@ impl<O: Outside> Host<O> {
         let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
         times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, _)| {
             format!(
-                "it has cut off {} more than once: see that node's log, and whether its disk or its pauses take longer than `cut_off`",
+                "it has cut off {} more than once: see that node's log, and whether its disk or its pauses take longer than `cut_off`, as a start may, which waits 2 s for a node that is away",
                 self.peer_name(node)
             )
         })
