@@ -69,6 +69,7 @@ fn longest_silence(sick: FaultKind, seed: u64) -> u64 {
     let mut plan = tester.plan(&shape, &workload, seed);
     // Everybody asks fifty times a second.
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 20_000);
+    plan.vary.beat_us = 0;
     as_deployed(&mut plan);
     plan.faults = vec![Fault { at_us: 500_000, what: sick.clone() }];
     plan.calm_us = plan.faults[0].ends_us().max(5_000_000);

@@ -505,3 +505,27 @@ mod expressions {
 fn expressions_mean_what_they_do_in_rust() {
     passes(&run(expressions::expressions::protocol(), &[1], 2, shape(Faults::none())));
 }
+
+mod clock {
+    anabranch::protocol! {
+        /// It takes the time for something that only grows.
+        protocol clock;
+        role node;
+        request look() -> () at node;
+        at node {
+            durable var latest(t: Max<u64>);
+            table back(by: u64);
+            latest(now_ms()) <= look(_);
+            back(t - now) <= look(_), old latest(t), let now = now_ms(), if now < t;
+            reply look(req) <~ look(req);
+        }
+        never backwards(by) <= back(by) at _;
+    }
+}
+
+#[test]
+fn a_clock_goes_back_only_at_a_restart() {
+    let with = |faults: &str| run(clock::clock::protocol(), &[1], 40, shape(Faults::parse(faults).unwrap()));
+    assert!(with("skew").failure.is_none());
+    fails(&with("skew,crash"), "backwards");
+}

@@ -341,7 +341,7 @@ pub enum FaultKind {
     Skew {
         /// Whose.
         node: u32,
-        /// By how much, forwards (clocks of nodes never go back).
+        /// By how much, forwards. A restart may set it back.
         by_ms: u64,
         /// Parts in a thousand that it is too fast (or slow).
         rate: i32,

@@ -159,7 +159,7 @@ impl Home {
             slow: None,
             disk_slow: None,
             reorder: None,
-            clock: (0, BEGIN_MS * 1000, 0),
+            clock: TRUE_CLOCK,
             seeds: dice.clone(),
             dice,
             snapshot_bytes,
@@ -178,6 +178,9 @@ impl Home {
         since + (clock_us.saturating_sub(said) as u128 * 1000 / (1000 + rate) as u128) as u64 + 1
     }
 }
+
+/// A [`Home::clock`] that no fault has touched.
+const TRUE_CLOCK: (u64, u64, i64) = (0, BEGIN_MS * 1000, 0);
 
 /// The world as it looks on while one of its nodes works.
 struct Eye<'w, 'a> {
@@ -294,6 +297,21 @@ impl World<'_> {
         }
     }
 
+    /// A node takes the time of its machine when it starts. In half of the cases that has been corrected, so `now_ms()` goes back.
+    fn correct_clock(&mut self, node: u32, incarnation: u64) {
+        let (now, home) = (self.now_us, &mut self.homes[node as usize]);
+        let ahead_ms = home.clock_us(now).saturating_sub(TRUE_CLOCK.1 + now) / 1000;
+        if ahead_ms > 0
+            && Dice::part(self.plan.seed, 7 << 32 | u64::from(node) << 16 | incarnation).percent(50)
+        {
+            home.clock = TRUE_CLOCK;
+            self.tell_note(format!(
+                "the clock of {} was corrected: it goes back by {ahead_ms} ms",
+                self.place(node)
+            ));
+        }
+    }
+
     /// Starts a node, the first time or after a crash.
     pub(super) fn start(&mut self, node: u32) {
         let identity = self.identity(node);
@@ -327,6 +345,7 @@ impl World<'_> {
             shadow.recovered(node, recovered.tick, recovered.replaced, &*compiled);
         }
         compiled.begin();
+        self.correct_clock(node, incarnation);
         let home = &mut self.homes[node as usize];
         home.incarnation = incarnation;
         home.boot = (u64::from(node) + 1) << 32 | incarnation;
