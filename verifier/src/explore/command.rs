@@ -148,7 +148,7 @@ impl Wanted {
             (self.together < 2, "two inputs in one tick (--together 2)"),
             (
                 self.timers == 0 && !descriptor.timers().is_empty(),
-                "timers that fire while messages are under way (--timers 1)",
+                "timers that fire while requests or messages are under way (--timers 1)",
             ),
         ];
         let mut spared: Vec<String> =
@@ -177,7 +177,7 @@ impl Wanted {
     /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
     /// outlast every time which they name.
     fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
-        use Arguments::{Different, Equal, Last, OneKey, Two, Zero};
+        use Arguments::{Absent, Different, Equal, Last, OneKey, Two, Zero};
         let mut constants = Constants::of(&system.protocol);
         system.params.values().for_each(|value| constants.add(value));
         let requests = if self.asks.is_empty() { self.requests } else { 0 };
@@ -185,8 +185,17 @@ impl Wanted {
             choices(descriptor.requests().len(), requests).map(move |choice| (choice, arguments))
         };
         let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
-        for (number, (choice, arguments)) in
-            with(&[Two, Equal]).chain(with(&[OneKey, Zero, Last, Different])).enumerate()
+        for (number, (choice, arguments)) in with(&[Two, Equal])
+            .chain(with(&[
+                OneKey,
+                Zero,
+                Last,
+                Different,
+                Absent([true, true]),
+                Absent([true, false]),
+                Absent([false, true]),
+            ]))
+            .enumerate()
         {
             let mut scripts = self.scripts(descriptor, &choice, arguments, system)?;
             scripts.retain(|script| !known.contains(script));
@@ -344,18 +353,37 @@ enum Arguments {
     Zero,
     /// Only the last differs: the others may be a key together.
     Last,
+    /// As `OneKey`, but options and lists are empty in the requests with even numbers, with odd ones, or in all.
+    Absent([bool; 2]),
 }
 
 impl Arguments {
     /// The argument at a place, `of` so many, of the request with a number.
     fn value(self, schema: &Schema, number: usize, place: usize, of: usize) -> Value {
         match (self, schema, place) {
+            (Arguments::Absent(which), ..) => {
+                let value = Arguments::OneKey.value(schema, number, place, of);
+                if which[number % 2] { emptied(&value) } else { value }
+            }
             (Arguments::Last, ..) if place == 0 || place + 1 < of => sample(schema, 0),
             (Arguments::Equal, ..) | (Arguments::OneKey | Arguments::Zero, _, 0) => sample(schema, 0),
             (Arguments::Zero, Schema::Int { .. }, _) => Value::Int(0),
             (Arguments::Two, ..) => sample(schema, number % 2),
             _ => sample(schema, number),
         }
+    }
+}
+
+/// A value whose options and lists have nothing in them.
+fn emptied(value: &Value) -> Value {
+    match value {
+        Value::Option(_) => Value::Option(None),
+        Value::List(_) => Value::List([].into()),
+        Value::Tuple(items) => Value::tuple(items.iter().map(emptied)),
+        Value::Variant(index, name, fields) => {
+            Value::Variant(*index, name.clone(), fields.iter().map(emptied).collect())
+        }
+        other => other.clone(),
     }
 }
 
