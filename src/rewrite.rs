@@ -210,9 +210,10 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
             let Some((why, sure)) = found else { continue };
             let message = format!("the result rests on this: {on_trust}; but a run had {why}");
             if sure {
+                let help = "\n  help: the key has only the columns that all relations of the part carry, ghosts too: give them one that tells the two apart";
                 return Err(CommandError {
                     exit: Exit::Violation,
-                    message: message + ": nothing is written",
+                    message: message + ": nothing is written" + if *once { help } else { "" },
                 });
             }
             println!("\nWARNING: {message}, unless your functions rule that out");

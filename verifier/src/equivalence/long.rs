@@ -224,20 +224,21 @@ pub(super) struct Settled {
     pub restart: Option<(u64, String)>,
 }
 
-/// Runs one client's requests once. Gives the answers up to the first that does not come.
+/// Runs one client's requests once. Gives the answers up to the first that does not come, and why a node has stopped, if one has.
 pub(super) fn answers(
     world: &mut World,
     calls: &[Call],
     how: &Settled,
     dice: &mut Dice,
     looked: &mut usize,
-) -> Result<Vec<(bool, Vec<Value>)>, String> {
+) -> Result<(Vec<(bool, Vec<Value>)>, Option<String>), String> {
     let (longest, before) = (prepare(world, calls.to_vec(), how.pause, false)?, world.effort().0);
     world.scope.settled = true;
     let outline = Outline { longest, restart: how.restart.clone(), ..Outline::default() };
-    let state = run(world, &outline, 1, dice, looked).state;
+    let Run { state, ending, .. } = run(world, &outline, 1, dice, looked);
     *looked += STEP * (world.effort().0 - before);
-    Ok(Shown::of(world, world.history(state.history)).0.into_iter().map_while(|seen| seen.told).collect())
+    let told = Shown::of(world, world.history(state.history)).0.into_iter().map_while(|seen| seen.told);
+    Ok((told.collect(), if let Ending::Broken(why) = ending { Some(why) } else { None }))
 }
 
 /// The roles of which the base can do without an instance, for these requests.

@@ -404,6 +404,7 @@ impl<'a> Stages<'a> {
                 may_crash,
                 dice,
                 &mut checked.looked,
+                &mut checked.breaks,
             )?;
             checked.looked += FIXED;
             checked.lockstep += 1;
