@@ -123,7 +123,7 @@ impl fmt::Display for Assumption {
             Assumption::Timer { name } => {
                 write!(
                     f,
-                    "nobody goes by how soon `{name}` fires: the parts hear at different times of what starts it"
+                    "nobody goes by how soon `{name}` fires: the parts hear at different times of its start, or its end"
                 )
             }
             Assumption::Clocks { role } => write!(

@@ -119,9 +119,9 @@ fn replicas_that_stand_still_raise_an_alarm_until_they_go_on() {
         away.into_iter().for_each(|node| _ = cluster.crash(node));
         client.submit(Command::Put("k".into(), number(2))).await.expect("the last replica answers");
     });
-    says(&cluster, "alarm", "commands wait");
+    says(&cluster, "alarm", "clients wait");
     away.into_iter().for_each(|node| cluster.restart(node).expect("starts"));
-    until(&cluster, "alarm", |text| !text.contains("commands wait"));
+    until(&cluster, "alarm", |text| !text.contains("clients wait"));
     stop(cluster);
     std::fs::remove_dir_all(data).expect("removed");
 }

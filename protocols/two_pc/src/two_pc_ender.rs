@@ -87,7 +87,7 @@
 //!
 //! Taken on trust:
 //!
-//! - nobody goes by how soon `overdue` fires: the parts hear at different times of what starts it
+//! - nobody goes by how soon `overdue` fires: the parts hear at different times of its start, or its end
 //! - each partition tells the application beside it of its own `applied`, in no order with those of others
 //! - the half that feeds need not be monotone, since its units are taken in order and its outputs wait for them
 //!   (asked for by `general`)
