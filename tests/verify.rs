@@ -398,6 +398,34 @@ anabranch::protocol! {
     sometimes used() <= inside(_) at _;
 }
 
+anabranch::protocol! {
+    /// Only a clock that goes on ends the wait, and only the third request is wrong.
+    protocol unjudged;
+    role server;
+    request wait() -> () at server;
+    request look() -> () at server;
+    request spoil(with: Option<u64>) -> () at server;
+    at server {
+        table until(t: u64);
+        table spoilt(n: u64);
+        timer poll(t: u64) every 100ms while until(t);
+        until(now_ms() + 1000) <= wait(_);
+        until(t) <- poll(t), if now_ms() >= t;
+        spoilt(1) <= spoil(_, None);
+        reply wait(req) <~ wait(req);
+        reply look(req) <~ look(req);
+        reply spoil(req) <~ spoil(req, _);
+    }
+    never wrong(n) <= spoilt(n) at _;
+    eventually always over() within 10s <= server(_), !until(_) at _;
+}
+
+#[test]
+fn a_list_without_a_verdict_ends_no_search() {
+    check(&["verify", "unjudged", "--exhaustive", "--ask", "wait()"], 5);
+    assert!(check(&["verify", "unjudged", "--exhaustive"], 1).contains("spoil(None)"));
+}
+
 #[test]
 fn a_search_asks_every_choice_of_requests() {
     let said = check(&["verify", "third", "--exhaustive"], 1);
@@ -522,6 +550,7 @@ fn as_command() {
         fan::protocol(),
         oversold::protocol(),
         third::protocol(),
+        unjudged::protocol(),
         escrow::protocol(),
         borrower::protocol(),
         hoard::protocol(),

@@ -28,3 +28,16 @@ fn the_first_page() {
     }
     assert!(stale.is_empty(), "not what is said now; UPDATE=1 writes it anew:\n{}", stale.join("\n"));
 }
+
+/// Without the rule of `ok` nothing would say where its rows lie, and only `req` would seem to be a key.
+#[test]
+fn a_clock_hides_no_key() {
+    let text = "protocol p; role n; request save(k: u64) -> () else u64 at n;
+        at n { durable table until(k: u64 => t: u64); until(k, now_ms() + 500) <= save(_, k), !old until(k, _);
+        event ok(req, k) <= save(req, k), until(k, t), if now_ms() < t;
+        reply save(req) <~ ok(req, _); refuse save(req, 0) <~ save(req, _), !ok(req, _); }";
+    let p = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let role = outlook(&p, RoleId(0));
+    assert_eq!(role.nearly.as_deref(), Some("k"));
+    assert!(role.obstacles.iter().filter(|o| o.whole).all(|o| o.refusal.item.name == "clock"));
+}

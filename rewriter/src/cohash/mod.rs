@@ -217,7 +217,11 @@ pub struct Candidate {
 /// Keys are the names of columns that may route, and pairs of two that can. Two names that lead to the same routings
 /// are one key, under the name that clients and other roles know best.
 pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
-    let mut uses = Uses::of(p, role);
+    keys_of(Uses::of(p, role))
+}
+
+fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
+    let (p, role) = (uses.p, uses.role);
     let owed = check::owed(&uses);
     let mut names: Vec<String> = Vec::new();
     for rel in uses.own().filter(|r| !uses.same.contains(r) && uses.needs.contains_key(r)) {

@@ -1,11 +1,12 @@
 //! What keeps a role from being partitioned, where no key will do: every rule in the way, not only the first.
 //!
 //! A rule that a refusal points at is left out, and the rest is looked at again. That is meaningful where the rule by itself is
-//! the reason, as one that works under two keys; what else is said of the rest might only follow from what was left out.
+//! the reason, as one that works under two keys; what else is said of the rest might only follow from what was left out. A rule that
+//! reads the clock stays, since it would stay after the change that is advised.
 
 use super::check::{self, KEYLESS};
 use super::uses::Uses;
-use super::{candidate, find_keys, known};
+use super::{Assume, candidate, keys_of, known};
 use crate::analysis::walk;
 use crate::routing::is_input;
 use crate::verdict::{Justification, Refusal};
@@ -34,23 +35,26 @@ const ALONE: [&str; 6] = ["start", "clock", "ends", "place", "agree", "head"];
 
 /// Looks for the key that the fewest rules prevent, or at the one that is given. For a role that no such key partitions.
 pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
-    let mut rest = p.clone();
+    let (mut rest, mut bare) = (p.clone(), p.clone());
     let mut refusals = Vec::new();
     // What no key can help.
     loop {
-        let found = check::owed(&Uses::of(&rest, role)).err();
+        let found = check::owed(&Uses::of(&bare, role)).err();
         let Some(refusal) = found else { break };
-        if !put(&mut refusals, &mut rest, role, *refusal) {
+        if refusal.item.name != "clock" {
+            leave_out(&mut rest, role, refusal.diagnostic.primary.0);
+        }
+        if !put(&mut refusals, &mut bare, role, *refusal) {
             return Near { key: None, tried: None, refusals };
         }
     }
     if let Some(key) = given {
         return along(rest, role, key.into(), refusals);
     }
-    let found = find_keys(&rest, role);
+    let found = keys_of(with_clocks(&rest, role));
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
         // Without the rules that were left out nothing may be left to meet. With them, `req` will not do.
-        let before = if is_natural(p, role, &can.key) { Vec::new() } else { find_keys(p, role) };
+        let before = if is_natural(p, role, &can.key) { Vec::new() } else { keys_of(with_clocks(p, role)) };
         let mut keys = before.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also));
         let key = keys.find(|key| is_natural(p, role, key) && matches!(judge(&rest, role, key), Some(Ok(_))));
         return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
@@ -116,8 +120,12 @@ fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>)
     Near { key: does.then(|| key.clone()), tried: Some(key), refusals }
 }
 
+fn with_clocks(p: &Protocol, role: RoleId) -> Uses<'_> {
+    Uses { assume: Assume { clocks: true, ..Assume::default() }, ..Uses::of(p, role) }
+}
+
 fn judge(p: &Protocol, role: RoleId, key: &str) -> Option<Result<Justification, Box<Refusal>>> {
-    let mut uses = Uses::of(p, role);
+    let mut uses = with_clocks(p, role);
     let owed = check::owed(&uses);
     let found = candidate(p, &mut uses, &owed, key)?;
     Some(found.verdict)

@@ -249,7 +249,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 ),
                 "the sequencer would need rows of all partitions",
                 &[(read.place, "lies in partitions".into())],
-                "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key",
+                "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key, and not by an aggregate",
             ));
         }
     }
@@ -423,10 +423,10 @@ fn applied(
                     "partial",
                     "outputs",
                     rule.place,
-                    "every partition would count the same, and the sum would have it as often",
+                    "every partition would aggregate the same rows, so they would be taken as often",
                     "all that this reads is known to all partitions",
                     &[],
-                    "count in the aggregate something that has the key",
+                    "aggregate something that has the key, or let the rule take each row by itself",
                 ));
             }
             if let Some(read) = keyed.first().filter(|_| !lies) {

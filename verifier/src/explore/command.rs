@@ -170,7 +170,8 @@ impl Wanted {
         }
         let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
         json["searches"] = all.iter().map(|searched| searched.json(&searched.report)).collect();
-        json["all_choices"] = (skipped.is_none() && matches!(code, 0 | 4)).into();
+        json["all_choices"] =
+            (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
         Ok(Told { text, json, code })
     }
 
@@ -226,7 +227,7 @@ impl Wanted {
                     return Ok(done);
                 }
             }
-            if done.all.iter().any(|searched| code(&searched.report) == 5) {
+            if done.all.iter().any(|searched| searched.report.stopped.is_some()) {
                 break;
             }
             known.extend(scripts);

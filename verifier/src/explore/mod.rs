@@ -221,7 +221,7 @@ impl fmt::Display for Report {
             None if !self.cut_short.is_empty() => {
                 writeln!(f, "finished, but this scope is too small for a verdict")?
             }
-            None => writeln!(f, "finished: this is all there is in this scope")?,
+            None => writeln!(f, "finished: these requests have no other orders of events in this scope")?,
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
             Some(Bound::States) => writeln!(f, "INCOMPLETE: stopped by {}. {ENDLESS}", Bound::States)?,
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,

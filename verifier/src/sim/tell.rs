@@ -102,7 +102,7 @@ impl Teller {
             columns.entry(key).or_insert_with(|| relation.columns.iter().map(schema).collect());
         }
         let told = nodes.iter().map(|_| Told::default()).collect();
-        let about = vec![format!("delays drawn from {}", plan.seed)];
+        let about = vec![format!("delays drawn from {}, a seed that shrinking may have changed", plan.seed)];
         let trace = Trace {
             protocol: protocol.name().to_string(),
             about,

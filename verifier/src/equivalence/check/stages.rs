@@ -473,12 +473,13 @@ impl<'a> Stages<'a> {
         let some = self.states / 3;
         pair.again(scope)?;
         let mut compared = some_or_all(pair, budget, some, last, seed);
+        let mut bounded = bounds(&pair.base.scope);
         // A crash that has no part in it would send the reader the wrong way.
         if compared.verdict.refuted() && scope.crashes > 0 {
             pair.again(&Scope { crashes: 0, anew: BTreeMap::new(), ..scope.clone() })?;
             let plain = some_or_all(pair, budget, some, false, seed);
             if plain.verdict.refuted() {
-                compared = plain;
+                (compared, bounded) = (plain, bounds(&pair.base.scope));
             }
         }
         if compared.verdict.refuted()
@@ -496,7 +497,7 @@ impl<'a> Stages<'a> {
             }
         }
         if let Verdict::Counterexample(found) = &mut compared.verdict {
-            found.talk += &bounds(&pair.base.scope);
+            found.talk += &bounded;
         }
         // Rules that have forgotten a request answer it anew, which no client lives to see.
         let may_fire =
