@@ -347,7 +347,10 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         ..Wanted::default()
     };
     // A search may have no end, and tells nothing before it.
-    let searching = after_a_while(format!("still searching. {ENDLESS}"));
+    let searching = after_a_while(match protocol.timers().is_empty() {
+        true => "still searching. Fewer nodes, requests or crashes make fewer states.".into(),
+        false => format!("still searching. {ENDLESS}"),
+    });
     let told = wanted.explore(protocol).map_err(CommandError::usage)?;
     drop(searching);
     match args.json {

@@ -190,7 +190,13 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
                 ));
             }
             if !was.unknown && is.unknown && was.told.is_none() {
-                out.push(Line::Else(format!("client.{client} gives up: it does not know the outcome")));
+                let request = &world.scope.clients[client][number - world.offsets[client]].request;
+                out.push(Line::Else(match is.taken {
+                    true => format!("client.{client} gives up: it does not know the outcome"),
+                    false => {
+                        format!("client.{client} asks `{request}`, and gives up before any node has taken it")
+                    }
+                }));
             }
         }
         match chosen {
