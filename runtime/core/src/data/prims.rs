@@ -168,7 +168,15 @@ impl Data for Bytes {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.len() as u64, out);
-        out.extend_from_slice(self);
+        let end = out.len() + self.len();
+        match self.in_place() {
+            // A copy of a known length is no call.
+            Some(place) => {
+                out.extend_from_slice(place);
+                out.truncate(end);
+            }
+            None => out.extend_from_slice(self),
+        }
     }
     #[inline]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {

@@ -2,7 +2,7 @@
 
 use super::map::hash_of;
 use hashbrown::HashTable;
-use std::hash::Hash;
+use std::hash::{Hash, Hasher};
 
 /// Events that several derivations may give: each is kept once. Events that cannot be derived twice are
 /// plain vectors.
@@ -23,6 +23,46 @@ pub struct EventSet<R> {
 
 /// Up to this many rows are searched one by one.
 const FEW: usize = 8;
+
+/// The numbers that a row begins with, as its hash has them: an id without its route.
+#[derive(Default)]
+struct Lead {
+    words: [u64; 3],
+    len: usize,
+}
+
+impl Hasher for Lead {
+    fn finish(&self) -> u64 {
+        self.words[0]
+    }
+    #[inline(always)]
+    fn write(&mut self, _: &[u8]) {
+        self.len = self.words.len();
+    }
+    #[inline(always)]
+    fn write_u32(&mut self, n: u32) {
+        self.write_u64(n.into());
+    }
+    #[inline(always)]
+    fn write_u64(&mut self, n: u64) {
+        if let Some(word) = self.words.get_mut(self.len) {
+            *word = n;
+            self.len += 1;
+        }
+    }
+}
+
+/// An order of all rows in which ids ascend as they are drawn. Their own begins with the route, which scatters.
+#[inline(always)]
+fn ascend<R: Hash + Ord>(first: &R, second: &R) -> bool {
+    let lead = |row: &R| {
+        let mut lead = Lead::default();
+        row.hash(&mut lead);
+        let [a, b, c] = lead.words;
+        (a, b, c)
+    };
+    lead(first).cmp(&lead(second)).then_with(|| first.cmp(second)).is_lt()
+}
 
 impl<R> Default for EventSet<R> {
     fn default() -> Self {
@@ -48,7 +88,7 @@ impl<R: Hash + Ord> EventSet<R> {
     #[inline]
     pub fn insert(&mut self, row: R) -> bool {
         self.only = None;
-        if self.ascending == self.rows.len() && self.rows.last().is_none_or(|last| *last < row) {
+        if self.ascending == self.rows.len() && self.rows.last().is_none_or(|last| ascend(last, &row)) {
             self.rows.push(row);
             self.ascending += 1;
             return true;
@@ -204,6 +244,15 @@ mod tests {
     use super::*;
     use crate::store::tests::Dice;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn ids_in_the_order_of_their_draws_are_not_hashed() {
+        let row =
+            |serial: u64| (7u32, crate::id::Id { route: (serial * 37 % 64) as u32, node: 1, serial }, true);
+        let mut set: EventSet<_> = (0..100).map(row).collect();
+        assert_eq!((set.len(), set.indexed), (100, 0));
+        assert!((0..100).all(|serial| !set.insert(row(serial))));
+    }
 
     #[test]
     fn each_event_once_and_found_by_prefix() {
