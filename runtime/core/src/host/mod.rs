@@ -138,7 +138,7 @@ pub trait Outside {
     fn traces(&self) -> bool {
         false
     }
-    /// The time, for traces.
+    /// The time within a round, for traces and for what work costs.
     fn clock(&self) -> Duration {
         Duration::ZERO
     }
@@ -776,6 +776,8 @@ impl<O: Outside> Host<O> {
         }
         if now >= self.house_at {
             self.house(now)?;
+        } else if self.speculation.as_ref().is_some_and(|speculation| speculation.has_grown(now)) {
+            self.advance();
         }
         Ok(())
     }

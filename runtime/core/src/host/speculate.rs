@@ -39,6 +39,11 @@ const MOST_POINTS: usize = 2000;
 /// What has not waited for so long says nothing against the nodes that it waits for.
 const LONG: Duration = Duration::from_secs(2);
 
+/// A journal that is longer is shortened if that is cheap: its memory then stays in the processor's cache, and going back takes no time.
+const SHORT_JOURNAL: usize = 128 << 10;
+/// Cheap is a copy of the state that takes one part in so many of the node's time.
+const COPY_SHARE: u32 = 200;
+
 /// Behind the points that a node asks about: nothing waits for them.
 pub(super) const NO_HURRY: u8 = 1;
 
@@ -74,6 +79,8 @@ pub(super) struct Speculation {
     /// The program broke its own rules in a state that rests on these: nothing more is worked on until it is known whether it is void.
     broken: Option<(Broken, Points)>,
     pub journal: Journal,
+    /// From when on another copy of the state is cheap.
+    copy_at: Duration,
     /// What clients that speculate want to know, by their number in [`Host::clients`], and since when.
     pub barriers: Vec<(usize, Barrier, Duration)>,
     /// By node: the last record of this one's log that it waits for, and the last that it was told to be stable.
@@ -142,6 +149,7 @@ impl Speculation {
             doubt: false,
             broken: None,
             journal,
+            copy_at: Duration::ZERO,
             barriers: Vec::new(),
             unsure,
             assures: false,
@@ -158,6 +166,11 @@ impl Speculation {
     /// Whether a round needs a record though it has changed nothing.
     pub fn writes(&self) -> bool {
         self.assures || self.ends.writes
+    }
+
+    /// Whether the journal is worth shortening.
+    pub fn has_grown(&self, now: Duration) -> bool {
+        self.journal.len() > SHORT_JOURNAL && (now >= self.copy_at || self.journal.next().is_some())
     }
 
     /// From time to time: has the log say that the state is certain by now, if no record has come that does.
@@ -671,9 +684,14 @@ impl<O: Outside> Host<O> {
                 self.outside.snapshot(&*base.node, base.record);
                 self.counters.snapshots += 1;
             }
-        } else if wanted || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4) {
+        } else if wanted
+            || speculation.has_grown(self.now)
+            || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4)
+        {
+            let (began, node) = (self.outside.clock(), self.node.fork());
+            speculation.copy_at = self.now + COPY_SHARE * self.outside.clock().saturating_sub(began);
             speculation.journal.propose(State {
-                node: self.node.fork(),
+                node,
                 own: self.self_inbox.clone(),
                 own_count: self.self_count,
                 record: self.appended,
