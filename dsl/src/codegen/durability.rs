@@ -211,7 +211,9 @@ impl Cx<'_> {
                     (#feed, _) => {
                         let __slot = <u64 as __core::data::Data>::decode(__input)?;
                         let __command = <#command as __core::data::Data>::decode(__input)?;
-                        self.#runner.feed(__slot, __command);
+                        if self.#runner.feed(__slot, __command) == Err(__core::store::machine::Unfed::Later) {
+                            return Err(__core::wire::WireError::Invalid("command: a later version of the program has written it"));
+                        }
                         self.#runner.run(|_, _| {});
                     }
                     (#jump, _) => {

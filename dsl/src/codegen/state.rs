@@ -456,9 +456,14 @@ impl Cx<'_> {
                     }
                 } else {
                     let (name, rules) = (self.name(rel), self.writers(rel));
+                    let (old, new) = (
+                        (0..columns.len()).map(syn::Index::from),
+                        (n..n + columns.len()).map(syn::Index::from),
+                    );
+                    let values = quote!([&[#(&__old.#old),*], &[#(&__row.#new),*]]);
                     let found = quote! {
                         if #same { return Ok(false); }
-                        return Err(__core::code::conflict_at(#name, &#key, __rules(__rule), #rules));
+                        return Err(__core::code::conflict_at(#name, &#key, #values, __rules(__rule), #rules));
                     };
                     let insert = match first.handles.is_empty() {
                         true => quote!(try_insert(#key, #rest)),

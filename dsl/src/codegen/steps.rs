@@ -242,10 +242,11 @@ impl Cx<'_> {
             quote!(&__t.#c)
         }));
         let (name, rules) = (self.name(rel), self.writers(rel));
+        let rest: Vec<_> = (key..self.rel(rel).columns.len()).map(syn::Index::from).collect();
         quote! {
-            if let Some(__at) = __core::code::find_conflict(&#slice, |__t| #part) {
-                let __t = &#slice[__at];
-                return Err(__core::code::conflict(#name, &#part, #rules));
+            if let Some((__first, __at)) = __core::code::find_conflict(&#slice, |__t| #part) {
+                let (__first, __t) = (&#slice[__first], &#slice[__at]);
+                return Err(__core::code::conflict_of(#name, &#part, [&[#(&__first.#rest),*], &[#(&__t.#rest),*]], #rules));
             }
         }
     }
@@ -339,8 +340,8 @@ impl Cx<'_> {
                 #before
                 for (__slot, __command) in #commands {
                     #log
-                    if !self.#runner.feed(__slot, __command) {
-                        return Err(__core::code::conflict(#name, &__slot, #rules));
+                    if let Err(__why) = self.#runner.feed(__slot, __command) {
+                        return Err(__core::code::unfed(__why, #name, __slot, #rules));
                     }
                 }
                 #after

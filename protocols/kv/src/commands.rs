@@ -193,3 +193,12 @@ pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, 
     }
     Ok(op)
 }
+
+/// Passes over a command, and says whether this version has it.
+pub fn skip(input: &mut Reader<'_>) -> Result<bool, WireError> {
+    let number = usize::from(input.byte()?);
+    for _ in 0..input.length()? {
+        input.bytes()?;
+    }
+    Ok(number < ALL.len())
+}

@@ -202,6 +202,21 @@ impl Machine for KvStore {
         reads.then_some(outcome)
     }
 
+    /// A batch that is whole, and has a command whose number is beyond ours, comes from a later edge.
+    fn knows(command: &Command) -> bool {
+        let later = || -> Result<bool, WireError> {
+            let (mut input, mut later) = (Reader::new(&command.batch), false);
+            while !input.is_empty() {
+                input.byte()?;
+                for _ in 0..input.varint()? {
+                    later |= !commands::skip(&mut input)?;
+                }
+            }
+            Ok(later)
+        };
+        later() != Ok(true)
+    }
+
     fn save(&self) -> Bytes {
         whole(self.pieces())
     }

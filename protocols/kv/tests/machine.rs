@@ -147,6 +147,20 @@ fn a_sorted_map_is_made_of_rows_in_any_order() {
 }
 
 #[test]
+fn a_command_of_a_later_version_is_told_from_damage() {
+    let whole = batch(5, &[(Op::Set, &["a", "1"]), (Op::SPop, &["s"])]);
+    assert!(KvStore::knows(&whole));
+    let mut bytes = whole.batch.to_vec();
+    *bytes.iter_mut().rfind(|byte| **byte == Op::SPop as u8).expect("its number") = u8::MAX;
+    assert!(!KvStore::knows(&Command { now: 5, batch: bytes.clone().into() }));
+    bytes.pop();
+    assert!(
+        KvStore::knows(&Command { now: 5, batch: bytes.into() }),
+        "all versions end where it cannot be read"
+    );
+}
+
+#[test]
 fn what_no_edge_wrote_breaks_nothing() {
     let whole = batch(5, &[(Op::Set, &["a", "1"]), (Op::MSet, &["a", "1", "b", "2"]), (Op::Get, &["a"])]);
     let mut dice = Dice(1);

@@ -7,12 +7,14 @@ use crate::data::{Address, Data, StableHasher};
 use crate::id::{Id, Req};
 use crate::node::{Answer, Batch, Broken, Ids, Layout, NodeIndex, Outbox, Protocol, Reply, Setup};
 use crate::node::{instance_of, partition_of};
+use crate::store::machine::Unfed;
 use crate::store::map::hash_of;
 use crate::value::Value;
 use crate::wire::{Reader, WireError, put_varint};
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::hash::{BuildHasher, Hash};
 use std::marker::PhantomData;
 
@@ -386,7 +388,7 @@ pub fn ranks<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<u64> {
 
 /// Two rows for one key.
 #[cold]
-pub fn conflict(relation: &str, key: &dyn std::fmt::Debug, rules: &[&str]) -> Broken {
+pub fn conflict(relation: &str, key: &dyn Debug, rules: &[&str]) -> Broken {
     let message = match rules {
         [] => format!("two rows of `{relation}` for the key {key:?}"),
         _ => format!("two rows of `{relation}` for the key {key:?}, by the rules at {}", rules.join(" and ")),
@@ -394,19 +396,60 @@ pub fn conflict(relation: &str, key: &dyn std::fmt::Debug, rules: &[&str]) -> Br
     Broken { message }
 }
 
-/// A rule gives another row for a key that has one.
+/// A rule gives another row for a key that has one. `values` are the other columns of the row that is there, and of the new one.
 #[cold]
-pub fn conflict_at(relation: &str, key: &dyn std::fmt::Debug, rule: &str, rules: &[&str]) -> Broken {
+pub fn conflict_at(
+    relation: &str,
+    key: &dyn Debug,
+    values: [&[&dyn Debug]; 2],
+    rule: &str,
+    rules: &[&str],
+) -> Broken {
     let others: Vec<&str> = rules.iter().copied().filter(|r| *r != rule).collect();
-    let mut message = format!("the rule at {rule} gives `{relation}` another row for the key {key:?}");
+    let [old, new] = values.map(shown);
+    let mut message = format!(
+        "the rule at {rule} gives `{relation}` another row for the key {key:?}: {new}, where it has {old}"
+    );
     if !others.is_empty() {
         message += &format!("; it is written at {} too", others.join(" and "));
     }
     Broken { message }
 }
 
-/// The position of a row whose key an earlier, different row has.
-pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(rows: &'a [R], key: impl Fn(&'a R) -> K) -> Option<usize> {
+/// Two rows of a tick have one key, and these other columns.
+#[cold]
+pub fn conflict_of(relation: &str, key: &dyn Debug, values: [&[&dyn Debug]; 2], rules: &[&str]) -> Broken {
+    let [one, other] = values.map(shown);
+    Broken { message: format!("{}: {one} and {other}", conflict(relation, key, rules).message) }
+}
+
+/// Columns for a message. One may hold megabytes.
+fn shown(columns: &[&dyn Debug]) -> String {
+    let one = |column: &&dyn Debug| {
+        let text = format!("{column:?}");
+        text.char_indices().nth(100).map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
+    };
+    format!("({})", columns.iter().map(one).collect::<Vec<_>>().join(", "))
+}
+
+/// A machine has not taken a command.
+#[cold]
+pub fn unfed(why: Unfed, machine: &str, slot: u64, rules: &[&str]) -> Broken {
+    match why {
+        Unfed::Conflict => conflict(machine, &slot, rules),
+        Unfed::Later => Broken {
+            message: format!(
+                "the command for slot {slot} of `{machine}` is of a later version of the program: upgrade this node"
+            ),
+        },
+    }
+}
+
+/// The positions of two different rows with one key.
+pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(
+    rows: &'a [R],
+    key: impl Fn(&'a R) -> K,
+) -> Option<(usize, usize)> {
     if rows.len() < 2 {
         return None;
     }
@@ -414,7 +457,7 @@ pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(rows: &'a [R], key: impl Fn(&'a R)
     for (at, row) in rows.iter().enumerate() {
         let hash = hash_of(&key(row));
         match index.find(hash, |&i| key(&rows[i]) == key(row)) {
-            Some(&i) if rows[i] != *row => return Some(at),
+            Some(&i) if rows[i] != *row => return Some((i, at)),
             Some(_) => {}
             None => drop(index.insert_unique(hash, at, |&i| hash_of(&key(&rows[i])))),
         }

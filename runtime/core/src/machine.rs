@@ -16,6 +16,11 @@ pub trait Machine: Clone + Default + Send + 'static {
     fn ask(&self, _command: &Self::Command) -> Option<Self::Output> {
         None
     }
+    /// False for a command that only a later version of the machine can carry out. The node ends then, since whatever it did instead
+    /// would part it from replicas that know better.
+    fn knows(_command: &Self::Command) -> bool {
+        true
+    }
     /// The whole state.
     fn save(&self) -> Bytes;
     /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, so that

@@ -178,6 +178,10 @@ impl<M: Machine> Machine for Sessions<M> {
         Some(self.machine.ask(command).map(|outcome| (*req, outcome)))
     }
 
+    fn knows(command: &Self::Command) -> bool {
+        command.as_ref().is_none_or(|(_, command)| M::knows(command))
+    }
+
     fn save(&self) -> Bytes {
         whole(self.pieces())
     }

@@ -2,7 +2,7 @@
 
 use anabranch_core::data::Bytes;
 use anabranch_core::machine::Machine;
-use anabranch_core::store::machine::Runner;
+use anabranch_core::store::machine::{Runner, Unfed};
 use anabranch_core::store::{Aggregated, EventGroups, Map, One};
 use std::collections::BTreeMap;
 
@@ -143,6 +143,9 @@ impl Machine for History {
         self.0.push(*command);
         slot + u64::from(*command)
     }
+    fn knows(command: &u8) -> bool {
+        *command != 255
+    }
     fn save(&self) -> Bytes {
         Bytes::from(self.0.clone())
     }
@@ -166,12 +169,15 @@ fn slots_come_once_and_in_order_however_they_are_fed() {
             for _ in 0..dice.below(5) {
                 // Old, repeated and early slots among them.
                 let slot = (runner.next() + dice.below(9)).saturating_sub(3);
-                assert!(runner.feed(slot, command(slot)));
+                assert!(runner.feed(slot, command(slot)).is_ok());
                 fed.insert(slot);
             }
             let clash = runner.early().next().map(|(slot, c)| (slot, *c));
             if let Some((slot, c)) = clash {
-                assert!(runner.waits(slot) && !runner.feed(slot, c + 1), "two commands for slot {slot}");
+                assert!(
+                    runner.waits(slot) && runner.feed(slot, c + 1) == Err(Unfed::Conflict),
+                    "two commands for slot {slot}"
+                );
             }
             runner.run(|slot, out| {
                 assert_eq!((slot, out), (done, slot + u64::from(command(slot))));
@@ -208,9 +214,12 @@ fn slots_far_ahead_wait_too() {
     slots.rotate_left(7500);
     let mut done = 0;
     for (fed, slot) in slots.iter().copied().enumerate() {
-        assert!(runner.feed(slot, command(slot)) && (slot < runner.next() || runner.waits(slot)));
+        assert!(runner.feed(slot, command(slot)).is_ok() && (slot < runner.next() || runner.waits(slot)));
         if slot >= runner.next() {
-            assert!(!runner.feed(slot, command(slot) + 1), "two commands for slot {slot}");
+            assert!(
+                runner.feed(slot, command(slot) + 1) == Err(Unfed::Conflict),
+                "two commands for slot {slot}"
+            );
         }
         runner.run(|slot, _| {
             assert_eq!(slot, done);
@@ -227,7 +236,8 @@ fn slots_far_ahead_wait_too() {
 #[test]
 fn an_image_that_is_none_or_no_progress_changes_nothing() {
     let mut runner = Runner::<History>::default();
-    assert!(runner.feed(0, 1) && runner.feed(2, 9));
+    assert!(runner.feed(0, 1).is_ok() && runner.feed(2, 9).is_ok());
+    assert_eq!(runner.feed(1, 255), Err(Unfed::Later), "nor does a command that it does not know");
     runner.run(|_, _| {});
     assert!(!runner.load(5, &[255]), "no image");
     assert!(runner.load(1, &[4]) && runner.load(0, &[255]), "no progress: not even looked at");

@@ -21,6 +21,15 @@ pub struct Runner<M: Machine> {
     early: BTreeMap<u64, M::Command>,
 }
 
+/// Why a command is not taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unfed {
+    /// Its slot waits already with another one.
+    Conflict,
+    /// See [`Machine::knows`].
+    Later,
+}
+
 impl<M: Machine> Runner<M> {
     /// The first slot not yet applied.
     pub fn next(&self) -> u64 {
@@ -30,8 +39,15 @@ impl<M: Machine> Runner<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
-    /// Takes a command; false if the slot waits already with another one.
-    pub fn feed(&mut self, slot: u64, command: M::Command) -> bool {
+    /// Takes a command.
+    pub fn feed(&mut self, slot: u64, command: M::Command) -> Result<(), Unfed> {
+        if !M::knows(&command) {
+            return Err(Unfed::Later);
+        }
+        self.keep(slot, command).then_some(()).ok_or(Unfed::Conflict)
+    }
+    /// False if the slot waits already with another command.
+    fn keep(&mut self, slot: u64, command: M::Command) -> bool {
         let Some(ahead) = slot.checked_sub(self.next) else { return true };
         if ahead >= WINDOW {
             return match self.early.entry(slot) {
@@ -62,7 +78,7 @@ impl<M: Machine> Runner<M> {
             && *entry.key() < self.next + WINDOW
         {
             let (slot, command) = entry.remove_entry();
-            self.feed(slot, command);
+            self.keep(slot, command);
         }
     }
     /// Whether a command for a slot waits for earlier ones.
