@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
 use anabranch::members::Survey;
-use anabranch::replace::{ReplaceError, has_state, replace};
+use anabranch::replace::{has_disk, has_state, replace};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
+    let seat = deployment.layout().seat(index).expect("an index of this layout");
+    // Before anybody is told to stop other nodes.
+    has_disk(protocol, &deployment, seat).map_err(|error| CommandError::usage(error.to_string()))?;
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
     // A launcher that keeps trying a node starts those with it that share its fate, each time for a moment.
@@ -44,11 +47,8 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              with its folder, or {first} first; if the folder is lost for certain, say `--force`"
         )));
     }
-    let seat = deployment.layout().seat(index).expect("an index of this layout");
-    let kept = replace(protocol, &deployment, seat).map_err(|error| match error {
-        ReplaceError::Nothing { .. } | ReplaceError::InLog { .. } => CommandError::usage(error.to_string()),
-        error => CommandError::failure(format!("{name}: {error}")),
-    })?;
+    let kept = replace(protocol, &deployment, seat)
+        .map_err(|error| CommandError::failure(format!("{name}: {error}")))?;
     let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
     let with: Vec<String> =
         group.filter(|other| *other != index).map(|other| deployment.node_name(other)).collect();

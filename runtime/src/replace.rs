@@ -23,6 +23,8 @@ pub enum ReplaceError {
     Nothing {
         /// Its name.
         node: String,
+        /// Its folder, if it has one: that counts its starts.
+        folder: Option<PathBuf>,
     },
     /// Its folder is in a log, and not lost with a machine.
     InLog {
@@ -36,8 +38,10 @@ pub enum ReplaceError {
 impl fmt::Display for ReplaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReplaceError::Nothing { node } => {
-                write!(f, "{node} keeps nothing on its disk: start it, it needs no replacement")
+            ReplaceError::Nothing { node, folder } => {
+                write!(f, "{node} keeps nothing on its disk: start it, it needs no replacement")?;
+                let help = "if its folder is damaged or refused, remove that first, while the others go on";
+                folder.iter().try_for_each(|folder| write!(f, "\n  help: {help}: {}", folder.display()))
             }
             ReplaceError::InLog { node } => {
                 write!(
@@ -69,6 +73,21 @@ pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
     folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
 }
 
+/// Fails unless a node keeps rows on a disk of its own.
+pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Result<(), ReplaceError> {
+    let node = deployment.seat_name(seat);
+    if deployment.durability == Durability::Off || Catalog::of(protocol, seat.role).is_empty() {
+        return Err(ReplaceError::Nothing {
+            node,
+            folder: Some(deployment.node_dir(seat)).filter(|folder| folder.is_dir()),
+        });
+    }
+    match deployment.storage {
+        Some(_) => Err(ReplaceError::InLog { node }),
+        None => Ok(()),
+    }
+}
+
 /// Prepares a node's folder for a start without the state that it had, and those of the nodes that share its fate. None of them
 /// may run. What is still in a folder is moved into a folder within it; gives where to, for the node itself.
 pub fn replace(
@@ -76,13 +95,7 @@ pub fn replace(
     deployment: &Deployment,
     seat: Seat,
 ) -> Result<Option<PathBuf>, ReplaceError> {
-    let node = deployment.seat_name(seat);
-    if deployment.durability == Durability::Off || Catalog::of(protocol, seat.role).is_empty() {
-        return Err(ReplaceError::Nothing { node });
-    }
-    if deployment.storage.is_some() {
-        return Err(ReplaceError::InLog { node });
-    }
+    has_disk(protocol, deployment, seat)?;
     let layout = deployment.layout();
     let fellows = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
     let mut seats: Vec<Seat> = fellows.into_iter().filter_map(|node| layout.seat(node)).collect();
