@@ -106,6 +106,7 @@ fn a_count_that_stays_names_its_rows() {
     let dir = folder("hoard");
     let said = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
     assert!(said.contains("in the end it counts kept(") && !said.contains("even("), "{said}");
+    assert!(said.contains("`if n == 0` fails for n = 1"), "{said}");
 }
 
 #[test]
@@ -188,6 +189,60 @@ fn a_request_names_the_id_of_an_earlier_answer() {
     check(&line("take(id1)"), 0);
     check(&line("take(#0.0.0)"), 4);
     assert!(check(&line("take(id2)"), 2).contains("no earlier one"));
+    // Without being told, too.
+    check(&["verify", "tokens", "--exhaustive"], 0);
+}
+
+anabranch::protocol! {
+    /// Takes a receipt back that it has given, and pays out less than came in; neither may be, by `fault`.
+    protocol till;
+    role server;
+    param fault: u64 = 0;
+    request refund(receipt: u64) -> () at server;
+    request pay(amount: u64) -> (receipt: u64) at server;
+    request draw(amount: u64) -> () at server;
+    at server {
+        table paid(amount: u64);
+        table wrong(which: u64);
+        paid(amount) <= pay(_, amount);
+        wrong(1) <= refund(_, receipt), paid(amount), if receipt == 1000 + amount;
+        wrong(2) <= draw(_, amount), paid(had), if amount < had;
+        reply pay(req, 1000 + amount) <~ pay(req, amount);
+        reply refund(req) <~ refund(req, _);
+        reply draw(req) <~ draw(req, _);
+    }
+    never broken(which) <= wrong(which) at _, if which == fault;
+}
+
+#[test]
+fn a_search_asks_with_numbers_from_answers_and_with_falling_ones() {
+    let said = |fault| check(&["verify", "till", "--exhaustive", "--param", fault], 1);
+    assert!(said("fault=1").contains("refund(<from its answer 1>)"));
+    assert!(said("fault=2").contains("pay(2); client.1 asks draw(1)"));
+}
+
+anabranch::protocol! {
+    /// Gives a key a second value, in a table or in an event.
+    protocol clash;
+    role server;
+    request keep(n: u64) -> () at server;
+    request tell(n: u64) -> () at server;
+    at server {
+        table kept(key: u64 => n: u64);
+        event told(key: u64 => n: u64);
+        kept(0, n) <= keep(_, n);
+        told(0, n + i) <= tell(_, n), for i in 0..2;
+        reply keep(req) <~ keep(req, _);
+        reply tell(req) <~ tell(req, n), told(0, n);
+    }
+}
+
+#[test]
+fn two_rows_for_a_key_are_both_shown() {
+    let said =
+        |first, second| check(&["verify", "clash", "--exhaustive", "--ask", first, "--ask", second], 1);
+    assert!(said("keep(5)", "keep(6)").contains("(6), where it has (5)"));
+    assert!(said("tell(5)", "keep(6)").contains("(5) and (6)"));
 }
 
 anabranch::protocol! {
@@ -544,6 +599,8 @@ fn as_command() {
         brief::protocol(),
         counting::protocol(),
         tokens::protocol(),
+        till::protocol(),
+        clash::protocol(),
         coin::protocol(),
         other_coin::protocol(),
         lease::protocol(),

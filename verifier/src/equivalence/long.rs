@@ -15,6 +15,7 @@ use super::{Difference, Worlds, breaks, talk};
 use crate::draw::hash;
 use crate::random::Dice;
 use crate::sim::pace::delay_ms;
+use crate::world::local::SEEDS;
 use crate::world::state::Flight;
 use crate::world::{Call, Message, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
@@ -282,7 +283,13 @@ pub(super) fn compare(
     let mut outcome = Outcome::default();
     let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
     derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
-    if let Some(usual) = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked) {
+    let mut usual = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked);
+    if usual.is_some() && base.seeded() {
+        // With one seed the base chooses alike in all runs.
+        base.again(Scope { seeds: SEEDS, ..base.scope.clone() })?;
+        usual = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked);
+    }
+    if let Some(usual) = usual {
         outcome.different = Some(difference(derived, &base.system.protocol.name, ours, usual));
     }
     outcome.looked += STEP * (worlds.steps() - before);

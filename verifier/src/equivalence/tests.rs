@@ -332,6 +332,16 @@ fn what_the_language_leaves_open_is_no_difference_at_rest() {
     }
 }
 
+/// Long runs had one seed, with which the base chose alike each time.
+#[test]
+fn a_long_row_of_choices_is_no_difference() {
+    let text = "protocol p; role n; request go(k: u64) -> (x: u64) at n; at n { reply go(r, choose(x)) <~ go(r, _), for x in 0..5u64; }";
+    let whole = "role n; request go(k: u64) -> (x: u64) at n;";
+    let parts = "role n, partitioned; request go(k: u64) -> (x: u64) at n routed by k;";
+    let right = against_changed(text, whole, parts, check::Wanted::default().budget);
+    assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+}
+
 /// The part that answers may crash with the answer, as the whole may.
 #[test]
 fn a_client_gives_up_on_another_role() {

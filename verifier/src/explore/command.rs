@@ -7,8 +7,8 @@ use super::search::search;
 use super::{Bound, Options, Report};
 use crate::equivalence::scopes::{counted, layout};
 use crate::sim::pace::delay_ms;
-use crate::workload::Constants;
-use crate::world::ask::replaced;
+use crate::workload::{self, Constants};
+use crate::world::ask::{reference, replaced};
 use crate::world::local::SEEDS;
 use crate::world::system::rules_of;
 use crate::world::{Call, Scope, System, World, told};
@@ -114,13 +114,27 @@ impl Wanted {
         for arguments in arguments {
             let mut all = asked(descriptor, &self.asks, self.clients)?;
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
+                let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
+                let number = if falls { kinds.len() - 1 - number } else { number };
                 let args =
                     request.args.iter().enumerate().map(|(place, (_, schema))| {
                         arguments.value(schema, number, place, request.args.len())
                     });
                 all.push(Call { request: request.name.into(), at: ANY, args: args.collect() });
             }
-            for script in dealt(&all, self.clients, &system.protocol, &system.layout) {
+            let deal = |all: &[Call], clients| dealt(all, clients, &system.protocol, &system.layout);
+            let mut lists = deal(&all, self.clients);
+            if matches!(arguments, Arguments::Heard) && self.asks.is_empty() {
+                // Only who has had an answer can ask about it, whichever request is declared first.
+                lists.extend(deal(&all, 1));
+                all.reverse();
+                lists.extend([self.clients, 1].into_iter().flat_map(|clients| deal(&all, clients)));
+                let requests = workload::Request::all(descriptor);
+                lists.retain_mut(|clients| {
+                    clients.iter_mut().fold(false, |any, calls| hear(&requests, calls) | any)
+                });
+            }
+            for script in lists {
                 if !scripts.contains(&script) {
                     scripts.push(script);
                 }
@@ -178,7 +192,7 @@ impl Wanted {
     /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
     /// outlast every time which they name.
     fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
-        use Arguments::{Absent, Different, Equal, Last, OneKey, Two, Zero};
+        use Arguments::{Absent, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Two, Zero};
         let mut constants = Constants::of(&system.protocol);
         system.params.values().for_each(|value| constants.add(value));
         let requests = if self.asks.is_empty() { self.requests } else { 0 };
@@ -187,6 +201,7 @@ impl Wanted {
         };
         let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
         for (number, (choice, arguments)) in with(&[Two, Equal])
+            .chain(with(&[Heard]))
             .chain(with(&[
                 OneKey,
                 Zero,
@@ -196,6 +211,7 @@ impl Wanted {
                 Absent([true, false]),
                 Absent([false, true]),
             ]))
+            .chain(with(&[OneKeyFalling, Falling]))
             .enumerate()
         {
             let mut scripts = self.scripts(descriptor, &choice, arguments, system)?;
@@ -300,13 +316,20 @@ impl Wanted {
         Ok(Searched { lists, pause, asked, notes, report, requests, story })
     }
 
-    /// Each client's requests, as `--ask` takes them.
+    /// Each client's requests, as `--ask` takes them, but for what it has from answers.
     fn texts(&self, descriptor: &dyn Protocol, clients: &[Vec<Call>], system: &System) -> Vec<Vec<String>> {
         let (requests, roles) = (descriptor.requests(), descriptor.roles());
         let call = |call: &Call| {
             let columns = requests.iter().filter(|r| r.name == call.request).flat_map(|r| &r.args);
-            let args: Vec<String> =
-                columns.zip(&call.args).map(|(column, arg)| column.1.print(arg, roles)).collect();
+            let text = |((_, schema), arg): (&(_, Schema), &Value)| {
+                let mut heard = None;
+                replaced(arg, &mut |part| {
+                    heard = heard.or(reference(part).map(|(op, ..)| op + 1));
+                    None
+                });
+                heard.map_or_else(|| schema.print(arg, roles), |op| format!("<from its answer {op}>"))
+            };
+            let args: Vec<String> = columns.zip(&call.args).map(text).collect();
             format!("{}({})", call.request, args.join(", "))
         };
         let place = |call: &Call| {
@@ -356,6 +379,11 @@ enum Arguments {
     Last,
     /// As `OneKey`, but options and lists are empty in the requests with even numbers, with odd ones, or in all.
     Absent([bool; 2]),
+    /// As `OneKey`, but with what the client has been answered, where that fits.
+    Heard,
+    /// As `OneKey` and `Different`, from the greatest value down.
+    OneKeyFalling,
+    Falling,
 }
 
 impl Arguments {
@@ -367,12 +395,34 @@ impl Arguments {
                 if which[number % 2] { emptied(&value) } else { value }
             }
             (Arguments::Last, ..) if place == 0 || place + 1 < of => sample(schema, 0),
-            (Arguments::Equal, ..) | (Arguments::OneKey | Arguments::Zero, _, 0) => sample(schema, 0),
+            (Arguments::Equal, ..)
+            | (Arguments::OneKey | Arguments::OneKeyFalling | Arguments::Heard | Arguments::Zero, _, 0) => {
+                sample(schema, 0)
+            }
             (Arguments::Zero, Schema::Int { .. }, _) => Value::Int(0),
             (Arguments::Two, ..) => sample(schema, number % 2),
             _ => sample(schema, number),
         }
     }
+}
+
+/// Lets one client's requests take ids, and what has the name of an argument, from its latest answers that have them. Whether any does.
+fn hear(requests: &[workload::Request], calls: &mut [Call]) -> bool {
+    let kind = |call: &Call| requests.iter().find(|request| request.name == call.request).expect("its own");
+    let kinds: Vec<&workload::Request> = calls.iter().map(kind).collect();
+    let mut any = false;
+    for (number, call) in calls.iter_mut().enumerate() {
+        for (arg, (name, schema)) in call.args.iter_mut().zip(&kinds[number].args) {
+            let parts = (0..number).flat_map(|op| kinds[op].parts.iter().map(move |part| (op, part)));
+            let fitting = parts.filter(|(_, part)| !part.asked && part.is_meant_for(name, schema));
+            if let Some((op, part)) = fitting.max_by_key(|(op, part)| (part.name == *name, *op))
+                && let Some(place) = part.place(arg)
+            {
+                (*place, any) = (told(op, &part.path(), place.clone()), true);
+            }
+        }
+    }
+    any
 }
 
 /// A value whose options and lists have nothing in them.

@@ -102,6 +102,11 @@ impl<'p> Monitor<'p> {
         self.properties.counted(property, &self.states(), &[])
     }
 
+    /// The condition that keeps a property's body from holding now, if it is one, for people.
+    pub fn obstacle(&self, property: usize) -> Option<String> {
+        self.properties.obstacle(property, &self.states())
+    }
+
     fn states(&self) -> Vec<NodeState<'_>> {
         self.seats.iter().zip(&self.rows).map(|(seat, rows)| NodeState { seat: *seat, rows }).collect()
     }

@@ -97,6 +97,30 @@ impl Properties {
         (!all.is_empty()).then(|| some.join(", ") + if all.len() > MOST { " …" } else { "" })
     }
 
+    /// The first condition of a property that no match of what stands before it gets past, with one such match, for people.
+    pub(super) fn obstacle(&self, property: usize, states: &[NodeState<'_>]) -> Option<String> {
+        let body = &self.protocol.invariants[property].body;
+        let first = |literals: usize| {
+            let mut first = None;
+            self.search(&body[..literals], 0, None, states, Found::default(), &mut |found| {
+                first.replace(found).is_none()
+            });
+            first
+        };
+        let place = (0..body.len()).find(|place| first(place + 1).is_none())?;
+        let (Literal::If(e), found) = (&body[place], first(place)?) else { return None };
+        let named = e.vars.iter().filter_map(|var| Some(format!("{var} = {}", self.show(found.get(var)?))));
+        let totals = e.holes.iter().filter_map(|hole| match hole {
+            Hole::Aggregate(a) => {
+                Some(format!("a total of {}", self.show(&self.aggregate(a, states, &found))))
+            }
+            _ => None,
+        });
+        let values: Vec<String> = named.chain(totals).collect();
+        let condition = anabranch_dsl::print::body_text(&self.protocol, &body[place..=place]);
+        (!values.is_empty()).then(|| format!("`{condition}` fails for {}", values.join(", ")))
+    }
+
     /// Depth first through the literals from `next` on. Each solution is told, until one is enough; whether one was.
     fn search<'p>(
         &'p self,

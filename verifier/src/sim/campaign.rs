@@ -284,8 +284,9 @@ impl fmt::Display for Report {
         let [ok, fail, unknown] = self.requests;
         writeln!(
             f,
-            "{} runs passed{}: {} messages with those of clients, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
+            "{} {} passed{}: {} messages with those of clients, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
             self.passed,
+            if self.passed == 1 { "run" } else { "runs" },
             if self.failure.is_some() { ", and one failed; in all runs that were begun" } else { "" },
             self.messages,
             self.ticks,

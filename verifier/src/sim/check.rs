@@ -337,7 +337,11 @@ impl<'p> Checks<'p> {
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");
                 let instead = match self.since_us.get(&i) {
                     Some(since) => format!(", but only after {} ms", (since - rest_us) / 1000),
-                    None => self.left(properties, i, view.layout),
+                    None => {
+                        let obstacle = self.monitor.as_ref().and_then(|monitor| monitor.obstacle(i));
+                        obstacle.map_or(String::new(), |why| format!(": {why}"))
+                            + &self.left(properties, i, view.layout)
+                    }
                 };
                 return wrong(name, text + &instead);
             }

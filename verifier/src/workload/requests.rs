@@ -210,6 +210,11 @@ impl Part {
         }
     }
 
+    /// Whether it is an id, or has the argument's name.
+    pub fn is_meant_for(&self, name: &str, schema: &Schema) -> bool {
+        self.fits(name, schema) >= 3
+    }
+
     /// How well it fits an argument: nobody makes up an id; else by name, by a type that says what it is, by its shape
     /// alone, or not.
     fn fits(&self, name: &str, schema: &Schema) -> usize {

@@ -367,7 +367,7 @@ impl World {
             };
             watch(&input, &outcome);
             let mut out = self.out(node, &outcome);
-            step.orders *= turn(&mut out.answered, &mut order);
+            step.orders *= turn(&mut out.answered, &mut order) * self.send_away(&mut out, &mut order);
             if self.locals.calls(node) {
                 let (heard, ways) = self.system.hear(&outcome.facts, &mut order);
                 step.orders = step.orders.saturating_mul(ways);
@@ -404,6 +404,25 @@ impl World {
             }
             input = Input::empty(args(step.ticks.len()));
         }
+    }
+
+    /// A redirect may come before the answers of its tick, as `order` says. A client that does not repeat then hears none of them. Gives the
+    /// number of ways.
+    fn send_away(&self, out: &mut TickOut, order: &mut u32) -> u32 {
+        let mut ways = 1;
+        for &(client, op, _) in &out.redirected {
+            let name = &self.scope.clients[client as usize][op as usize].request;
+            let once =
+                |r: &Relation| r.name == *name && matches!(&r.kind, RelationKind::Request(r) if !r.resend);
+            let rival = |answer: &(u32, u32, u32)| (answer.0, answer.1) == (client, op);
+            if out.answered.iter().any(rival) && self.system.protocol.relations.iter().any(once) {
+                ways *= 2;
+                if turned(order, 2) == 1 {
+                    out.answered.retain(|answer| !rival(answer));
+                }
+            }
+        }
+        ways
     }
 
     fn out(&mut self, node: usize, outcome: &Outcome) -> TickOut {
