@@ -12,7 +12,7 @@ use crate::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, MachineId, Pattern, Place, Protocol, RelId,
     RelationKind, RoleId, Rule, RuleId, Version,
 };
-use crate::resolve::vars::{calculates, may_fail};
+use crate::resolve::vars::{branches, calculates, may_fail};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -126,11 +126,19 @@ pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
 }
 
 /// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
+/// What decides whether it is calculated at all stands in a `let`: it is no threshold, since passing it may stop the block.
 pub fn with_block<'r>(p: &Protocol, rule: &Rule, body: &'r [Literal]) -> Cow<'r, [Literal]> {
     let mut body = Cow::Borrowed(body);
     let Some((block, _)) = rule.on else { return body };
     for other in p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block) && !std::ptr::eq(*r, rule)) {
-        guarding(other).into_iter().for_each(|e| body.to_mut().push(Literal::If(e.clone())));
+        let guards = guarding(other);
+        let (Some(last), Some((_, prefix))) = (guards.last(), other.on) else { continue };
+        let conditions =
+            other.body[prefix..].iter().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None });
+        let before = conditions.take_while(|e| !std::ptr::eq(*e, *last) && e.holes.is_empty());
+        let deciding = before.chain(guards.iter().copied().filter(|e| branches(&e.tokens.0)));
+        body.to_mut().extend(deciding.map(|e| Literal::Let(Pattern::Wild(e.place), e.clone())));
+        body.to_mut().extend(guards.into_iter().map(|e| Literal::If(e.clone())));
     }
     body
 }

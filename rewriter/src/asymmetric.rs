@@ -32,14 +32,12 @@
 //! search of ours has found a need; but until somebody proves it, such a half must be asked for by `general = true`,
 //! and the plan's header says so under what was taken on trust.
 
-use crate::analysis::accumulate::Growing;
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Against, Cone, Sides, Way, units};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::{Assumption, Outcome};
-use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
-use std::collections::BTreeSet;
+use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "asymmetric";
@@ -121,7 +119,7 @@ fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
 
 /// What crosses does so in the first tick of a macro-step.
 fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
-    let events = units::first_tick(s.p, s.role, |events, id| first(s, events, id));
+    let events = units::first_events(s);
     for c in s.crossings.iter().filter(|c| c.to != s.up) {
         let rules = c.rules.iter().map(|id| s.rule(*id));
         let edges: Vec<&[Literal]> = rules
@@ -133,7 +131,7 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
             Way::Event => events.contains(&c.rel),
             Way::Edge(_) | Way::Join(_) => {
                 let reader = *c.rules.first().expect("an edge is read by rules");
-                edges.iter().all(|body| first_edge(s, &events, reader, body))
+                edges.iter().all(|body| units::first_edge(s, &events, reader, body))
             }
             Way::Level => false,
         };
@@ -151,46 +149,6 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
         }
     }
     Ok(())
-}
-
-/// A rule that takes effect at once, and has an event of a first tick.
-fn first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
-    let rule = s.rule(id);
-    let edge = || rule.body.iter().any(|l| first_edge(s, events, id, std::slice::from_ref(l)));
-    units::driven(s.p, events, id) || matches!(rule.head, Head::Now { .. }) && edge()
-}
-
-/// An edge that only first ticks can bring. What it reads grows in first ticks alone: deletions make nothing true that
-/// holds of more and more rows.
-fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
-    let mut growing = Growing::new(s);
-    growing.harmless =
-        s.rules.keys().copied().filter(|id| matches!(s.rule(*id).head, Head::Delete { .. })).collect();
-    let inside: &[Literal] = match literal {
-        [Literal::NewJoin(body, _)] => body,
-        [Literal::Atom(atom)] if atom.version == Version::New && !atom.negated => literal,
-        _ => return false,
-    };
-    if growing.body(id, inside).is_err() || growing.edge(id, literal).is_err() {
-        return false;
-    }
-    let (mut seen, mut todo) = (BTreeSet::new(), Vec::new());
-    todo.extend(walk::body_mentions(inside).iter().map(|m| m.rel));
-    while let Some(rel) = todo.pop() {
-        if s.is_static(rel) || !seen.insert(rel) {
-            continue;
-        }
-        let view = matches!(s.relation(rel).kind, RelationKind::View);
-        for id in walk::writers(s.p, rel) {
-            let rule = s.rule(id);
-            if view {
-                todo.extend(walk::body_mentions(&rule.body).iter().map(|m| m.rel));
-            } else if !matches!(rule.head, Head::Delete { .. }) && !units::driven(s.p, events, id) {
-                return false;
-            }
-        }
-    }
-    true
 }
 
 /// A rule of a half that is monotone or maps: no deletion, no `<+`, no negation, no exact count.

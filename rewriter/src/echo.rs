@@ -23,9 +23,9 @@
 use crate::analysis::{Against, Cone, Sides, Way, cone, echo as echoing};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
-use crate::obligations::prompt;
+use crate::obligations::{may_panic, prompt};
 use crate::verdict::{Assumption, Outcome};
-use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RuleId};
+use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in items.
@@ -94,6 +94,21 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
                 echoing::echoes(s, cone, m.rel, &places)
                     .map_err(|why| why.label(m.place, format!("`{}` is read here", s.name(m.rel))))?;
             }
+        }
+    }
+    // A timer only fires late for it, but its rows would meet what came before the fact.
+    for timer in &cone.relations {
+        let RelationKind::Timer(Timer { rows, .. }) = &s.relation(*timer).kind else { continue };
+        if let Some(m) = s.timer_reads(*timer).into_iter().find(|m| !cone.relations.contains(&m.rel))
+            && crate::analysis::walk::body_exprs(rows).into_iter().any(may_panic)
+        {
+            return Err(Against::new(
+                "echo",
+                m.place,
+                format!("`{}` does not come of what crosses", s.name(m.rel)),
+            )
+            .here("read by a timer of the part, which may panic")
+            .help("let the timer wait for what the fact brings"));
         }
     }
     forgets(s, cone, event)?;
@@ -171,7 +186,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
             .label(s.rule(longer).place, "it goes on in the next tick")
             .help("let the fact write with `<=` alone"));
     }
-    for id in &cone.rules {
+    for id in cone.rules.union(&cone.timed) {
         let rule = s.rule(*id);
         if !matches!(rule.head, Head::Delete { forget: true, .. }) {
             continue;

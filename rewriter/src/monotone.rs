@@ -35,14 +35,17 @@
 //! `forget` rules may see their event late, so late they are; but what they delete from no longer only grows.
 
 use crate::analysis::accumulate::{Growing, Growth};
+use crate::analysis::forget::Spent;
 use crate::analysis::forget::{Forgetting, forgetting};
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::functional;
+use crate::obligations::may_panic;
 use crate::verdict::Outcome;
 use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
+use anabranch_dsl::keys::{Keys, Span};
 use std::collections::BTreeMap;
 
 /// The rewrite's name in items.
@@ -201,9 +204,13 @@ fn stored(
         }
         _ => false,
     };
-    if rule.body.iter().any(spent) {
-        let mut bare = s.p.clone();
-        bare.rules[id.index()].body.retain(|l| !spent(l));
+    // What it leaves out may overtake the rest, and must do no harm then.
+    let mut bare = s.p.clone();
+    bare.rules[id.index()].body.retain(|l| !spent(l));
+    let one_row = |spent: &Spent| !spent.answered || Keys::of(&bare).keyed(table, &spent.key, Span::Life);
+    let harmless =
+        || forgetting.spent.get(&table).is_some_and(one_row) && !walk::exprs(rule).into_iter().any(may_panic);
+    if rule.body.iter().any(spent) && harmless() {
         let sides = Sides { p: &bare, ..s.clone() };
         maps::source(&sides, id).map_err(|why| why.label(rule.place, "in this rule"))?;
     } else {

@@ -7,7 +7,7 @@
 //!
 //! | item | asks |
 //! |---|---|
-//! | `sends` | the rules send one message, or answer one request in one way |
+//! | `sends` | the rules send one message, or answer one request in one way; nothing that may panic gets ahead of what guards it |
 //! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all; the event of a block merges no matches that its rules count or draw for, and leaves ids their routing |
 //! | `types` | the type of each variable that becomes a column follows from its rule |
 //! | `alike` | rules that feed one event end in the same broadcast, if in any; of their answers none has to come first, which a later cut could not see any more |
@@ -26,7 +26,7 @@
 //! of the body is in its columns.
 
 use crate::analysis::{Against, sides, walk};
-use crate::obligations::{Deeds, commute};
+use crate::obligations::{Deeds, commute, may_panic};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_dsl::fresh::Names;
@@ -36,6 +36,7 @@ use anabranch_dsl::ir::{
 };
 use anabranch_dsl::print::body_text;
 use anabranch_dsl::resolve::typed::Known;
+use anabranch_dsl::resolve::vars::may_fail;
 use anabranch_dsl::strata::head_exprs;
 use std::collections::BTreeSet;
 
@@ -393,6 +394,25 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
         names = columns.into_iter().map(|(_, n)| n).collect();
         (head, spread) = (new_head, cut[0].spread.clone());
     }
+    // What goes into the event is evaluated without what stays behind: receivers that may be none, and columns that may have no value.
+    let may_be_none = |l: &Literal| matches!(l, Literal::Atom(a) if !matches!(p.relation(a.rel).kind, RelationKind::Instances(_)));
+    let (thins, fails) =
+        (spread.iter().any(may_be_none), head_exprs(&head).iter().any(|e| may_fail(&e.tokens.0)));
+    for ((id, args, _), parts) in feeds.iter().zip(&cut) {
+        let body = &p.rules[id.index()].body;
+        let from = body.iter().position(|l| thins && parts.spread.contains(l)).unwrap_or(body.len());
+        let mut moved =
+            walk::body_exprs(&body[from..]).into_iter().chain(args.iter().filter(|_| thins || fails));
+        if let Some(e) = moved.find(|e| may_panic(e)) {
+            return Err(Against::new(
+                "sends",
+                e.place,
+                "this may panic, and would be evaluated where the rule sends nothing",
+            )
+            .here("it would go into the event")
+            .help("write the event yourself, with what guards this"));
+        }
+    }
     let first = feeds[0].0;
     for (id, args, body) in feeds {
         let rule = &mut out.rules[id.index()];
@@ -458,7 +478,7 @@ fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Against> {
                 out.relation(made).place,
                 format!("event `{name}` cannot be declared: {}", text.join("; ")),
             )
-            .help("declare the event in the protocol, with its columns"))
+            .help("declare the event and write its rule in the protocol, and leave this step out"))
         }
     }
 }

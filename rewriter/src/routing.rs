@@ -108,6 +108,10 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
 /// What of an expression has no value for some operands, in a build that checks for overflow: `100 / k`, `k - 1`.
 /// Functions are taken to have one: they are pure.
 pub fn fails(e: &Expr) -> Option<String> {
+    /// Methods of the standard library, and of `Bytes`.
+    const PARTIAL: &str = "abs chunks chunks_exact clamp div_ceil div_euclid expect expect_err ilog ilog10 ilog2 isqrt next_multiple_of \
+        next_power_of_two pow product rem_euclid remove repeat saturating_div slice split_at split_off step_by sum swap_remove to_digit \
+        unwrap unwrap_err windows wrapping_div wrapping_rem";
     struct Find(Option<String>);
     impl Find {
         fn hit(&mut self, what: &impl quote::ToTokens) {
@@ -129,7 +133,7 @@ pub fn fails(e: &Expr) -> Option<String> {
                 },
                 syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Neg(_)) => self.hit(u),
                 syn::Expr::Index(i) => self.hit(i),
-                syn::Expr::MethodCall(m) if m.method == "unwrap" || m.method == "expect" => self.hit(m),
+                syn::Expr::MethodCall(m) if PARTIAL.split(' ').any(|name| m.method == name) => self.hit(m),
                 _ => {}
             }
             syn::visit::visit_expr(self, e);

@@ -473,7 +473,7 @@ impl Work {
         {
             return *copy;
         }
-        let mention = walk::Mention { rel, form, atom, place: Place::default() };
+        let mention = walk::Mention { rel, form, atom, joined: false, place: Place::default() };
         self.instead[&(side, rel, sides::way(s.p, &mention))]
     }
 }

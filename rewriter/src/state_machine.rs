@@ -21,9 +21,10 @@
 //! the same state. A unit is a tick, not a macro-step, so the part takes the facts that it defers *before* the next
 //! unit, where the original takes them *together with* what crosses in the next sub-tick. That cannot be told if
 //! nothing crosses in later sub-ticks, or if such a tick without a unit does nothing but change tables: the part
-//! defers no event, reads neither `new` nor `old`, and has no rule for a table without an event. Or it defers nothing at all.
+//! defers no event, reads neither `new` nor `old`, has no rule for a table without an event, and no view whose key may break. Or it defers nothing at all.
 //! In both cases it has no timer, which could fire between the units of one macro-step.
 
+use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Side, Sides, Way, units, walk};
 use crate::cut::Cut;
@@ -107,7 +108,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
         }
         for m in s.reads(*id).iter().filter(|m| s.side(m.rel) == Some(Side::Moves)) {
             match m.form {
-                Form::Atom { version: Version::New, .. } | Form::Atom { joined: true, .. } => {
+                _ if m.joined || matches!(m.form, Form::Atom { version: Version::New, .. }) => {
                     return restless(
                         m.place,
                         "it waits for something to become true",
@@ -125,6 +126,16 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
             && !walk::mentions(rule).iter().any(|m| m.drives(s.p))
         {
             return restless(rule.place, "a table that follows other state", "make it a view");
+        }
+        if let Head::Now { rel, .. } = &rule.head
+            && s.relation(*rel).kind == RelationKind::View
+            && !keeps_key(s.p, *rel)
+        {
+            return restless(
+                rule.place,
+                "this may give two rows for a key in between",
+                "declare the view without a key",
+            );
         }
     }
     Ok("the part does nothing between units but change tables")

@@ -305,6 +305,18 @@ pub fn may_fail(tokens: &TokenStream) -> bool {
     })
 }
 
+/// Whether a part of an expression may not be evaluated: behind `&&` or `||`, in a branch, in a closure.
+pub fn branches(tokens: &TokenStream) -> bool {
+    tokens.clone().into_iter().any(|token| match token {
+        TokenTree::Punct(p) => matches!((p.as_char(), p.spacing()), ('|' | '?', _) | ('&', Spacing::Joint)),
+        TokenTree::Ident(word) => {
+            ["if", "match", "matches", "for", "while"].iter().any(|known| word == known)
+        }
+        TokenTree::Group(g) => branches(&g.stream()),
+        TokenTree::Literal(_) => false,
+    })
+}
+
 /// Whether an expression only calculates: it calls nothing, so that it may as well be evaluated once more.
 pub fn calculates(tokens: &TokenStream) -> bool {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();

@@ -7,6 +7,7 @@ use anabranch_dsl::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, Pattern, Protocol, RelId, RelationKind, Rule,
     RuleId, Version,
 };
+use anabranch_dsl::keys::{Keys, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a relation grows.
@@ -122,6 +123,15 @@ impl<'s, 'p> Growing<'s, 'p> {
                 let mut growth = Growth::Rows;
                 for id in writers {
                     if let Some(count) = counts(self.s.rule(id))? {
+                        if !keeps_key(self.s.p, rel) {
+                            let message = format!(
+                                "`{}` may have two rows for a key while its counts grow",
+                                relation.name
+                            );
+                            return Err(Against::new("aggregate", relation.place, message)
+                                .here("the original jumps over such counts")
+                                .help("let its key be what it groups by"));
+                        }
                         growth = count;
                     }
                     self.rule(id)?;
@@ -330,6 +340,15 @@ impl<'s, 'p> Growing<'s, 'p> {
         }
         Ok(())
     }
+}
+
+/// Whether a view has one row for a key, if it has a key, whatever the relations hold that it reads. Otherwise it may break in a state that
+/// the original never has.
+pub fn keeps_key(p: &anabranch_dsl::ir::Protocol, view: RelId) -> bool {
+    let Some(key) = p.relation(view).key else { return true };
+    let width = p.relation(view).columns.len();
+    let fixed = |id: RuleId| Keys::of(p).rule(&p.rules[id.index()]).head(&Vec::from_iter(0..key), Span::Tick);
+    key == width || matches!(walk::writers(p, view)[..], [id] if fixed(id).len() == width)
 }
 
 /// The columns of an atom that hold counts, with the counts.

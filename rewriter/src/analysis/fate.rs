@@ -356,6 +356,18 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             .help(format!("make `{}` durable", s.name(m.rel))));
         }
     }
+    // A crash ends all that is under way between nodes that share fate.
+    let shares_fate = |role: RoleId| s.p.role(role).shares_fate && s.p.family(role) == s.p.family(s.role);
+    let to_fellow = |id: &RuleId| {
+        matches!(s.rule(*id).head, Head::Send { rel, .. } if s.relation(rel).role.is_some_and(shares_fate))
+            && s.reads(*id).iter().any(|m| relations.contains(&m.rel))
+    };
+    if let Some(id) = s.rules_on(crossing.to).find(to_fellow).filter(|_| shares_fate(s.role)) {
+        let message = format!("`{name}` is sent again after a crash, which would have ended this message");
+        return Err(Against::new("durable", s.rule(id).place, message)
+            .here("its receiver shares fate with the sender")
+            .help("leave this rule with the half that stays"));
+    }
     let written = relations.iter().find(|r| **r != crossing.rel && s.relation(**r).is_table() && lost(**r));
     // A row that volatile ones have derived before the crash would be new once more after it.
     let view = relations.iter().find(|r| s.relation(**r).kind == RelationKind::View && lost(**r));

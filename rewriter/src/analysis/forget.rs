@@ -8,8 +8,7 @@
 //!
 //! Not here: a timer that reads r as well.
 
-use super::accumulate::Growing;
-use super::accumulate::grows;
+use super::accumulate::{Growing, grows, keeps_key};
 use super::against::Against;
 use super::sides::Sides;
 use super::walk::{self, Form};
@@ -27,6 +26,8 @@ pub struct Spent {
     pub key: Vec<usize>,
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
+    /// It matters which row of a key comes first: that one is answered.
+    pub answered: bool,
 }
 
 /// All harmless deletions of a cut.
@@ -241,7 +242,9 @@ fn spent(
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
         let counts = walk::writers(s.p, read).iter().any(|writer| walk::aggregates(s.rule(*writer)));
-        if s.relation(read).key.is_some() && !(counts && s.relation(read).kind == RelationKind::View) {
+        if s.relation(read).key.is_some()
+            && !(counts && s.relation(read).kind == RelationKind::View && keeps_key(s.p, read))
+        {
             return Err(not(s.relation(read).place, apart(s, read)));
         }
         if let Some(timer) = walk::timers_on(s.p, read).first() {
@@ -265,6 +268,11 @@ fn spent(
                     ));
                 }
             };
+            let joins = s.reads(reader).len() > 1 || walk::aggregates(rule);
+            if let Some(e) = walk::exprs(rule).into_iter().find(|e| joins && crate::obligations::may_panic(e))
+            {
+                return Err(not(e.place, "this may panic for rows that the deletion kept apart".into()));
+            }
             let places = carried(rule, read, &at[&read]).ok_or_else(|| {
                 not(rule.place, format!("this rule does not carry the key of `{}`", s.name(rel)))
             })?;
@@ -295,7 +303,7 @@ fn spent(
     if at.get(&by).is_some_and(|places| *places != by_key) {
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
-    Ok((Spent { by, key, by_key }, Vec::new(), Vec::new()))
+    Ok((Spent { by, key, by_key, answered: false }, Vec::new(), Vec::new()))
 }
 
 /// Where the columns of a read relation stand unchanged in the head.
@@ -438,10 +446,16 @@ fn answered(
         if !key.iter().zip(&view_key).all(|pair| deleted.iter().zip(&by_key).any(|fixed| fixed == pair)) {
             return Err(vague());
         }
-        if s.relation(rel).key.is_some_and(|length| key.iter().any(|column| *column >= length)) {
+        own_key = Some(key);
+    }
+    // Rows of two answers meet, and so do those that come after theirs.
+    for (rel, columns) in [(rel, own_key.as_ref()), (view, Some(&view_key))] {
+        if s.relation(rel)
+            .key
+            .is_some_and(|length| columns.is_none_or(|all| all.iter().any(|column| *column >= length)))
+        {
             return Err(not(s.relation(rel).place, apart(s, rel)));
         }
-        own_key = Some(key);
     }
     // But for its tombstone it is a join like any other. Its halves may go with the answer, and in no other way.
     let mut growing = Growing::new(s);
@@ -482,7 +496,11 @@ fn answered(
         return Err(vague());
     }
     let done_key = (0..s.relation(done).columns.len()).collect();
-    Ok((Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key }, vec![view], assumptions))
+    Ok((
+        Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key, answered: true },
+        vec![view],
+        assumptions,
+    ))
 }
 
 fn deletes(rule: &Rule, rel: RelId) -> bool {

@@ -114,26 +114,28 @@ impl<'p> Sides<'p> {
         Ok(Sides { streamed: true, ..sides })
     }
 
-    fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Against> {
-        let role = role_named(p, cut)?;
-        let moved = moved_rules(p, role, cut)?;
-        let rules: BTreeMap<RuleId, Side> = p
-            .rules_of(role)
-            .map(|(id, _)| (id, if moved.contains(&id) { Side::Moves } else { Side::Stays }))
-            .collect();
-        let mut sides = Sides {
+    /// A role of which all stays, for what is asked of one side.
+    pub fn whole(p: &'p Protocol, role: RoleId) -> Sides<'p> {
+        Sides {
             p,
             role,
-            up,
-            rules,
+            up: Side::Stays,
+            rules: p.rules_of(role).map(|(id, _)| (id, Side::Stays)).collect(),
             relations: BTreeMap::new(),
             statics: statics(p),
             unread: unread(p, role),
             shared: BTreeSet::new(),
             crossings: Vec::new(),
-            relayed,
+            relayed: false,
             streamed: false,
-        };
+        }
+    }
+
+    fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Against> {
+        let role = role_named(p, cut)?;
+        let moved = moved_rules(p, role, cut)?;
+        let mut sides = Sides { up, relayed, ..Sides::whole(p, role) };
+        sides.rules.extend(moved.iter().map(|id| (*id, Side::Moves)));
         sides.owners();
         sides.empty_blocks();
         if sides.rules.values().all(|s| *s == Side::Moves) {
@@ -431,7 +433,8 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
     for rel in &all {
         let fixed = match p.relation(*rel).kind {
             RelationKind::Instances(_) => true,
-            RelationKind::Var(_) => walk::writers(p, *rel).is_empty(),
+            // The rules that write a copy may be those of a sequencer.
+            RelationKind::Var(_) => walk::writers(p, *rel).is_empty() && !p.relation(*rel).replicated,
             _ => false,
         };
         if fixed {

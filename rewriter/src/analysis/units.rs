@@ -1,9 +1,10 @@
 //! What the rewrites whose facts cross in units (state machine, asymmetric) ask of a role. What to say of it is theirs.
 
+use super::accumulate::Growing;
 use super::against::Against;
 use super::sides::{Sides, Way, local_head};
 use super::walk;
-use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RoleId, RuleId};
+use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
@@ -74,4 +75,51 @@ pub fn first_tick(
         }
         out.extend(more);
     }
+}
+
+/// The events of [`first_tick`], with those that come of edges.
+pub fn first_events(s: &Sides<'_>) -> BTreeSet<RelId> {
+    first_tick(s.p, s.role, |events, id| {
+        matches!(s.rule(id).head, Head::Now { .. }) && comes_first(s, events, id)
+    })
+}
+
+/// Whether a rule has one of these events of a first tick, or an edge that they bring.
+pub fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
+    let rule = s.rule(id);
+    walk::mentions(rule).iter().any(|m| m.drives(s.p) && events.contains(&m.rel))
+        || rule.body.iter().any(|l| first_edge(s, events, id, std::slice::from_ref(l)))
+}
+
+/// An edge that only first ticks can bring. What it reads grows in first ticks alone: deletions make nothing true that
+/// holds of more and more rows.
+pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
+    let mut growing = Growing::new(s);
+    growing.harmless =
+        s.rules.keys().copied().filter(|id| matches!(s.rule(*id).head, Head::Delete { .. })).collect();
+    let inside: &[Literal] = match literal {
+        [Literal::NewJoin(body, _)] => body,
+        [Literal::Atom(atom)] if atom.version == Version::New && !atom.negated => literal,
+        _ => return false,
+    };
+    if growing.body(id, inside).is_err() || growing.edge(id, literal).is_err() {
+        return false;
+    }
+    let (mut seen, mut todo) = (BTreeSet::new(), Vec::new());
+    todo.extend(walk::body_mentions(inside).iter().map(|m| m.rel));
+    while let Some(rel) = todo.pop() {
+        if s.is_static(rel) || !seen.insert(rel) {
+            continue;
+        }
+        let view = matches!(s.relation(rel).kind, RelationKind::View);
+        for id in walk::writers(s.p, rel) {
+            let rule = s.rule(id);
+            if view {
+                todo.extend(walk::body_mentions(&rule.body).iter().map(|m| m.rel));
+            } else if !matches!(rule.head, Head::Delete { .. }) && !driven(s.p, events, id) {
+                return false;
+            }
+        }
+    }
+    true
 }

@@ -35,6 +35,8 @@ pub struct Mention<'a> {
     pub form: Form,
     /// The atom, unless it is a look-up.
     pub atom: Option<&'a Atom>,
+    /// Inside `new (..)`, where a look-up, too, makes the join new.
+    pub joined: bool,
     /// Where.
     pub place: Place,
 }
@@ -83,9 +85,13 @@ fn literals<'a>(body: &'a [Literal], joined: bool, out: &mut Vec<Mention<'a>>) {
             Literal::Atom(atom) => {
                 atom.args.iter().for_each(|p| pattern(p, out));
                 let form = Form::Atom { version: atom.version, negated: atom.negated, joined };
-                out.push(Mention { rel: atom.rel, form, atom: Some(atom), place: atom.place });
+                out.push(Mention { rel: atom.rel, form, atom: Some(atom), joined, place: atom.place });
             }
-            Literal::NewJoin(inner, _) => literals(inner, true, out),
+            Literal::NewJoin(inner, _) => {
+                let first = out.len();
+                literals(inner, true, out);
+                out[first..].iter_mut().for_each(|m| m.joined = true);
+            }
             Literal::If(e) => lookups(e, out),
             Literal::Let(p, e) | Literal::For(p, e) => {
                 pattern(p, out);
@@ -106,7 +112,7 @@ fn lookups<'a>(expr: &'a Expr, out: &mut Vec<Mention<'a>>) {
         match hole {
             Hole::Lookup { rel, args, place } => {
                 args.iter().for_each(|e| lookups(e, out));
-                out.push(Mention { rel: *rel, form: Form::Lookup, atom: None, place: *place });
+                out.push(Mention { rel: *rel, form: Form::Lookup, atom: None, joined: false, place: *place });
             }
             Hole::Aggregate(a) => {
                 literals(&a.over, false, out);

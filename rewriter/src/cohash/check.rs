@@ -13,6 +13,7 @@ use anabranch_dsl::ir::{
     AggregateFn, Call, Expr, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing,
     Rule, RuleId, Version,
 };
+use anabranch_dsl::resolve::vars::branches;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The items, named for reports.
@@ -127,8 +128,8 @@ pub(super) fn acts_outside(r: &Relation) -> bool {
 /// Checks that what meets lies together.
 pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justification, Box<Refusal>> {
     whole(uses)?;
-    let grounds = rules(uses, routings)?;
-    super::ordered::check(uses, routings)?;
+    let mut grounds = rules(uses, routings)?;
+    grounds.assumptions.extend(super::ordered::check(uses, routings)?);
     // The outside takes these from each node, and joins them with no row that has a place.
     let leaves = |r: &&Relation| r.is_alarm() || acts_outside(r);
     if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
@@ -147,13 +148,15 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
         scope(uses, i, routings, &mut grounds)?;
     }
     let everywhere = &grounds.everywhere;
+    strays(uses, everywhere)?;
     for guard in &mut uses.guards {
-        let mut reads = guard.closure.reads.clone();
-        reads.retain(|read| {
-            !uses.same.contains(&read.rel) && routings.0.get(&read.rel) != Some(&Routing::All)
-        });
         // A row that is not here only takes matches away. What is absent here may add some.
         let adds = |read: &Read| read.mode != Mode::Positive || everywhere.contains(&read.rel);
+        let mut reads = guard.closure.reads.clone();
+        reads.retain(|read| {
+            let has_place = routings.0.get(&read.rel).map_or(adds(read), |routing| *routing != Routing::All);
+            has_place && !uses.same.contains(&read.rel)
+        });
         let Some(absent) = reads.iter().find(|read| adds(read)) else { continue };
         let help = "what follows may panic: before it, read a row with the key, and compare the keys";
         if reads.iter().all(adds) {
@@ -173,6 +176,35 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     Ok(grounds)
 }
 
+/// What rests on an absence goes on in partitions that lack its key, and would meet copies there that the original never has beside it. Nobody
+/// hears of that, but it may stop the node: by two rows for a key, by a panic, or without an end.
+fn strays(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refusal>> {
+    // Copies, and what follows from them alone.
+    let mut copies: BTreeSet<RelId> = uses.own().filter(|rel| uses.p.relation(*rel).replicated).collect();
+    loop {
+        let before = copies.len();
+        for scope in uses.scopes.iter().filter(|scope| !scope.deletes() && !uses.placed(scope, everywhere)) {
+            let Some(copy) = scope.closure.reads.iter().find(|read| copies.contains(&read.rel)) else {
+                continue;
+            };
+            let Some(rel) = scope.writes else { continue };
+            if uses.meeting(scope).iter().any(|read| !copies.contains(&read.rel)) {
+                let message = format!(
+                    "`{}` would be derived in partitions that lack its key",
+                    uses.p.relation(rel).name
+                );
+                return Err(refuse("same", copy.place, message)
+                    .here("this goes on changing there, while the rule rests on what is absent")
+                    .help("let the rule read a row with the key"));
+            }
+            copies.insert(rel);
+        }
+        if copies.len() == before {
+            return Ok(());
+        }
+    }
+}
+
 /// The routings, of these and others that follow, by which a role works on each key by itself. One that is partitioned by hand need not.
 pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option<Routings> {
     let mut undivided = p.clone();
@@ -181,6 +213,10 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
         rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
     };
+    // A `forget` rule may see an event under another key, or none.
+    if uses.scopes.iter().any(Scope::forgets) {
+        return None;
+    }
     owed(&uses).ok()?;
     let (routings, verdict) =
         super::infer::search(&mut uses, &super::Start { given, keys: Vec::new() }, judge);
@@ -311,7 +347,12 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         if !closure.computes(e, &named) {
             continue;
         }
-        if always(rule, rel) {
+        // A branch may skip it, and so may something else that has no value, which spares the original a panic.
+        let mut failing = crate::analysis::walk::exprs(rule);
+        failing.retain(|e| crate::routing::fails(e).is_some());
+        let skipped =
+            failing.iter().any(|e| branches(&e.tokens.0)) || failing.len() > 1 && obligations::may_panic(e);
+        if always(rule, rel) && !skipped {
             return Ok(());
         }
         guarded.get_or_insert(rule.place);
@@ -335,25 +376,27 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
 fn always(rule: &Rule, rel: RelId) -> bool {
     let [Literal::Atom(atom), rest @ ..] = &rule.body[..] else { return false };
     let mut seen = Vec::new();
-    let fresh = atom.args.iter().all(|pattern| {
+    let mut binds = |pattern| {
         let fresh = is_fresh(pattern, &seen);
         seen.extend(vars(pattern));
         fresh
-    });
+    };
     atom.rel == rel
-        && fresh
-        && rest.iter().all(|l| matches!(l, Literal::Let(pattern, _) if is_fresh(pattern, &seen)))
+        && atom.args.iter().all(&mut binds)
+        && rest.iter().all(|l| matches!(l, Literal::Let(pattern, _) if binds(pattern)))
 }
 
-/// `routed to all` is for what only `forget` rules read: any number of copies, at any time, is right for them.
+/// `routed to all` is for what only `forget` rules read that draw nothing: any number of copies, at any time, is right for them.
 fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
+    let deeds = obligations::Deeds::of(uses.p);
+    let draws = |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| deeds[id.index()].is_of_tick(uses.p));
     for scope in &uses.scopes {
         let read = scope.closure.reads.iter().find(|r| r.rel == rel);
-        if let Some(read) = read.filter(|r| !scope.forgets() || r.mode != Mode::Positive) {
+        if let Some(read) = read.filter(|r| !scope.forgets() || r.mode != Mode::Positive || draws(scope)) {
             let name = &uses.p.relation(rel).name;
             return Err(refuse("all", read.place, format!("`{name}` would reach every partition"))
                 .here("each would act on it, at different times")
-                .help("only `forget` rules may read such a message; partial partitioning puts a sequencer before it"));
+                .help("only `forget` rules that draw nothing may read such a message; partial partitioning puts a sequencer before it"));
         }
     }
     Ok(())
@@ -448,15 +491,6 @@ fn scope(
             .here("it rests on what is absent, and a row of one partition is absent in all others")
             .help("let the rule read a row with the key"));
     }
-    let copy = scope.closure.reads.iter().find(|read| p.relation(read.rel).replicated);
-    let keyed = scope.writes.filter(|rel| p.relation(*rel).key.is_some() && !scope.deletes());
-    if let (Some(copy), Some(keyed), false) = (copy, keyed, placed || reads.is_empty()) {
-        let message =
-            format!("in partitions that lack its key, `{}` may get two rows for it", p.relation(keyed).name);
-        return Err(refuse("same", copy.place, message)
-            .here("this goes on changing there, while the rule rests on what is absent")
-            .help("let the rule read a row with the key"));
-    }
     // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
     let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
     // What holds in too many partitions deletes in too many, unless that is by its own key.
@@ -536,12 +570,10 @@ fn at(
     {
         text += &format!(", here `{key}`");
     }
-    let mistyped = |e: &Expr| {
-        let mut used = relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name));
-        used.any(|(c, term)| scope.closure.has_two_types(*term, &c.ty, e.var.is_some()))
-    };
     let at = match routing {
-        Routing::By(e) | Routing::To(e) if mistyped(e) => scope.closure.fresh("a value of two types"),
+        Routing::By(e) | Routing::To(e) if scope.closure.mistypes(relation, columns, e) => {
+            scope.closure.fresh("a value of two types")
+        }
         Routing::By(e) => {
             let key = scope.closure.over(e, &named);
             scope.closure.route(key)
@@ -767,7 +799,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     let statics = crate::analysis::sides::statics(p);
     for Scope { closure, rule, .. } in uses.scopes.iter().filter(|scope| scope.forgets()) {
         if closure.reads.iter().any(|read| matches!(routings.0.get(&read.rel), Some(Routing::All)))
-            && closure.reads.iter().any(|read| !read.drives(p) && !statics.contains(&read.rel))
+            && closure.reads.iter().filter(|read| !statics.contains(&read.rel)).count() > 1
         {
             assumptions.extend(
                 rule.map(|(_, rule)| Assumption::Late { rule: anabranch_dsl::print::rule_text(p, rule) }),

@@ -37,7 +37,7 @@
 pub(crate) mod check;
 pub(crate) mod ghosts;
 pub(crate) mod infer;
-mod near;
+pub(crate) mod near;
 pub(crate) mod ordered;
 #[cfg(test)]
 mod tests;

@@ -149,7 +149,7 @@ fn leave_out(p: &mut Protocol, role: RoleId, at: Span) -> bool {
 }
 
 /// Makes a rule say nothing; the others keep their numbers.
-pub(super) fn blank(rule: &mut Rule) {
+pub(crate) fn blank(rule: &mut Rule) {
     (rule.head, rule.body, rule.on) = (Head::Nothing, Vec::new(), None);
 }
 

@@ -6,10 +6,10 @@
 //! may keep one slice and lose another; nor may it draw, number or send `once`, which each partition would do by itself.
 //!
 //! An ordered *output* becomes one stream from each partition, and nothing orders the streams among each other. That is right in two cases:
-//! - *Nobody sees an order between keys.* Each receiver could be partitioned by the key, or is; and the sender is `held`, or nothing
-//!   but its streams reaches them.
-//! - *One node sees it, and its order counts.* The sender is `held`, has one receiver, which is not partitioned, and streams in the
-//!   first tick of a macro-step only: a unit of another partition could come before that of a second one.
+//! - *Nobody sees an order between keys.* Each receiver could be partitioned by the key, or is; nothing but these streams reaches them,
+//!   and what they set off does not last.
+//! - *The order in which units are taken counts.* The sender is `held`, has one receiver, and streams in the first tick of a macro-step
+//!   only: a unit of another partition could come before that of a second one. A receiver that is partitioned has the same key.
 //!
 //! Calls and durable events do not wait for a stream. So a role that has any does not count as `held` here.
 //!
@@ -17,17 +17,25 @@
 
 use super::check::{acts_outside, keeps_apart, refuse, sends};
 use super::uses::Uses;
-use crate::analysis::{units, walk};
+use crate::analysis::{Sides, units, walk};
 use crate::keys::{Closure, Mode, Term};
 use crate::obligations::Deeds;
 use crate::routing::{Routings, is_input, over_columns, routable};
-use crate::verdict::Refusal;
+use crate::verdict::{Assumption, Refusal};
 use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
-pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
+/// Gives what is taken on trust: a receiver's timer may fire for a key whose unit has been overtaken.
+pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assumption>, Box<Refusal>> {
     taken(uses, routings)?;
     sent(uses, routings)?;
-    slices(uses, routings)
+    slices(uses, routings)?;
+    let p = uses.p;
+    let all = (0..p.roles.len() as u32)
+        .map(RoleId)
+        .flat_map(|from| streams(p, from).map(move |(.., to)| (from, to)));
+    let overtaken = all.filter(|&(from, to)| [from, to].contains(&uses.role) && !is_prompt(p, from));
+    let rules: Vec<RuleId> = overtaken.flat_map(|(_, to)| p.rules_of(to).map(|(id, _)| id)).collect();
+    Ok(crate::obligations::prompt(p, &rules))
 }
 
 fn inputs(p: &Protocol, role: RoleId, ordered: bool) -> impl Iterator<Item = RelId> {
@@ -56,9 +64,42 @@ fn waits(p: &Protocol, role: RoleId) -> bool {
     p.role(role).held && unheld(p, role).is_none()
 }
 
+/// Whether a macro-step of a role may count as done when its unit is taken: it [`waits`], and has one unit, for one receiver.
+fn is_prompt(p: &Protocol, role: RoleId) -> bool {
+    let sides = Sides::whole(p, role);
+    let first = units::first_events(&sides);
+    let one_tick =
+        !p.rules_of(role).any(|(_, rule)| matches!(rule.head, Head::Next { .. } | Head::Delete { .. }));
+    let streaming =
+        |(_, rule): &(RuleId, &Rule)| streams(p, role).any(|(sends, ..)| std::ptr::eq(sends, *rule));
+    let receiver = streams(p, role).next().map(|(.., to)| to);
+    waits(p, role)
+        && streams(p, role).all(|(.., to)| Some(to) == receiver)
+        && (one_tick
+            || p.rules_of(role).filter(streaming).all(|(id, _)| units::comes_first(&sides, &first, id)))
+}
+
+/// An input of a role that does not come in the streams of a sender.
+fn beside(p: &Protocol, role: RoleId, sender: RoleId) -> Option<&Relation> {
+    let of_others =
+        inputs(p, role, true).filter(|rel| p.rules.iter().any(|r| sends(r, *rel) && r.role != sender));
+    inputs(p, role, false).chain(of_others).next().map(|rel| p.relation(rel))
+}
+
+/// The rules of a role that its streams set off.
+fn set_off(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
+    let own: Vec<RuleId> = p.rules_of(role).map(|(id, _)| id).collect();
+    walk::set_off(p, &own, inputs(p, role, true).collect()).into_iter()
+}
+
+/// One of those whose work survives a crash, which may take an earlier unit of another partition.
+fn lasting(p: &Protocol, role: RoleId) -> Option<&Rule> {
+    let lasts = |rel: RelId| p.relation(rel).durable || p.relation(rel).delivery.logged;
+    set_off(p, role).map(|id| &p.rules[id.index()]).find(|rule| rule.head.relation().is_some_and(lasts))
+}
+
 fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
-    let own = inputs(p, uses.role, false).next().map(|own| p.relation(own));
     for stream in inputs(p, uses.role, true) {
         let name = &p.relation(stream).name;
         if let Some((rule, ..)) = streams(p, uses.role).next() {
@@ -71,10 +112,12 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             .help("partition a role at the end of the streams, or before it is split by them"));
         }
         // An input beside the stream could see a later unit without an earlier one, unless the sender waits for each.
-        let fine = |r: &Rule| agrees(p, r, routings.0.get(&stream)) && (own.is_none() || waits(p, r.role));
+        let own = |r: &Rule| beside(p, uses.role, r.role);
+        let fine =
+            |r: &Rule| agrees(p, r, routings.0.get(&stream)) && (own(r).is_none() || is_prompt(p, r.role));
         for rule in p.rules.iter().filter(|r| sends(r, stream) && !fine(r)) {
             let sender = p.role(rule.role);
-            let (place, sees) = match own {
+            let (place, sees) = match own(rule) {
                 Some(own) => (
                     own.place,
                     format!("`{}` reaches them beside it, and could see one and not the other", own.name),
@@ -88,7 +131,7 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                 .here("its facts go to several partitions, each at its own time")
                 .note(place, sees)
                 .help(
-                    "partition the sender by the same key first; beside other inputs it must be `held`, too, without calls or durable events",
+                    "partition the sender by the same key first; beside other inputs it must be `held`, too, without calls or durable events, and stream to this role alone, at once on an input",
                 ));
         }
     }
@@ -96,22 +139,22 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
 }
 
 fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
-    let (p, held) = (uses.p, waits(uses.p, uses.role));
-    let Some((_, _, first_to)) = streams(p, uses.role).next() else { return Ok(()) };
-    let first = units::first_tick(p, uses.role, |events, id| units::driven(p, events, id));
-    let at_once = |rule: &Rule| walk::mentions(rule).iter().any(|m| m.drives(p) && first.contains(&m.rel));
-    let one_order =
-        |(rule, _, to): (&Rule, RelId, RoleId)| to == first_to && !p.role(to).partitioned && at_once(rule);
-    if held && streams(p, uses.role).all(one_order) {
-        return Ok(());
-    }
+    let (p, held, prompt) = (uses.p, waits(uses.p, uses.role), is_prompt(uses.p, uses.role));
     for (rule, rel, to) in streams(p, uses.role) {
         let receiver = p.role(to);
-        let beside = inputs(p, to, false).next().map(|own| p.relation(own));
-        let (place, sees) = match beside {
+        let (place, sees) = match (beside(p, to, uses.role), lasting(p, to)) {
+            _ if prompt && !receiver.partitioned => continue,
             _ if !held && !receiver.partitioned => (receiver.place, "it takes them all".into()),
-            Some(own) if !held => {
+            (Some(own), _) if !prompt => {
                 (own.place, format!("`{}` could see a later one without an earlier one", own.name))
+            }
+            (_, Some(lasts)) if !prompt => {
+                (lasts.place, "a crash could keep this of a later one, and lose an earlier one".into())
+            }
+            _ if receiver.partitioned
+                && let Some(ties) = tying(p, uses.role, routings) =>
+            {
+                (ties.place, "this shows which keys were in one tick, whose units have an order".into())
             }
             _ if !by_key(p, uses.role, to, routings) => {
                 (receiver.place, "its rules may see in which order keys come".into())
@@ -134,7 +177,7 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
         .note(place, sees)
         .help(match held {
             true => {
-                "let the receivers work on each key by itself, or stream to one of them, at once on an input"
+                "stream to one receiver, at once on an input; if that is partitioned, then by the same key"
             }
             false => {
                 "partition the receiver by the same key first, or split with acknowledgements (`asymmetric`)"
@@ -177,49 +220,51 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let sending = inputs(p, uses.role, true)
         .flat_map(|rel| p.rules.iter().filter(move |r| sends(r, rel)).map(move |r| (rel, r)));
     let sending: Vec<(RelId, &Rule)> = sending.collect();
-    let Some(&(stream, first)) = sending.iter().find(|(rel, rule)| !agrees(p, rule, routings.0.get(rel)))
-    else {
+    let apart = sending.iter().find(|(rel, rule)| !agrees(p, rule, routings.0.get(rel)));
+    // Of two units that agree, too, a crash may keep the later one, and others may have seen that two keys were in one.
+    let Some(&(stream, first)) = apart.or(sending.iter().find(|(_, rule)| !is_prompt(p, rule.role))) else {
         return Ok(());
     };
-    let own: Vec<RuleId> = p.rules_of(uses.role).map(|(id, _)| id).collect();
     let deeds = Deeds::of(p);
-    let shows = |id: RuleId| {
-        let rule = &p.rules[id.index()];
-        let lasts =
-            rule.head.relation().map(|rel| p.relation(rel)).is_some_and(|r| r.durable || r.delivery.logged);
-        match () {
-            () if lasts => {
-                Some((rule.place, "this lasts, and one partition may crash before it has done its share"))
-            }
-            () if deeds[id.index()].is_of_tick(p) => {
-                Some((rule.place, "this draws, numbers or sends `once` for the whole unit"))
-            }
-            () => None,
-        }
-    };
     let other = sending.iter().find(|(_, rule)| rule.role != first.role);
     let other = other.map(|(_, rule)| {
         (rule.place, "two partitions may take the units of two senders in different orders")
     });
-    let set_off = walk::set_off(p, &own, inputs(p, uses.role, true).collect());
-    let Some((place, why)) = other.or_else(|| set_off.into_iter().find_map(shows)) else { return Ok(()) };
+    let whole = set_off(p, uses.role).find(|id| deeds[id.index()].is_of_tick(p));
+    let whole =
+        whole.map(|id| (p.rules[id.index()].place, "this draws, numbers or sends `once` for the whole unit"));
+    let lasts = lasting(p, uses.role)
+        .map(|rule| (rule.place, "this lasts, and one partition may crash before it has done its share"));
+    let Some((place, why)) = apart.and(other).or(lasts).or(whole) else { return Ok(()) };
     Err(refuse("ordered", place, format!("a unit of `{}` would come apart", p.relation(stream).name))
         .here(why)
         .note(p.relation(stream).place, "the stream")
-        .help("partition the sender by the same key first"))
+        .help("partition the sender by the same key first; for what lasts it must be `held`, too"))
 }
 
 /// Whether a sender that is partitioned already sends facts of one key from rules of that key.
 fn agrees(p: &Protocol, rule: &Rule, routing: Option<&Routing>) -> bool {
     let (Some(routing), true) = (routing, p.role(rule.role).partitioned) else { return false };
+    // A unit that it takes is one tick for all its keys.
+    if inputs(p, rule.role, true).next().is_some() {
+        return false;
+    }
     let Some(mut all) = keeps_apart(p, rule.role, Routings::written(p, rule.role)) else { return false };
-    if Deeds::of(p).iter().any(|deeds| deeds.rule.role == rule.role && ties_keys(p, deeds, &all)) {
+    if tying(p, rule.role, &all).is_some() {
         return false;
     }
     if let Some(rel) = rule.head.relation() {
         all.0.insert(rel, routing.clone());
     }
     alike(p, rule.role, rule, &all)
+}
+
+/// A rule of a role that [`ties_keys`].
+fn tying<'p>(p: &'p Protocol, role: RoleId, routings: &Routings) -> Option<&'p Rule> {
+    Deeds::of(p)
+        .into_iter()
+        .find(|deeds| deeds.rule.role == role && ties_keys(p, deeds, routings))
+        .map(|deeds| deeds.rule)
 }
 
 /// Whether a rule may show that two keys were in one tick: it numbers them, or does once for both what it would do for each.
@@ -244,6 +289,9 @@ fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     let mut closure = Closure::of_rule(p, rule, &crate::dependencies::Dependencies::of(p));
     let term = |closure: &mut Closure<'_>, rel: RelId, columns: &[Term]| {
         let Some(Routing::By(e)) = routings.0.get(&rel) else { return None };
+        if closure.mistypes(p.relation(rel), columns, e) {
+            return None;
+        }
         let columns: Vec<(&str, Term)> =
             p.relation(rel).columns.iter().map(|c| c.name.as_str()).zip(columns.iter().copied()).collect();
         let key = closure.over(e, &columns);

@@ -7,7 +7,7 @@ use crate::routing::is_input;
 use anabranch_dsl::ir::{
     Call, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
-use anabranch_dsl::strata::{has_aggregate, head_exprs};
+use anabranch_dsl::strata::head_exprs;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
@@ -50,7 +50,7 @@ pub struct Uses<'p> {
     pub role: RoleId,
     /// Rules and timers of the role.
     pub scopes: Vec<Scope<'p>>,
-    /// Beginnings of rules in which all must meet by itself, since a call at their end may panic.
+    /// Beginnings of rules, of timers and of `new (..)` in which all must meet by itself, since a call at their end may panic.
     pub guards: Vec<Scope<'p>>,
     /// Relations that are the same in every partition: instances, replicated tables, what is derived from such
     /// alone, and tables that nothing writes.
@@ -85,12 +85,7 @@ impl<'p> Uses<'p> {
                 scopes.push(Scope { closure, rule: None, writes: Some(rel), place: relation.place });
             }
         }
-        let guards = p.rules_of(role).flat_map(|(id, rule)| {
-            let scope =
-                move |closure| Scope { closure, rule: Some((id, rule)), writes: None, place: rule.place };
-            guards(p, rule, known).into_iter().map(scope)
-        });
-        let guards = guards.collect();
+        let guards = scopes.iter().flat_map(|scope| guards(p, role, scope, known)).collect();
         let (same, needs, assume) = Default::default();
         let mut uses = Uses { p, role, scopes, guards, same, needs, assume };
         uses.find_same();
@@ -237,20 +232,36 @@ impl<'p> Uses<'p> {
     }
 }
 
-/// The beginnings of a rule that end with what may panic. That is evaluated for all that matches up to there, so what it looks up, and the
+/// The beginnings of a scope that end with what may panic. That is evaluated for all that matches up to there, so what it looks up, and the
 /// absences that guard it, must be right without what follows.
-fn guards<'p>(p: &'p Protocol, rule: &Rule, known: &Dependencies) -> Vec<Closure<'p>> {
-    let in_body = rule.body.iter().enumerate().filter_map(|(i, literal)| match literal {
-        Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => Some((i, e)),
-        Literal::Atom(_) | Literal::NewJoin(..) => None,
-    });
-    let in_head =
-        head_exprs(&rule.head).into_iter().filter(|e| !has_aggregate(e)).map(|e| (rule.body.len(), e));
-    let beginning = |(i, e): (usize, &Expr)| {
-        let body = [&rule.body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat();
-        Closure::of_rule(p, &Rule { head: Head::Nothing, body, on: None, docs: Vec::new(), ..*rule }, known)
+fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependencies) -> Vec<Scope<'p>> {
+    fn beginnings(body: &[Literal], then: Vec<&Expr>) -> Vec<Vec<Literal>> {
+        let (mut all, mut exprs) = (Vec::new(), Vec::new());
+        for (i, literal) in body.iter().enumerate() {
+            match literal {
+                Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => exprs.push((i, e)),
+                Literal::NewJoin(inner, _) => all.extend(beginnings(inner, Vec::new())),
+                Literal::Atom(_) => {}
+            }
+        }
+        exprs.extend(then.into_iter().map(|e| (body.len(), e)));
+        let beginning = |(i, e): (usize, &Expr)| {
+            [&body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat()
+        };
+        all.extend(exprs.into_iter().filter(|(_, e)| may_panic(e)).map(beginning));
+        all
+    }
+    let Scope { rule, place, .. } = *scope;
+    let bodies = match (rule, scope.writes.map(|rel| &p.relation(rel).kind)) {
+        (Some((_, rule)), _) => beginnings(&rule.body, head_exprs(&rule.head)),
+        (None, Some(RelationKind::Timer(timer))) => beginnings(&timer.rows, Vec::new()),
+        (None, _) => Vec::new(),
     };
-    in_body.chain(in_head).filter(|(_, e)| may_panic(e)).map(beginning).collect()
+    let guard = |body| {
+        let beginning = Rule { role, head: Head::Nothing, body, on: None, docs: Vec::new(), place };
+        Scope { closure: Closure::of_rule(p, &beginning, known), rule, writes: None, place }
+    };
+    bodies.into_iter().map(guard).collect()
 }
 
 /// The relation of the node itself that a rule writes.

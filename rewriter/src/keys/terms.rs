@@ -1,11 +1,11 @@
 //! From expressions and patterns to nodes of the e-graph.
 //!
-//! References, dereferences, parentheses and `.clone()` do not change a value and are dropped; how they stood around
+//! References, dereferences of variables, parentheses and `.clone()` do not change a value and are dropped; how they stood around
 //! an argument is remembered, to be written again. What has no structure that matters (closures, macros, blocks) is
 //! an opaque function, named by its text, of the variables in it.
 
 use super::{Closure, Mode, Read, Term};
-use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Tokens, Version};
+use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
@@ -71,7 +71,13 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
             let (core, before, behind) = bare(&r.expr);
             (core, format!("&{before}"), behind)
         }
-        syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Deref(_)) => {
+        // A variable may be a reference to its value. Any other `*` may be a `Deref` of the user's.
+        syn::Expr::Unary(u)
+            if matches!(
+                (u.op, &*u.expr),
+                (syn::UnOp::Deref(_), syn::Expr::Path(_) | syn::Expr::Reference(_))
+            ) =>
+        {
             let (core, before, behind) = bare(&u.expr);
             (core, format!("*{before}"), behind)
         }
@@ -253,16 +259,44 @@ impl Closure<'_> {
         self.columns().filter(move |(other, _)| self.equal(*other, term)).map(|(_, ty)| ty)
     }
 
+    /// Whether a routing of a relation with these columns takes a value that [has two types](Closure::has_two_types).
+    pub(crate) fn mistypes(&self, relation: &Relation, columns: &[Term], routing: &Expr) -> bool {
+        let mut used = relation.columns.iter().zip(columns).filter(|(c, _)| routing.vars.contains(&c.name));
+        used.any(|(c, term)| self.has_two_types(*term, &c.ty, routing.var.is_some()))
+    }
+
     /// Whether a value of a column, or a constant within it, is in a column of another type, too, as a literal may be. Calculating with it may
     /// then give another result there. Integers that are only `hashed` have one hash, whatever their type.
     pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
         let own = plain_type(self.p, ty);
         let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
         let constants = if hashed { BTreeSet::new() } else { self.constants_in(term) };
-        self.columns().filter(|(_, other)| *other != own).any(|(value, other)| {
-            self.equal(value, term) && !(hashed && integers(&other))
-                || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value))
-        })
+        self.rests_on_a_literal(term)
+            || self.columns().filter(|(_, other)| *other != own).any(|(value, other)| {
+                self.equal(value, term) && !(hashed && integers(&other))
+                    || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value))
+            })
+    }
+
+    /// Whether a value is calculated from one that two variables have only since both equal a literal: their types may differ.
+    fn rests_on_a_literal(&self, term: Term) -> bool {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![(self.graph.find(term.0), false)]);
+        while let Some((class, calculated)) = open.pop() {
+            let nodes = &self.graph[class].nodes;
+            let count = |word: &str| nodes.iter().filter(|node| node.op.as_str().starts_with(word)).count();
+            if calculated && count("const ") > 0 && count("var ") > 1 {
+                return true;
+            }
+            for node in nodes {
+                let keeps = ["tuple", "ctor ", "field ", "part ", "pattern "]
+                    .iter()
+                    .any(|word| node.op.as_str().starts_with(word));
+                let children =
+                    node.children.iter().map(|child| (self.graph.find(*child), calculated || !keeps));
+                open.extend(children.filter(|child| seen.insert(*child)));
+            }
+        }
+        false
     }
 
     /// Those of a value and its parts, at any depth, that are known to equal something without variables.
@@ -460,13 +494,10 @@ impl Closure<'_> {
             syn::Pat::Wild(_) | syn::Pat::Rest(_) => {}
             // Which alternative matched is not known; what it binds is a function of the value all the same.
             _ => {
-                for (name, var) in vars {
-                    let mut found = Vec::new();
-                    mentioned(pattern.to_token_stream(), &Names::from([(name.clone(), *var)]), &mut found);
-                    if !found.is_empty() {
-                        let part = self.node(&format!("pattern {} {name}", text(pattern)), &[value]);
-                        self.merge(*var, part, reason);
-                    }
+                for name in anabranch_dsl::resolve::vars::bound(pattern) {
+                    let Some(var) = vars.get(&name.to_string()) else { continue };
+                    let part = self.node(&format!("pattern {} {name}", text(pattern)), &[value]);
+                    self.merge(*var, part, reason);
                 }
             }
         }
@@ -489,17 +520,6 @@ impl Closure<'_> {
         if whole {
             let made = self.node(op, &children);
             self.merge(made, value, "a pattern");
-        }
-    }
-}
-
-/// The terms of the names that occur in a pattern.
-fn mentioned(tokens: TokenStream, names: &Names, out: &mut Vec<Term>) {
-    for tree in tokens {
-        match tree {
-            TokenTree::Ident(ident) => out.extend(names.get(&ident.to_string())),
-            TokenTree::Group(group) => mentioned(group.stream(), names, out),
-            TokenTree::Punct(_) | TokenTree::Literal(_) => {}
         }
     }
 }

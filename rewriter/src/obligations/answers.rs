@@ -397,7 +397,8 @@ impl Search<'_> {
             return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, 0));
         }
         let sent = p.relation(rel).kind == RelationKind::Message;
-        let event = sent && self.maps || p.relation(rel).kind == RelationKind::Event;
+        let event = sent && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
+            || p.relation(rel).kind == RelationKind::Event;
         if !event || !self.seen.insert((rel, column)) {
             return None;
         }
@@ -417,6 +418,18 @@ impl Search<'_> {
         let (tick, far) = all.first().copied().flatten()?;
         all.iter().all(|t| *t == Some((tick, far))).then_some((tick, far + usize::from(sent)))
     }
+}
+
+/// Whether nothing keeps a trace of when a fact came: all that it leads to on its node is sent on, or answered, by itself.
+fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
+    let mut maps = |rule: &Rule| {
+        let local = crate::analysis::local_head(p, rule);
+        reads(p, rule) == 1
+            && local.is_none_or(|to| {
+                p.relation(to).kind == RelationKind::Event && (!seen.insert(to) || only_mapped(p, to, seen))
+            })
+    };
+    walk::readers(p, rel).into_iter().all(|id| maps(&p.rules[id.index()]))
 }
 
 /// The variable whose value an expression is, or among whose values it chooses.

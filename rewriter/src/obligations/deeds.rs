@@ -9,7 +9,7 @@ use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use anabranch_dsl::resolve::vars;
 use anabranch_dsl::strata::{guarding, head_exprs};
 use anabranch_dsl::syntax::cursor::{is_member, is_punct};
-use proc_macro2::{TokenStream, TokenTree};
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::ext::IdentExt as _;
 
@@ -150,7 +150,7 @@ impl FirstTick {
         let first = |m: &&walk::Mention<'_>| {
             let comes = self.spontaneous.contains(&m.rel);
             match m.form {
-                walk::Form::Atom { joined: true, .. } => fixed || comes && inside.iter().all(may_hold),
+                _ if m.joined => fixed || comes && inside.iter().all(may_hold),
                 walk::Form::Atom { version: Version::New, .. } => comes || self.statics.contains(&m.rel),
                 walk::Form::Atom { version: Version::Old, .. } => comes,
                 _ => p.roles.iter().any(|role| role.replaced == Some(m.rel)),
@@ -171,8 +171,10 @@ pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
 /// tick of its own, before anything else came. If `t` were volatile, that would depend on who has a disk, and on who writes to it
 /// first: until then, a node is told again after each crash.
 fn notes_loss(p: &Protocol, rule: &Rule) -> bool {
-    let ([Literal::Atom(atom)], Head::Now { rel, .. }) = (&rule.body[..], &rule.head) else { return false };
-    let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated;
+    let ([Literal::Atom(atom)], Head::Now { rel, args }) = (&rule.body[..], &rule.head) else { return false };
+    // An id is as good at any time.
+    let timeless = !args.iter().any(|e| takes(e, |hole| *hole != Hole::Unique));
+    let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated && timeless;
     note && p.relation(*rel).is_table() && p.relation(*rel).durable && !seen_to_change(p, *rel)
 }
 
@@ -195,11 +197,8 @@ fn seen_to_change(p: &Protocol, table: RelId) -> bool {
             break;
         }
     }
-    let change = |m: &walk::Mention<'_>| match m.form {
-        walk::Form::Atom { version, joined, .. } => {
-            over.contains(&m.rel) && (joined || version != Version::Now)
-        }
-        walk::Form::Lookup => false,
+    let change = |m: &walk::Mention<'_>| {
+        over.contains(&m.rel) && (m.joined || m.atom.is_some_and(|atom| atom.version != Version::Now))
     };
     p.rules.iter().any(|rule| walk::mentions(rule).iter().any(change))
 }
@@ -281,11 +280,38 @@ pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
     all
 }
 
-/// Whether an expression unwraps, or calls a function of the user.
+/// Whether an expression calls a function of the user, or a method that is not known to take all values; or has an index that nobody looks after.
 pub(crate) fn may_panic(e: &Expr) -> bool {
-    let mut words = BTreeSet::new();
-    each(e, &mut |e| anabranch_dsl::check::walk::idents(&e.tokens.0, &mut words));
-    words.contains("unwrap") || words.contains("expect") || !functions(e).is_empty()
+    /// Arithmetic among them has no value where Rust's would panic.
+    const HARMLESS: &str = "abs abs_diff after all and_then any as_bytes as_deref as_millis as_ref as_secs as_slice as_str at chain clone cloned \
+        collect contains copied count div_ceil div_euclid ends_with enumerate filter filter_map find first flat_map flatten get into into_iter \
+        is_empty is_err is_none is_none_or is_ok is_ok_and is_some is_some_and iter last len majority map map_or map_or_else max min \
+        next_multiple_of of ok ok_or or or_else position pow rem_euclid rev saturating_add saturating_mul saturating_sub skip starts_with \
+        take then then_some to_owned to_string to_vec unwrap_or unwrap_or_default unwrap_or_else wrapping_add wrapping_mul wrapping_sub zip";
+    fn within(tokens: TokenStream, mut unwatched: bool) -> bool {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        (0..tokens.len()).any(|i| match &tokens[i] {
+            TokenTree::Ident(name) if i > 0 && is_punct(tokens.get(i - 1), '.') => {
+                let round = matches!(tokens.get(i + 1), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
+                let name = name.to_string();
+                (round || is_punct(tokens.get(i + 1), ':'))
+                    && !name.starts_with("checked_")
+                    && !HARMLESS.split(' ').any(|known| known == name)
+            }
+            TokenTree::Group(g) => {
+                let index = g.delimiter() == Delimiter::Bracket && i > 0 && !matches!(tokens[i - 1], TokenTree::Punct(_));
+                index && unwatched || within(g.stream(), unwatched || g.delimiter() == Delimiter::Brace)
+            }
+            // A closure begins, or an `||`, or an `if let`.
+            token => {
+                unwatched |= is_punct(Some(token), '|') || matches!(token, TokenTree::Ident(word) if word == "let");
+                false
+            }
+        })
+    }
+    let mut found = false;
+    each(e, &mut |e| found |= within(e.tokens.0.clone(), false));
+    found || !functions(e).is_empty()
 }
 
 /// The same as [`functions`], of plain Rust.

@@ -405,7 +405,7 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 /// The macro-step with `start` takes nothing else, and the nodes of a role that reads it share fate. So each node's share of that step can be moved before all that the
-/// others do, if nothing of it crosses. A share that a crash forestalled must leave nothing to miss: nothing durable.
+/// others do, if nothing of it crosses or reads the clock. A share that a crash forestalled must leave nothing to miss: nothing durable.
 fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
@@ -432,6 +432,11 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         });
         let (message, there) = if let Some(lasting) = &lasting {
             (lasting.as_str(), "this lasts")
+        } else if deeds.clock.is_some() && !c.assume.clocks {
+            (
+                "another node of the role may have answered before this one starts",
+                "this tells when it started",
+            )
         } else if deeds.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
             (
                 "a start is one tick for all keys, and would be one in each partition",
@@ -576,6 +581,9 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
 /// unless some rule tells the time, and so that it cannot have fired.
 fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
     let timed = Deeds::of(p).iter().any(|deeds| deeds.clock.is_some());
+    // Other events are acts themselves: commands of a machine, calls, and what the application is told.
+    let passes_on =
+        |r: &anabranch_dsl::ir::Relation| r.kind == RelationKind::Event && r.call.is_none() && !r.durable;
     let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
         let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
         let retries = !timed && !matches!(schedule, Schedule::After { .. });
@@ -591,7 +599,7 @@ fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
                     _ if !walk::mentions(rule).iter().any(|m| follows(m.rel)) => {}
                     Head::Send { .. } if retries => {}
                     Head::Nothing => {}
-                    Head::Now { rel, .. } | Head::Next { rel, .. } if p.relation(*rel).is_event() => {
+                    Head::Now { rel, .. } | Head::Next { rel, .. } if passes_on(p.relation(*rel)) => {
                         _ = led.insert(*rel)
                     }
                     _ => return Some((id, timer)),

@@ -566,7 +566,7 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
 }
 
 /// Whether an edge of a copy is read.
-fn fires(literal: &Literal, copied: &BTreeSet<RelId>) -> bool {
+pub(super) fn fires(literal: &Literal, copied: &BTreeSet<RelId>) -> bool {
     match literal {
         Literal::Atom(a) => a.version == Version::New && copied.contains(&a.rel),
         Literal::NewJoin(inner, _) => {

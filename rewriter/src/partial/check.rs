@@ -1,5 +1,6 @@
 //! The precondition of partial partitioning and of sealing.
 
+use super::build::fires;
 use super::divide::{Division, Kind, driven, edge, local_head};
 use crate::analysis::{Against, walk};
 use crate::cohash::uses::Uses;
@@ -443,6 +444,23 @@ fn applied(
                     "let an event with the key ask for it, or aggregate over the keys and seal the sum",
                 ));
             }
+        }
+        // Whether a step has brought the edge must be asked before all that may panic, and behind the prefix that would break the block up.
+        if let (Some((_, prefix)), Kind::Applied | Kind::Part) = (rule.on, d.kinds[&id])
+            && let Some(edge) =
+                rule.body.iter().position(|l| fires(l, &d.copied)).filter(|edge| *edge >= prefix)
+            && let Some(e) =
+                walk::body_exprs(&rule.body[..edge]).into_iter().find(|e| obligations::may_panic(e))
+        {
+            return Err(refuse(
+                "partial",
+                "view",
+                e.place,
+                "this may panic when a copy is brought anew after a crash",
+                "it is evaluated before the rule knows of a step",
+                &[],
+                "write the rule outside of its `on` block",
+            ));
         }
         // Whichever half comes last makes it new: a step does, or the partition's own tick.
         // All that stands in a `new (..)` counts, what is looked up, too.

@@ -235,10 +235,7 @@ fn mask(
     for (i, rule) in out.rules.iter_mut().enumerate().filter(|(_, r)| r.role == role) {
         let head = local_head(rule);
         match kinds.get(&RuleId(i as u32)) {
-            Some(Kind::Sequencer | Kind::Sealed) => {
-                rule.body.clear();
-                rule.head = Head::Nothing;
-            }
+            Some(Kind::Sequencer | Kind::Sealed) => crate::cohash::near::blank(rule),
             Some(Kind::Part) => behead(rule),
             Some(Kind::Partition | Kind::Applied) => {}
             None if head.is_some_and(|h| shared.contains(&h) || parts.contains(&h)) => behead(rule),
