@@ -207,7 +207,7 @@ fn stored(
     // What it leaves out may overtake the rest, and must do no harm then.
     let mut bare = s.p.clone();
     bare.rules[id.index()].body.retain(|l| !spent(l));
-    let one_row = |spent: &Spent| !spent.answered || Keys::of(&bare).keyed(table, &spent.key, Span::Life);
+    let one_row = |spent: &Spent| !spent.picky || Keys::of(&bare).keyed(table, &spent.key, Span::Life);
     let harmless =
         || forgetting.spent.get(&table).is_some_and(one_row) && !walk::exprs(rule).into_iter().any(may_panic);
     if rule.body.iter().any(spent) && harmless() {

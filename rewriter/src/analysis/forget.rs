@@ -26,8 +26,8 @@ pub struct Spent {
     pub key: Vec<usize>,
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
-    /// It matters which row of a key comes first: that one is answered.
-    pub answered: bool,
+    /// It matters which row of a key comes first: that one is answered, or another may lead to a panic.
+    pub picky: bool,
 }
 
 /// All harmless deletions of a cut.
@@ -237,7 +237,7 @@ fn spent(
     }
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
-    let mut todo = vec![rel];
+    let (mut todo, mut picky) = (vec![rel], false);
     let mut growing = Growing::new(s);
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
@@ -268,9 +268,9 @@ fn spent(
                     ));
                 }
             };
-            let joins = s.reads(reader).len() > 1 || walk::aggregates(rule);
-            if let Some(e) = walk::exprs(rule).into_iter().find(|e| joins && crate::obligations::may_panic(e))
-            {
+            let panics = walk::exprs(rule).into_iter().find(|e| crate::obligations::may_panic(e));
+            picky |= panics.is_some();
+            if let Some(e) = panics.filter(|_| s.reads(reader).len() > 1 || walk::aggregates(rule)) {
                 return Err(not(e.place, "this may panic for rows that the deletion kept apart".into()));
             }
             let places = carried(rule, read, &at[&read]).ok_or_else(|| {
@@ -303,7 +303,7 @@ fn spent(
     if at.get(&by).is_some_and(|places| *places != by_key) {
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
-    Ok((Spent { by, key, by_key, answered: false }, Vec::new(), Vec::new()))
+    Ok((Spent { by, key, by_key, picky }, Vec::new(), Vec::new()))
 }
 
 /// Where the columns of a read relation stand unchanged in the head.
@@ -497,7 +497,7 @@ fn answered(
     }
     let done_key = (0..s.relation(done).columns.len()).collect();
     Ok((
-        Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key, answered: true },
+        Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key, picky: true },
         vec![view],
         assumptions,
     ))

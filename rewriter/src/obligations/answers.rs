@@ -423,11 +423,19 @@ impl Search<'_> {
 /// Whether nothing keeps a trace of when a fact came: all that it leads to on its node is sent on, or answered, by itself.
 fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
     let mut maps = |rule: &Rule| {
-        let local = crate::analysis::local_head(p, rule);
-        reads(p, rule) == 1
-            && local.is_none_or(|to| {
-                p.relation(to).kind == RelationKind::Event && (!seen.insert(to) || only_mapped(p, to, seen))
-            })
+        let tells = walk::aggregates(rule)
+            || walk::exprs(rule)
+                .into_iter()
+                .flat_map(walk::holes)
+                .any(|hole| !matches!(hole, Hole::Lookup { .. }));
+        let goes_on = match (crate::analysis::local_head(p, rule), &rule.head) {
+            (Some(to), _) => {
+                super::passes_on(p.relation(to)) && (!seen.insert(to) || only_mapped(p, to, seen))
+            }
+            (_, Head::Send { rel, .. }) => !p.relation(*rel).delivery.ordered,
+            _ => true,
+        };
+        reads(p, rule) == 1 && !tells && goes_on
     };
     walk::readers(p, rel).into_iter().all(|id| maps(&p.rules[id.index()]))
 }

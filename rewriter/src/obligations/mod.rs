@@ -577,13 +577,15 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
+/// Whether a relation is an event that only rules hear of. Others are acts themselves: commands of a machine, calls, and what the application is told.
+fn passes_on(r: &anabranch_dsl::ir::Relation) -> bool {
+    r.kind == RelationKind::Event && r.call.is_none() && !r.durable
+}
+
 /// The timers that some rules read, each with a rule by which it does something, there or where an event crosses to. What a timer that repeats only sends is a retry, which could come at any time;
 /// unless some rule tells the time, and so that it cannot have fired.
 fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
     let timed = Deeds::of(p).iter().any(|deeds| deeds.clock.is_some());
-    // Other events are acts themselves: commands of a machine, calls, and what the application is told.
-    let passes_on =
-        |r: &anabranch_dsl::ir::Relation| r.kind == RelationKind::Event && r.call.is_none() && !r.durable;
     let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
         let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
         let retries = !timed && !matches!(schedule, Schedule::After { .. });

@@ -254,7 +254,7 @@ pub fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
 /// Compares; where something seems to differ once more, with a wider scope for the base.
 fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Compared {
     let mut first = compare(worlds);
-    if !first.verdict.refuted() || !widen(&mut worlds.base) {
+    if !first.verdict.refuted() || !widen(&mut worlds.base, &worlds.derived) {
         return first;
     }
     let patience = worlds.base.patience;
@@ -276,8 +276,12 @@ const MORE: u32 = 8;
 
 /// A scope has only some of what ticks may choose and clients may do. Before that tells two protocols apart, the base is given more.
 /// Says whether that may help: it does once at most.
-fn widen(base: &mut World) -> bool {
+fn widen(base: &mut World, derived: &World) -> bool {
     let mut wide = base.scope.clone();
+    // A partition takes all in one tick that it has kept while it was frozen.
+    if derived.system.protocol.roles.iter().any(|role| role.sequencer) {
+        wide.together = wide.together.max(wide.clients.iter().map(Vec::len).sum());
+    }
     if base.seeded() {
         wide.seeds = wide.seeds.max(SEEDS * MORE);
     }
@@ -288,7 +292,7 @@ fn widen(base: &mut World) -> bool {
     }
     // The crash of a part may lose the first of two answers. That of a node which has sent the client on makes it give up while a part has its answer.
     wide.persistent |= wide.crashes > 0;
-    let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent);
+    let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent, scope.together);
     width(&wide) != width(&base.scope) && base.again(wide).is_ok()
 }
 
@@ -401,7 +405,7 @@ impl Permitted {
     pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, String> {
         let mut derived = World::new(derived.clone(), scopes(&self.scope).1)?;
         let first = compare(&self.shows, &self.world, &mut derived, states);
-        if !first.verdict.refuted() || !widen(&mut self.world) {
+        if !first.verdict.refuted() || !widen(&mut self.world, &derived) {
             return Ok(first);
         }
         let more = Shows::of(&mut self.world, self.states.saturating_mul(MORE as usize));

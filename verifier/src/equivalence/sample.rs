@@ -154,7 +154,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
         compared.histories.0 += 1;
         compared.histories.1 += usize::from(complete);
         let (mut matched, mut states) = find(base, &shown, complete, seed, budget.base);
-        if matched == Matched::Never && super::widen(base) {
+        if matched == Matched::Never && super::widen(base, derived) {
             let (again, more) = find(base, &shown, complete, seed, budget.base);
             (matched, states) = (again, states + more);
         }
