@@ -417,6 +417,34 @@ fn a_lost_folder_is_replaced_until_something_is_logged() {
     }
 }
 
+#[test]
+fn a_lost_folder_is_replaced_again_when_what_was_logged_is_given_up() {
+    use anabranch_core::log::{Note, push_note, push_tick};
+    for cut_off in [false, true] {
+        let disk = SimDisk::new();
+        claim(&mut disk.clone(), &identity(), 70, true).expect("claimed");
+        let open = || Log::open(disk.clone(), &identity(), SMALL).expect("opens");
+        let (mut changes, mut void) = (Vec::new(), Vec::new());
+        push_tick(&mut changes, &mut b"I have lost my promises".to_vec());
+        push_note(&mut void, &Note::Void(1));
+        let commit = |log: &mut Log<SimDisk>, record| {
+            let mut batch = log.batch();
+            batch.push(1, record, log.stable());
+            log.commit(&batch).expect("commit");
+        };
+        commit(&mut open().1, &mut changes);
+        let (recovered, mut log) = open();
+        assert!(!recovered.replaced);
+        if cut_off {
+            log.end_at(0).expect("ends")
+        } else {
+            commit(&mut log, &mut void)
+        }
+        drop(log);
+        assert!(open().0.replaced);
+    }
+}
+
 /// A client stores what it knows of the format: records that call others stable. The node dies while it writes that.
 #[test]
 fn a_stored_value_is_no_record() {
@@ -556,4 +584,38 @@ fn snapshots_free_what_they_cover() {
     }
     // One write and one sync per group, and four more for a segment of two groups.
     assert!(disk.syncs() < 650, "{}", disk.syncs());
+}
+
+/// A node hears in its second life that its first one was cut off, and dies at any point while it gives the rest up. Others tell by its ends
+/// whether it has done so.
+#[test]
+fn records_that_were_cut_off_outlive_no_end_that_denies_them() {
+    for ops in 0.. {
+        let disk = SimDisk::new();
+        let open = || Log::open(disk.clone(), &identity(), SMALL).expect("it opens");
+        let (_, mut log) = open();
+        for tick in 1..=8 {
+            let mut batch = log.batch();
+            batch.push(tick, &mut vec![7; 60], log.stable());
+            log.commit(&batch).expect("room");
+        }
+        drop(log);
+        let (_, mut log) = open();
+        disk.crash_after(ops);
+        let done = log.end_at(2).is_ok();
+        drop(log);
+        disk.restart(Crash::Process);
+        let (mut recovered, mut log) = open();
+        if recovered.ends[0].1 > 2 {
+            assert!(!done);
+            log.end_at(2).expect("the second time");
+            drop(log);
+            recovered = open().0;
+        }
+        assert_eq!(recovered.records.len(), 2, "after {ops} operations");
+        assert!(recovered.ends.iter().all(|(_, record)| *record == 2), "{:?}", recovered.ends);
+        if done {
+            break;
+        }
+    }
 }

@@ -42,6 +42,8 @@ pub struct Cut {
 /// What recovery found.
 struct Found {
     recovered: Recovered,
+    /// Whether the folder was begun in the place of one that was lost.
+    replaces: bool,
     /// The number that the next record gets.
     next: u64,
     /// The last record that something calls stable.
@@ -109,7 +111,7 @@ impl<D: Disk> Log<D> {
         options: LogOptions,
         least: u64,
     ) -> Result<(Recovered, Log<D>), OpenError> {
-        let Found { mut recovered, next, stable, remove } = judge(&mut disk, identity)?;
+        let Found { mut recovered, replaces, next, stable, remove } = judge(&mut disk, identity)?;
         recovered.incarnation = recovered.incarnation.max(least);
         if recovered.incarnation > 1 {
             // Durable with the new incarnation, so before anybody can be told.
@@ -125,7 +127,7 @@ impl<D: Disk> Log<D> {
         // What nothing calls stable was perhaps read from the system's cache, which after a failed sync takes it for
         // written: it is written anew, with the segment's beginning.
         let unproven = recovered.records.len() - (next - 1 - stable) as usize;
-        let mut log = Log::start(disk, identity, &recovered, stable + 1, options);
+        let mut log = Log::start(disk, identity, &recovered, replaces, stable + 1, options);
         let mut opening = log.batch();
         let mut by = None;
         for (at, (tick, body)) in recovered.records.iter().enumerate().skip(unproven) {
@@ -243,9 +245,10 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
             cut = Some(Cut { file: file.clone(), offset: at as u64 });
         }
     }
-    let replaced = life.replaced && snapshot.is_none() && records.is_empty();
+    // Judged anew at each start: what the node made of its loss may be given up later with the records that say it.
+    let replaced = life.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);
     let incarnation = life.incarnation + 1;
     let ends = life.ends;
     let recovered = Recovered { incarnation, replaced, snapshot, records, catalogs, tick, cut, ends };
-    Ok(Found { recovered, next, stable, remove })
+    Ok(Found { recovered, replaces: life.replaced, next, stable, remove })
 }

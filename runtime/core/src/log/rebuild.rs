@@ -108,6 +108,11 @@ fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts<'_>>, Heard), WireErro
     Ok((all, ends))
 }
 
+/// Whether these records have only notes, and changes that are void.
+pub(super) fn change_nothing(records: &[(u64, Vec<u8>)]) -> bool {
+    parts(records).is_ok_and(|(all, _)| all.iter().flat_map(|parts| &parts.ticks).all(|tick| tick.is_empty()))
+}
+
 /// A recovered state as one that may still be undone in part, since it rests on what others may have lost.
 pub struct Past {
     /// The node as it certainly was. It has not begun.

@@ -73,6 +73,7 @@ impl<D: Disk> Log<D> {
         mut disk: D,
         identity: &Identity,
         recovered: &Recovered,
+        replaced: bool,
         next: u64,
         options: LogOptions,
     ) -> Log<D> {
@@ -84,7 +85,7 @@ impl<D: Disk> Log<D> {
             life: Life {
                 incarnation: recovered.incarnation,
                 segment: 0,
-                replaced: recovered.replaced,
+                replaced,
                 ends: recovered.ends.clone(),
             },
             segment: String::new(),
@@ -254,28 +255,33 @@ impl<D: Disk> Log<D> {
     }
 
     /// Gives up all records after this one, of which the node learns that others have gone on without them: as if they had never been
-    /// written. Nothing more is written in this life. If it is interrupted, some of them are there at the next start.
+    /// written. Nothing more is written in this life. If it is interrupted, some of them may be there at the next start, whose ends then differ from the others' again.
     pub fn end_at(&mut self, last: u64) -> Result<(), LogError> {
         self.guard(|log| {
-            if last >= log.next - 1 {
-                return Ok(());
+            if last < log.next - 1 {
+                log.truncate(last)?;
             }
-            let names = log.disk.list()?;
-            let mut later: Vec<u64> = names.iter().filter_map(|name| format::number(name, ".log")).collect();
-            let stay = later.iter().position(|&first| first > last).unwrap_or(later.len());
-            log.life.segment = later[..stay].last().copied().unwrap_or(0);
+            // Last, since ends that agree with the others' say that nothing is left to give up.
             let own = log.life.ends.iter_mut().filter(|(_, record)| *record != WHOLE);
             own.for_each(|(_, record)| *record = last.min(*record));
-            write_node_file(&mut log.disk, &log.identity, &log.life)?;
-            // The last one first, each for certain: recovery misses one between two others.
-            for first in later.drain(stay..).rev() {
-                log.disk.remove(&segment_name(first))?;
-                log.disk.sync_dir()?;
-            }
-            // What is still behind that record does not count once a segment begins there.
-            log.next = last + 1;
-            log.rotate(log.batch())
+            write_node_file(&mut log.disk, &log.identity, &log.life)
         })
+    }
+
+    fn truncate(&mut self, last: u64) -> Result<(), DiskError> {
+        let names = self.disk.list()?;
+        let mut later: Vec<u64> = names.iter().filter_map(|name| format::number(name, ".log")).collect();
+        let stay = later.iter().position(|&first| first > last).unwrap_or(later.len());
+        self.life.segment = later[..stay].last().copied().unwrap_or(0);
+        write_node_file(&mut self.disk, &self.identity, &self.life)?;
+        // The last one first, each for certain: recovery misses one between two others.
+        for first in later.drain(stay..).rev() {
+            self.disk.remove(&segment_name(first))?;
+            self.disk.sync_dir()?;
+        }
+        // What is still behind that record does not count once a segment begins there.
+        self.next = last + 1;
+        self.rotate(self.batch())
     }
 
     /// Says that this life ends at a record that the arbiter has vouched for, behind which there is nothing that counts. No decision of the
