@@ -251,6 +251,21 @@ fn a_node_that_lives_goes_back_and_takes_the_rest_again() {
     assert_eq!(noted(&mut town, BACK), [1]);
 }
 
+/// Rules may count on it: `start` comes alone, and `gone` after its request.
+#[test]
+fn what_came_in_several_macro_steps_is_taken_again_in_as_many() {
+    let mut town = relay();
+    note(&mut town, 0);
+    // From the first answer on, the other front rests on the first one.
+    (0..11).for_each(|_| note(&mut town, 1));
+    let (log, before) = (town.kill(0), town.host(1).counted().steps);
+    town.speculate(0, 2, log, &[(1, 0)]);
+    town.pass(500);
+    assert_eq!(noted(&mut town, BACK), [1]);
+    let steps = town.host(1).counted().steps - before;
+    assert!(steps >= 10, "ten requests in {steps} macro-steps");
+}
+
 /// A node that has restarted finds what it took on its disk, and learns only then that it is void.
 #[test]
 fn a_recovered_node_goes_back_when_it_hears_what_was_lost() {
@@ -604,6 +619,8 @@ fn a_thread_is_undone_when_all_nodes_go_back_to_copies() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
     let restart_all = |town: &mut Town, incarnation| {
         (0..3).for_each(|node| _ = town.kill(node));
+        // Clients find that nobody listens.
+        town.pass(200);
         (0..3).for_each(|node| restart(town, node, incarnation, Vec::new(), Vec::new()));
         town.pass(2000);
     };

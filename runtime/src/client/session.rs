@@ -201,7 +201,8 @@ impl Client {
         args: Bytes,
         route: Option<u64>,
     ) -> Result<Bytes, CallError<Bytes>> {
-        if self.lease.as_ref().is_some_and(|lease| lease.strong_count() == 0) {
+        let ended = || self.lease.as_ref().is_some_and(|lease| lease.strong_count() == 0);
+        if ended() {
             return Err(CallError::NotSent(
                 "this client was given to work in a thread, which has ended".into(),
             ));
@@ -213,6 +214,10 @@ impl Client {
         }
         let mut awaited = Awaited { client: self, tag, answer: answered };
         match (&mut awaited.answer).await {
+            // The thread's barrier has not waited for it, so it may still be undone.
+            Ok(Ok(_) | Err(CallError::Refused(_))) if ended() => {
+                Err(CallError::Unknown("the thread's work ended before an answer came".into()))
+            }
             Ok(outcome) => outcome,
             Err(_) => Err(CallError::Unknown("the client's runtime ended before an answer came".into())),
         }

@@ -68,8 +68,10 @@ struct Remote<S> {
     refusal: Option<Refusal>,
     /// Its seat is empty.
     absent: bool,
-    /// Which start of the node it is.
+    /// Which start of the node it is, or was when it was last reached.
     incarnation: u64,
+    /// The boot of that one. It stays when the node is gone.
+    last_boot: Option<u64>,
     /// What it says is certain, and it takes only what is.
     certain: bool,
 }
@@ -90,6 +92,7 @@ impl<S> Remote<S> {
             refusal: None,
             absent: false,
             incarnation: 0,
+            last_boot: None,
             certain: false,
         }
     }

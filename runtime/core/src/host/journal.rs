@@ -9,7 +9,7 @@ use crate::log::Past;
 use crate::node::{Node, NodeIndex, Outbox, TickArgs, TimerRow};
 use crate::session::points::{Point, Points};
 use crate::wire::Reader;
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// A node between two rounds.
@@ -54,7 +54,15 @@ enum Entry {
     },
 }
 
+/// An input that is to be taken again.
+pub(super) enum Taken {
+    Messages(Vec<u8>),
+    Request(u16, Req, Vec<u8>),
+}
+
 pub(super) struct Journal {
+    /// The inputs of macro-steps that were undone, and what each rests on.
+    pub retaken: VecDeque<Vec<(Taken, Points)>>,
     me: u32,
     nodes: usize,
     base: State,
@@ -141,7 +149,7 @@ impl Journal {
                 state(node, first)
             }
         };
-        Journal { me, nodes, base, next: None, entries, bytes }
+        Journal { retaken: VecDeque::new(), me, nodes, base, next: None, entries, bytes }
     }
 
     fn keep(&mut self, bytes: &[u8]) -> Range<usize> {
@@ -240,9 +248,9 @@ impl Journal {
         Ok(state)
     }
 
-    /// Forgets what came after so many entries, but for what was taken there and is not lost: `state`, which came of the entries before, takes
-    /// that at once. Gives how many things that are.
-    pub fn cut(&mut self, upto: usize, state: &mut State, drawn: u64, lost: impl Fn(&Point) -> bool) -> u64 {
+    /// Forgets what came after so many entries, of which `state` came. What was taken there [waits](Journal::retaken), macro-step by macro-step:
+    /// rules may count on `start`, a request and its `gone` coming one after the other.
+    pub fn cut(&mut self, upto: usize, state: &mut State, drawn: u64) {
         if self.next.as_ref().is_some_and(|(at, _)| *at > upto) {
             self.next = None;
         }
@@ -250,35 +258,27 @@ impl Journal {
         self.entries.push(Entry::Drawn(drawn));
         self.entries.push(Entry::Round { round: state.round, record: state.record });
         state.node.skip_ids(drawn);
-        let (mut out, mut asked, mut count) = (self.outbox(), BTreeSet::new(), 0);
+        let (mut steps, mut step) = (VecDeque::new(), Vec::new());
         for entry in later {
-            let stays = match &entry {
-                Entry::Begun => true,
-                Entry::Messages(_, on) => !on.iter().any(&lost),
-                Entry::Requests(session, at, on) if !on.iter().any(&lost) => {
-                    let bytes = self.bytes[at.clone()].to_vec();
-                    // A tick takes a request once.
-                    for (tag, req, args) in
-                        requests(*session, &bytes).filter(|(_, req, _)| asked.insert(*req))
-                    {
-                        let taken = state.node.request(tag, req, &mut Reader::new(args));
-                        taken.expect("a request that was read before");
-                        self.request(tag, req, args, on);
-                        count += 1;
-                    }
-                    state.on.unite(on);
-                    false
+            match entry {
+                Entry::Begun => {
+                    state.node.begin();
+                    self.entries.push(entry);
                 }
-                _ => false,
-            };
-            if stays {
-                let taken = state.again(self.me, &entry, &self.bytes, &mut out);
-                assert!(taken.is_ok(), "only ticks can differ");
-                self.entries.push(entry);
-                count += 1;
+                Entry::Messages(at, on) => step.push((Taken::Messages(self.bytes[at].to_vec()), on)),
+                Entry::Requests(session, at, on) => {
+                    let all = requests(session, &self.bytes[at]);
+                    step.extend(
+                        all.map(|(tag, req, args)| (Taken::Request(tag, req, args.to_vec()), on.clone())),
+                    );
+                }
+                Entry::Tick(..) if !step.is_empty() => steps.push_back(std::mem::take(&mut step)),
+                _ => {}
             }
         }
-        count
+        steps.extend((!step.is_empty()).then_some(step));
+        steps.append(&mut self.retaken);
+        self.retaken = steps;
     }
 
     /// Bytes that are kept.

@@ -808,10 +808,15 @@ impl<O: Outside> Host<O> {
 
     /// The same for a request.
     pub fn ask(&mut self, tag: u16, req: Req, args: &[u8]) -> Result<(), WireError> {
+        self.ask_on(tag, req, args, &Points::default())
+    }
+
+    fn ask_on(&mut self, tag: u16, req: Req, args: &[u8], on: &Points) -> Result<(), WireError> {
         self.node.request(tag, req, &mut Reader::new(args))?;
         self.inputs += 1;
         if let Some(speculation) = &mut self.speculation {
-            speculation.journal.request(tag, req, args, &Points::default());
+            speculation.on.unite(on);
+            speculation.journal.request(tag, req, args, on);
         }
         Ok(())
     }
@@ -865,6 +870,10 @@ impl<O: Outside> Host<O> {
     }
 
     fn work<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+        // Before timers fire: they may have ended them in time.
+        if self.speculation.as_ref().is_some_and(|speculation| !speculation.journal.retaken.is_empty()) {
+            self.take_again(now_ms, look)?;
+        }
         if let Some(traced) = self.traced.take() {
             return self.traced_step(traced, now_ms, look);
         }

@@ -20,8 +20,8 @@
 use super::ahead::Ahead;
 use super::arbiter::{Arbiter, Breach};
 use super::ends::Ends;
-use super::journal::{Journal, State};
-use super::{Config, Exit, Host, Limits, Outside, With};
+use super::journal::{Journal, State, Taken};
+use super::{Config, Exit, Host, Limits, Onlooker, Outside, With};
 use crate::log::{Note, Past, push_note};
 use crate::node::{Broken, Node, TickArgs};
 use crate::session::extent::Extent;
@@ -603,7 +603,7 @@ impl<O: Outside> Host<O> {
         undone
     }
 
-    /// Goes back to the state after so many entries of the journal, and takes again what came later and is not lost. Gives the
+    /// Goes back to the state after so many entries of the journal, and leaves what came later [to be taken again](Host::take_again). Gives the
     /// last record before that.
     #[cold]
     fn undo(&mut self, speculation: &mut Speculation, cut: usize) -> Result<u64, Exit<O::Error>> {
@@ -641,15 +641,8 @@ impl<O: Outside> Host<O> {
             }
             state.record = self.appended;
         }
-        let known = std::mem::take(&mut speculation.known);
-        let lost = |point: &Point| {
-            let known = known.get(point.node as usize);
-            known.is_none_or(|known| known.verdict(point.incarnation, point.record) == Verdict::Lost)
-        };
-        self.inputs = speculation.journal.cut(cut, &mut state, self.node.ids_drawn(), lost);
-        speculation.known = known;
-        speculation.on.unite(&state.on);
-        speculation.forget();
+        speculation.journal.cut(cut, &mut state, self.node.ids_drawn());
+        self.inputs = 0;
         (self.node, self.self_inbox, self.self_count) = (state.node, state.own, state.own_count);
         // It is taken again with others.
         self.traced = None;
@@ -657,6 +650,40 @@ impl<O: Outside> Host<O> {
         self.counters.undone_ms += self.clock_ms.saturating_sub(since);
         self.counters.undoing_us += self.outside.clock().saturating_sub(began).as_micros() as u64;
         Ok(stays)
+    }
+
+    /// Works on the inputs of macro-steps that were undone, as far as they are not lost.
+    #[cold]
+    pub(super) fn take_again<L: Onlooker>(
+        &mut self,
+        now_ms: u64,
+        look: &mut L,
+    ) -> Result<(), Exit<O::Error>> {
+        let Some(speculation) = &mut self.speculation else { return self.steps(now_ms, look) };
+        let mut retaken = std::mem::take(&mut speculation.journal.retaken);
+        for step in &mut retaken {
+            step.retain_mut(|(_, on)| {
+                on.retain(|point| speculation.verdict(point) != Verdict::Certain);
+                on.iter().all(|point| speculation.verdict(point) == Verdict::Open)
+            });
+            // A round is one record, which is undone as a whole: so its first macro-step rests on what its last one takes.
+            step.iter().for_each(|(_, on)| speculation.on.unite(on));
+        }
+        // Each waits there until its turn, since a tick before it may break.
+        speculation.journal.retaken = retaken;
+        // At first on what the inbox has: a start, or what came while the node stood still.
+        self.steps(now_ms, look)?;
+        while let Some(step) = self.speculation.as_mut().and_then(|s| s.journal.retaken.pop_front()) {
+            for (taken, on) in step {
+                let again = match taken {
+                    Taken::Messages(messages) => self.hand_on(&messages, on).map(drop),
+                    Taken::Request(tag, req, args) => self.ask_on(tag, req, &args, &on),
+                };
+                again.expect("it was read before");
+            }
+            self.steps(now_ms, look)?;
+        }
+        Ok(())
     }
 
     /// Moves the state that nothing can undo forwards, when the journal has grown. That is also the one whose image may replace records.

@@ -152,7 +152,7 @@ impl<S: Sock> Client<S> {
     fn welcomed(&mut self, node: usize, welcome: Welcome, now: Duration) -> Result<(), String> {
         let session = self.session;
         let remote = self.remotes[node].as_mut().expect("it answered");
-        if remote.boot.is_some_and(|boot| boot != welcome.boot) {
+        if remote.last_boot.is_some_and(|boot| boot != welcome.boot) {
             if welcome.incarnation <= remote.incarnation {
                 self.went_back();
             }
@@ -166,7 +166,7 @@ impl<S: Sock> Client<S> {
         }
         remote.backoff = Duration::ZERO;
         (remote.problem, remote.refusal) = (None, None);
-        remote.incarnation = welcome.incarnation;
+        (remote.incarnation, remote.last_boot) = (welcome.incarnation, Some(welcome.boot));
         if self.thread.is_some() {
             return self.introduce(node, now);
         }
