@@ -28,7 +28,7 @@ pub struct Logs {
 /// Why an operation has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogError {
-    /// A writer of a later epoch has begun: this one's record was not appended, and none of its records ever will be.
+    /// A writer of a later epoch has begun, or tried to: this one's record was not appended, and will not be.
     Sealed(Stands),
     /// It was not done, and will not be.
     NotDone(String),
@@ -66,7 +66,7 @@ pub struct Batch {
     pub offset: u64,
     /// The writer's epoch.
     pub epoch: u64,
-    /// The records; none where an epoch begins.
+    /// The records; none where an epoch begins, or a fenced writer has had an offset decided.
     pub records: Arc<Vec<Bytes>>,
 }
 
@@ -286,13 +286,19 @@ impl Writer {
                 Err(CallError::NotSent(why)) if !sent => return Err(LogError::NotDone(why)),
                 Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(LogError::Unknown(why)),
             };
+            let failed = if sent { LogError::Unknown } else { LogError::NotDone };
             if stands.end > at {
                 // Taken: by an earlier attempt, or by nothing.
-                let page = self.decided(at).await.map_err(|error| match error {
-                    LogError::NotDone(why) if sent => LogError::Unknown(why),
-                    LogError::Unknown(why) if !sent => LogError::NotDone(why),
+                let page = self.logs.read(&self.log, at, true).await.map_err(|error| match error {
+                    LogError::NotDone(why) | LogError::Unknown(why) => failed(why),
                     error => error,
                 })?;
+                // The leader that gave it out may have died before any store heard of it. Then only an append brings on the next one.
+                match page.next <= at {
+                    true if Instant::now() < until => continue,
+                    true => return Err(failed(format!("offset {at} was given out and is not decided"))),
+                    false => {}
+                }
                 if sent && page.first > at {
                     let why = format!("offset {at}, where an earlier attempt may have put it, was trimmed");
                     return Err(LogError::Unknown(why));
@@ -304,9 +310,19 @@ impl Writer {
                 }
             }
             if stands.epoch > self.epoch {
-                return Err(LogError::Sealed(stands));
+                if !sent || stands.end > at {
+                    return Err(LogError::Sealed(stands));
+                }
+                // A later leader could still find an earlier attempt, until something else is decided at its offset.
+                let _ = self.logs.append(&self.log, stands.epoch, Vec::new()).await;
             }
             if stands.end <= at {
+                if Instant::now() >= until {
+                    return Err(failed(format!(
+                        "the leader takes offset {} for the next one, not {at}",
+                        stands.end
+                    )));
+                }
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -317,15 +333,5 @@ impl Writer {
         self.next = offset + 1;
         self.in_doubt.clear();
         offset
-    }
-
-    /// A page from an offset on that was given out, once that is decided.
-    async fn decided(&self, at: u64) -> Result<Page, LogError> {
-        loop {
-            let page = self.logs.read(&self.log, at, true).await?;
-            if page.next > at {
-                return Ok(page);
-            }
-        }
     }
 }

@@ -11,8 +11,8 @@
 //! A store that begins without its disk (`anabranch replace`) promises nothing and votes for nothing until so many others have
 //! told what they know that every majority that it was in has one of them, and until it has all again that they know to be
 //! decided. Each loss has a number, higher than the one before. Whoever is asked notes it first, and from then on names it in
-//! all promises and votes. So a leader drops what a store said before its loss when he hears of that, at the latest from
-//! whoever completes the majority.
+//! all promises and votes, and to whoever asks after a loss of its own. So a leader drops what a store said before its loss
+//! when he hears of that, at the latest from whoever completes the majority.
 //!
 //! **Why nothing is lost.** Take a majority that let a ballot lead, or decided an entry, and in it a store that has lost its
 //! disk since. One of the others has told that store what it knows. Either it had promised or voted by then: so the store knows
@@ -48,23 +48,23 @@ anabranch::protocol! {
     message alive(by: leader, beat: u64, round: u64) to leader;
     message prepare(ballot: Ballot, log: String) to store, once;    // whoever answers twice may have voted in between
     message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
-            lives: Lives) to leader;
+            lives: Lives, floor: u64) to leader;
     message old_vote(ballot: Ballot, log: String, by: store, offset: u64, voted: Ballot,
             value: Value) to leader;
-    message write(ballot: Ballot, log: String, offset: u64, value: Value, begun: Option<u64>) to store;
+    message write(ballot: Ballot, log: String, offset: u64, value: Value, since: Since) to store;
     message written(ballot: Ballot, log: String, offset: u64, by: store, lives: Lives) to leader;
     message outbid(log: String, ballot: Ballot) to leader;
-    message commit(ballot: Ballot, log: String, low: u64, upto: u64) to store;
+    message commit(ballot: Ballot, log: String, low: u64, upto: u64, begun: u64, floor: u64) to store;
     message settle(log: String, newest: u64) to leader;
     message hello(by: store) to store;
-    message status(log: String, by: store, upto: u64, floor: u64) to store;
-    message discard(req: Req, log: String, below: u64, by: store) to store;
+    message status(log: String, by: store, upto: u64, floor: u64, since: Since) to store;
+    message discard(req: Req, log: String, below: u64, by: store, since: Since) to store;
     message discarded(req: Req, by: store) to store;
     message fetch(log: String, from: u64, by: store) to store;
-    message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>) to store;
+    message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>, since: Since) to store;
     message forgot(by: store, life: u64) to store;                  // a disk is lost
-    message recalled(life: u64, by: store, logs: Vec<Known>,
-            votes: Vec<(String, u64, Ballot, Value)>) to store;
+    message recalled(life: u64, by: store, logs: Vec<Known>, votes: Vec<(String, u64, Ballot, Value)>,
+            lives: Lives) to store;
 
     at leader {
         // Who is in charge: the first that is heard. Two may think so for a moment, which costs time and nothing else.
@@ -120,14 +120,14 @@ anabranch::protocol! {
 
         // What a store said before it lost its disk does not count any more.
         table lives(of: store, life: Max<u64>);
-        lives(s, l) <= promise(_, _, _, _, _, _, _, ls), for (s, l) in ls;
+        lives(s, l) <= promise(_, _, _, _, _, _, _, ls, _), for (s, l) in ls;
         lives(s, l) <= written(_, _, _, _, ls), for (s, l) in ls;
 
         // Phase 1: a promise is whole when all the votes that it announced are here.
         table promises(ballot: Ballot, log: String, by: store => low: u64, epoch: u64, since: Since,
                 votes: u64, life: u64);
         table past(ballot: Ballot, log: String, by: store, offset: u64 => voted: Ballot, value: Value);
-        promises(b, log, s, low, e, since, n, life_of(s, &ls)) <= promise(b, log, s, low, e, since, n, ls),
+        promises(b, log, s, low, e, since, n, life_of(s, &ls)) <= promise(b, log, s, low, e, since, n, ls, _),
             running(log, b);
         past(b, log, s, o, vb, v) <= old_vote(b, log, s, o, vb, v), running(log, b);
         view arrived(b, log, s => count(o)) <= past(b, log, s, o, _, _);
@@ -136,19 +136,33 @@ anabranch::protocol! {
         view quorum(b, log => count(s), max(low), max(e), max(since)) <= whole(b, log, s, low, e, since);
         view ready(log, b) <= running(log, b), quorum(b, log, n, _, _, _), if n >= needed(store.len());
 
+        // A turn may begin at a floor that only one store has, which may lose it.
+        table trimmed(log: String, floor: Max<u64>);
+        trimmed(log, f) <= promise(b, log, _, _, _, since, _, _, f), if since.0 <= b;
+
         // Take over: propose again what may have been decided, nothing in the holes. What an earlier leader wrote where a later
         // one, who did not find it, began to write himself was not decided, and must not come back: a writer may have been
-        // fenced in between.
+        // fenced in between. Whoever learns what was decided since then learns that with it.
         event over(log: String, ballot: Ballot, low: u64, epoch: u64, since: Since);
-        over(log, b, low, e, since) <= new ready(log, b), quorum(b, log, _, low, e, since);
+        // Once for each ballot: a majority can be lost with a store's disk and found again, and its votes are older than the turn.
+        over(log, b, low, e, since) <= new ready(log, b), quorum(b, log, _, low, e, since), !turn(log, b, ..);
+        // Of whole promises only, which also say the epoch.
         event vote(log: String, offset: u64, voted: Ballot, value: Value);
-        vote(log, o, vb, v) <= over(log, b, low, _, since), past(b, log, _, o, vb, v),
+        vote(log, o, vb, v) <= over(log, b, low, _, since), whole(b, log, s, ..), past(b, log, s, o, vb, v),
             if o >= low && (o < since.1 || vb >= since.0);
-        event latest(log, o => max(vb => v)) <= vote(log, o, vb, v);
+        event latest(log, o => max(vb), max(vb => v)) <= vote(log, o, vb, v);
+        // No leader lets epochs fall, and each keeps what was decided before it. So of two votes between which they fall, the one
+        // of the earlier ballot was not decided.
+        event stretch(log: String, ballot: Ballot, epoch: u64 => from: u64, to: u64);
+        stretch(log, vb, e, min(o), max(o)) <= latest(log, o, vb, Some(x)), let e = x.epoch;
+        event crossed(log, o) <= latest(log, o, vb, Some(x)), stretch(log, wb, e, from, to),
+            if wb > vb && ((e > x.epoch && from < o) || (e < x.epoch && to > o));
+        event kept(log: String, offset: u64 => value: Value);
+        kept(log, o, v) <= latest(log, o, _, v), !crossed(log, o);
         event last(log => max(o)) <= vote(log, o, _, _);
-        event propose(log: String, ballot: Ballot, offset: u64, value: Value, begun: Option<u64>);
-        on over(log, b, low, e, _), let high = last[log].map_or(low, |o| o + 1) {
-            propose(log, b, o, repeated(latest[log, o]), None) <= for o in low..high;
+        event propose(log: String, ballot: Ballot, offset: u64, value: Value, since: Since);
+        on over(log, b, low, e, since), let high = last[log].map_or(low, |o| o + 1) {
+            propose(log, b, o, repeated(kept[log, o]), since) <= for o in low..high;
             turn(log, b, low, high, high, e) <+;
         }
         on new top(log, t) {
@@ -171,7 +185,7 @@ anabranch::protocol! {
         event placed(log: String, req: Req, offset: u64, entry: Entry);
         placed(log, req, o, e) <= batch(log, asks), turn(log, _, _, _, next, epoch),
             for (req, o, e) in admit(next, epoch, asks);
-        propose(log, b, o, Some(e), Some(begun)) <= placed(log, _, o, e), turn(log, b, _, begun, _, _);
+        propose(log, b, o, Some(e), (b, begun)) <= placed(log, _, o, e), turn(log, b, _, begun, _, _);
         turn(log, b, low, begun, max(o) + 1, max(e.epoch)) <+ placed(log, _, o, e),
             turn(log, b, low, begun, _, _);
         refuse append(req, stands(epoch, next)) <~ take(req, log, ..), turn(log, _, _, _, next, epoch),
@@ -180,28 +194,29 @@ anabranch::protocol! {
         // A vote beyond the end, of a leader that died: the offset is filled, so that nobody asks about it any more.
         event stray(log => max(o)) <= settle(log, o), serves(log), !batch(log, _);
         on stray(log, last), turn(log, b, low, begun, next, e), if last >= next {
-            propose(log, b, o, None, Some(begun)) <= for o in next..last + 1;
+            propose(log, b, o, None, (b, begun)) <= for o in next..last + 1;
             turn(log, b, low, begun, last + 1, e) <+;
         }
 
         // Phase 2: each offset lives by itself until a majority has it, or another leader has taken over.
-        table open(log: String, ballot: Ballot, offset: u64 => value: Value, begun: Option<u64>);
+        table open(log: String, ballot: Ballot, offset: u64 => value: Value, since: Since);
         table accepts(log: String, ballot: Ballot, offset: u64, by: store, life: Max<u64>);
         view counts(log, b, o, s) <= accepts(log, b, o, s, life), if lives[s].unwrap_or(0) <= life;
         timer push(log: String, ballot: Ballot, offset: u64) every 300ms..3s
             while open(log, ballot, offset, _, _);
-        on propose(log, b, o, v, begun) {
-            open(log, b, o, v, begun) <=;
-            write(b, log, o, v, begun) @ s <~ store(s);
+        on propose(log, b, o, v, since) {
+            open(log, b, o, v, since) <=;
+            write(b, log, o, v, since) @ s <~ store(s);
         }
-        write(b, log, o, v, begun) @ s <~ push(log, b, o), open(log, b, o, v, begun), store(s),
+        write(b, log, o, v, since) @ s <~ push(log, b, o), open(log, b, o, v, since), store(s),
             !counts(log, b, o, s);
         accepts(log, b, o, s, life_of(s, &ls)) <= written(b, log, o, s, ls), open(log, b, o, _, _);
         view backing(log, b, o => count(s)) <= counts(log, b, o, s);
         view won(log, b, o) <= backing(log, b, o, n), if n >= needed(store.len());
         ghost table acked(log: String, offset: u64, req: Req, epoch: u64);
-        on new won(log, b, o), open(log, b, o, v, _) {
-            reply append(e.req, Some(o)) <~ let Some(e) = v;
+        on new won(log, b, o), open(log, b, o, v, since) {
+            // Of two leaders that failed, each may have let a writer begin the same epoch.
+            reply append(e.req, (since.0 == b || !e.records.is_empty()).then_some(o)) <~ let Some(e) = v;
             acked(log, o, e.req, e.epoch) <= let Some(e) = v;
             open(log, b, o, ..) <-;
             accepts(log, b, o, ..) <-;
@@ -211,9 +226,14 @@ anabranch::protocol! {
         view least(log, b => min(o)) <= open(log, b, o, _, _);
         view decided(log, b, n) <= leads(log, b), least(log, b, n);
         decided(log, b, n) <= leads(log, b), turn(log, b, _, _, n, _), !open(log, b, _, _, _);
-        commit(b, log, low, n) @ s <~ new decided(log, b, n), turn(log, b, low, _, _, _), store(s);
-        commit(b, log, low, n) @ s <~ settle(log, _), decided(log, b, n), turn(log, b, low, _, _, _),
-            store(s);
+        event announce(log, b, n) <= new decided(log, b, n);
+        announce(log, b, n) <= settle(log, _), decided(log, b, n);
+        // A writer that is further may have met another leader. Stores say so, if they are told anything.
+        announce(log, b, n) <= take(_, log, _, Some(at), _), turn(log, _, _, _, next, _), if at > next,
+            decided(log, b, n);
+        // Not before all that was found is decided: then earlier votes from `begun` on are the only ones that could come back.
+        commit(b, log, low, n, begun, trimmed[log].unwrap_or(0)) @ s <~ announce(log, b, n),
+            turn(log, b, low, begun, _, _), if n >= begun, store(s);
 
         // Outbid: the next leader answers for what it finds. What it does not find may still be found by a later one.
         view outdone(log, b, o) <= open(log, b, o, _, _), top(log, t), if b < t;
@@ -246,24 +266,28 @@ anabranch::protocol! {
         event late(log: String, ballot: Ballot);
         late(log, b) <= prepare(b, log);
         late(log, b) <= write(b, log, _, _, _);
+        late(log, b) <= commit(b, log, ..);
         outbid(log, t) @ b.1 <~ late(log, b), promised(log, t), if b < t;
 
-        // Below `low` a majority has all that was decided. A new leader hears of everything from there on.
+        // Below `low` this store has all that was decided, and so had a majority. A new leader hears of everything from there on.
+        // A ballot is promised once: a leader that has lost its disk may come with it again.
         view all_marks(log => collect(n)) <= marks(log, _, n);
         event begin(ballot: Ballot, log: String, low: u64);
-        begin(b, log, low.max(floor[log].unwrap_or(0))) <= prepare(b, log), promised(log, b), !absent(_),
-            let low = all_marks[log].map_or(0, |ns| reached_by(store.majority(), &ns));
+        begin(b, log, low.max(floor[log].unwrap_or(0))) <= prepare(b, log), promised(log, b),
+            !old promised(log, b), !absent(_), let have = sure[log].unwrap_or(0),
+            let low = all_marks[log].map_or(0, |ns| reached_by(store.majority(), &ns)).min(have);
         event report(b, log, o, vb, v) <= begin(b, log, low), newest(log, last), for o in low..last + 1,
             entry(log, o, vb, v);
         event reports(b, log => count(o)) <= report(b, log, o, _, _);
         old_vote(b, log, me, o, vb, v) @ b.1 <~ report(b, log, o, vb, v);
-        promise(b, log, me, low, epochs[log].unwrap_or(0), begun[log].unwrap_or_default(), n, ls) @ b.1 <~
-            begin(b, log, low), let n = reports[b, log].unwrap_or(0), let ls = losses[0].unwrap_or_default();
+        promise(b, log, me, low, epochs[log].unwrap_or(0), begun[log].unwrap_or_default(), n, ls, f) @ b.1 <~
+            begin(b, log, low), let f = floor[log].unwrap_or(0), let n = reports[b, log].unwrap_or(0),
+            let ls = losses[0].unwrap_or_default();
 
         event put(log: String, offset: u64, ballot: Ballot, value: Value);
         on write(b, log, o, v, since), promised(log, b), !absent(_) {
             put(log, o, b, v) <=;
-            begun(log, (b, n)) <= let Some(n) = since;
+            begun(log, since) <=;
             written(b, log, o, me, losses[0].unwrap_or_default()) @ b.1 <~;
         }
         entry(log, o, max(b), max(b => v)) <+ put(log, o, b, v), if o >= floor[log].unwrap_or(0);
@@ -271,8 +295,13 @@ anabranch::protocol! {
 
         // What a leader has decided under its ballot: whoever voted then, or later, has it.
         table known(log: String, upto: Max<(Ballot, u64, u64)>);
-        known(log, (b, low, n)) <= commit(b, log, low, n);
-        event look(log) <= commit(_, log, _, _);
+        event cut(log: String, floor: u64);
+        on commit(b, log, low, n, from, f) {
+            known(log, (b, low, n)) <=;
+            begun(log, (b, from)) <=;
+            cut(log, f) <=;
+        }
+        event look(log) <= commit(_, log, ..);
         look(log) <+ put(log, _, _, _);
         event found(log: String, from: u64 => offsets: Vec<u64>);
         found(log, from, collect(o)) <= look(log), known(log, k), let from = sure[log].unwrap_or(0),
@@ -280,6 +309,10 @@ anabranch::protocol! {
             if c >= k.0;
         event rise(log: String, upto: u64);
         rise(log, gap(from, &os)) <= found(log, from, os);
+        on cut(log, f), if f > 0 {
+            floor(log, f) <=;
+            rise(log, f) <=;
+        }
         sure(log, max(n)) <+ rise(log, n), if n > sure[log].unwrap_or(0);
 
         // Stores tell each other how far they are, and copy what they lack.
@@ -293,11 +326,12 @@ anabranch::protocol! {
         telling(log, s) <= start(_), sure(log, _), store(s);
         telling(log, s) <= hello(s), sure(log, _);
         hello(me) @ s <~ start(_), store(s), if s != me;
-        status(log, me, sure[log].unwrap_or(0), floor[log].unwrap_or(0)) @ s <~ telling(log, s);
-        on status(log, s, n, f) {
+        status(log, me, sure[log].unwrap_or(0), floor[log].unwrap_or(0), since) @ s <~ telling(log, s),
+            let since = begun[log].unwrap_or_default();
+        on status(log, s, n, f, since) {
             marks(log, s, n) <=;
-            floor(log, f) <= if f > 0;
-            rise(log, f) <= if f > 0;
+            begun(log, since) <=;
+            cut(log, f) <=;
         }
         view behind(log: String, have: u64);
         behind(log, have) <= marks(log, _, n), let have = sure[log].unwrap_or(0), if n > have;
@@ -307,9 +341,10 @@ anabranch::protocol! {
         event lent(by: store, log: String => votes: Vec<(u64, Ballot, Value)>);
         lent(s, log, collect((o, b, v))) <= fetch(log, from, s), sure(log, n),
             let low = from.max(floor[log].unwrap_or(0)), for o in low..n.min(low + page), entry(log, o, b, v);
-        given(log, me, some(vs)) @ s <~ lent(s, log, vs);
+        given(log, me, some(vs), begun[log].unwrap_or_default()) @ s <~ lent(s, log, vs);
+        begun(log, since) <= given(log, _, _, since);
         event got(log: String, offset: u64, ballot: Ballot, value: Value);
-        got(log, o, b, v) <= given(log, _, vs), for (o, b, v) in vs;
+        got(log, o, b, v) <= given(log, _, vs, _), for (o, b, v) in vs;
         put(log, o, b, v) <= got(log, o, b, v);
         promised(log, b) <= got(log, _, b, _);          // else an older write could still replace it
         event offered(log: String => offsets: Vec<u64>);
@@ -317,7 +352,7 @@ anabranch::protocol! {
         event reach(log: String, upto: u64);
         reach(log, gap(sure[log].unwrap_or(0), &os)) <= offered(log, os);
         rise(log, n) <= reach(log, n);
-        fetch(log, n, me) @ s <~ given(log, s, _), reach(log, n), marks(log, s, m),
+        fetch(log, n, me) @ s <~ given(log, s, ..), reach(log, n), marks(log, s, m),
             if m > n && n > sure[log].unwrap_or(0);
 
         // Without its disk: silent until it knows again what it may have said.
@@ -339,22 +374,23 @@ anabranch::protocol! {
         event votes(to: store => all: Vec<(String, u64, Ballot, Value)>);
         votes(s, collect((log, o, b, v))) <= asked(s, _), newest(log, last),
             for o in sure[log].unwrap_or(0)..last + 1, entry(log, o, b, v);
-        recalled(life, me, logs[s].unwrap_or_default(), votes[s].unwrap_or_default()) @ s <~ asked(s, life);
+        recalled(life, me, logs[s].unwrap_or_default(), votes[s].unwrap_or_default(), ls) @ s <~
+            asked(s, life), let ls = losses[0].unwrap_or_default();
 
         table heard(life: u64, by: store);
         table decided(log: String, upto: Max<u64>);
-        heard(life, s) <= recalled(life, s, _, _);
-        on recalled(_, s, all, _) {
+        heard(life, s) <= recalled(life, s, ..);
+        on recalled(_, s, all, _, ls) {
+            lives(t, life) <= for (t, life) in ls;
             promised(log, b) <= for (log, b, ..) in all;
             epochs(log, e) <= for (log, _, e, ..) in all;
             begun(log, since) <= for (log, _, _, since, ..) in all;
-            floor(log, f) <= for (log, _, _, _, f, _) in all, if f > 0;
-            rise(log, f) <= for (log, _, _, _, f, _) in all, if f > 0;
+            cut(log, f) <= for (log, _, _, _, f, _) in all;
             marks(log, s, n) <= for (log, _, _, _, _, n) in all;
             decided(log, n) <= for (log, _, _, _, _, n) in all;
         }
         event vote(log: String, offset: u64, ballot: Ballot, value: Value);
-        vote(log, o, b, v) <= recalled(_, _, _, vs), for (log, o, b, v) in vs;
+        vote(log, o, b, v) <= recalled(_, _, _, vs, _), for (log, o, b, v) in vs;
         put(log, o, b, v) <= vote(log, o, b, v), !entry(log, o, _, _);
         put(log, o, b, v) <= vote(log, o, b, v), entry(log, o, c, _), if c < b;
         view short(log) <= decided(log, n), if sure[log].unwrap_or(0) < n;
@@ -374,11 +410,12 @@ anabranch::protocol! {
         table discards(req: Req, by: store);
         trims(req, log, floor[log].unwrap_or(0)) <+ trim(req, log, _), !trims(req, ..);
         timer urge(req: Req) every 300ms..3s while trims(req, ..);
-        discard(req, log, f, me) @ s <~ new trims(req, log, f), store(s);
-        discard(req, log, f, me) @ s <~ urge(req), trims(req, log, f), store(s);
-        on discard(req, log, f, s) {
-            floor(log, f) <= if f > 0;
-            rise(log, f) <= if f > 0;
+        discard(req, log, f, me, begun[log].unwrap_or_default()) @ s <~ new trims(req, log, f), store(s);
+        discard(req, log, f, me, begun[log].unwrap_or_default()) @ s <~ urge(req), trims(req, log, f),
+            store(s);
+        on discard(req, log, f, s, since) {
+            begun(log, since) <=;
+            cut(log, f) <=;
             discarded(req, me) @ s <~;
         }
         discards(req, s) <= discarded(req, s), trims(req, ..);

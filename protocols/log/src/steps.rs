@@ -33,11 +33,12 @@ pub fn stands(epoch: u64, end: u64) -> Stands {
 pub type Ask = (Req, u64, Option<u64>, Vec<Bytes>);
 
 /// Gives offsets to those appends of a tick that may be done, one after the other: the writer's epoch is not over, and the
-/// offset, if the writer names one, is the next one. A writer of a later epoch ends the present one.
+/// offset, if the writer names one, is the next one. A writer of a later epoch ends the present one. Who names an offset
+/// and has no records asks for an epoch of its own, which must be a later one; it gets any offset, or busy writers would keep it out.
 pub fn admit(mut next: u64, mut epoch: u64, asks: Vec<Ask>) -> Vec<(Req, u64, Entry)> {
     let mut admitted = Vec::with_capacity(asks.len());
     for (req, of, at, records) in asks {
-        if of < epoch || at.is_some_and(|at| at != next) {
+        if of < epoch || at.is_some_and(|at| if records.is_empty() { of == epoch } else { at != next }) {
             continue;
         }
         admitted.push((req, next, Entry { req, epoch: of, records: Arc::new(records) }));

@@ -221,14 +221,38 @@ fn a_store_that_skips_holes_is_noticed() {
     noticed(Mistake::SkipsHoles, &["disagree", "lost", "read as written"]);
 }
 
-/// One store loses its disk when another one knows nothing of the last entries and the third is away. The leaders begin anew.
-fn a_disk_is_lost(protocol: &'static dyn Protocol, seed: u64) -> Outcome {
+/// Steady work under these faults alone.
+fn under(faults: &[(u64, FaultKind)], protocol: &'static dyn Protocol, seed: u64) -> Outcome {
     let tester = tester(protocol).unwrap();
     let workload = workload(protocol);
     let shape = Shape { clients: 6, requests: 300, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload, seed);
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 100_000);
     plan.vary.uneven = false;
+    plan.faults = faults.iter().map(|(at_us, what)| Fault { at_us: *at_us, what: what.clone() }).collect();
+    plan.calm_us = 7_000_000;
+    tester.run(&plan)
+}
+
+/// A leader's majority is lost with a disk, and whole again with a promise that comes late.
+#[test]
+fn a_leader_takes_over_once() {
+    let (lost, late) = (2, 4);
+    let slow = FaultKind::Partition {
+        from: vec![0, 1, lost, 3],
+        to: vec![late],
+        both: true,
+        broken: false,
+        for_us: 3_000_000,
+    };
+    let faults = [(0, slow), (1_500_000, FaultKind::Replace { node: lost, down_us: 50_000 })];
+    for seed in 0..3 {
+        assert_eq!(under(&faults, anabranch_log::log::protocol(), seed).violation, None, "seed {seed}");
+    }
+}
+
+/// One store loses its disk when another one knows nothing of the last entries and the third is away. The leaders begin anew.
+fn a_disk_is_lost(protocol: &'static dyn Protocol, seed: u64) -> Outcome {
     let (leaders, [lost, away, ignorant]) = ([0, 1], [2, 3, 4]);
     let dead = |node: u32, down_us: u64| FaultKind::Crash { node, point: Point::Now, power: false, down_us };
     let cut = FaultKind::Partition {
@@ -245,9 +269,7 @@ fn a_disk_is_lost(protocol: &'static dyn Protocol, seed: u64) -> Outcome {
         (2_000_000, dead(away, 4_000_000)),
         (2_000_000, FaultKind::Replace { node: lost, down_us: 50_000 }),
     ];
-    plan.faults = faults.map(|(at_us, what)| Fault { at_us, what }).into();
-    plan.calm_us = 7_000_000;
-    tester.run(&plan)
+    under(&faults, protocol, seed)
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What the rules call, by itself.
+//! What the rules call, by itself, and the rules in orders of events that the simulator hardly meets.
 
 use anabranch::Bytes;
 use anabranch::core::id::Req;
@@ -17,6 +17,13 @@ fn appends_of_one_tick_are_numbered_and_fenced_in_their_order() {
     let brief: Vec<(u64, u64, u64)> =
         admitted.iter().map(|(req, at, entry)| (req.number, *at, entry.epoch)).collect();
     assert_eq!(brief, [(1, 5, 2), (2, 6, 3), (5, 7, 3)]);
+}
+
+#[test]
+fn no_two_writers_begin_the_same_epoch() {
+    let begin = |number, at| (Req { session: 1, number }, 3, Some(at), Vec::new());
+    let admitted = admit(5, 2, vec![begin(1, 0), begin(2, 6)]);
+    assert_eq!(admitted.iter().map(|(req, ..)| req.number).collect::<Vec<_>>(), [1]);
 }
 
 #[test]
@@ -46,4 +53,14 @@ fn an_answer_ends_where_the_next_one_begins() {
 fn what_a_majority_has_reached() {
     assert_eq!(reached_by(2, &[3, 5, 9]), 5);
     assert_eq!(reached_by(2, &[9]), 0);
+}
+
+#[test]
+fn a_fence_that_is_proposed_again_keeps_older_votes_out() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/fence.transcript");
+}
+
+#[test]
+fn a_leader_hears_of_a_later_one_when_a_writer_is_further() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/stale.transcript");
 }
