@@ -103,9 +103,10 @@ impl Op {
                 | SInterCard
         )
     }
-    /// Whether it can say the same at length as often as it is asked; `SPOP` can, of a set that is copied each time.
+    /// Whether it can say the same at length as often as it is asked; `SPOP` can, of a set that is copied each time. Versions are shorter than
+    /// the question, and an edge would take an error for some.
     pub fn repeats(self) -> bool {
-        self.reads()
+        (self.reads() && self != Op::Versions)
             || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
     }
     /// Those of its arguments that are keys. Commands without any are about all keys that there are.
@@ -122,12 +123,14 @@ impl Op {
     /// Whether the keys that it may write, and the rest, are as short as they must be.
     pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
         let all: usize = args.iter().map(|arg| arg.len()).sum();
+        // The sum may be longer than what is added, and a backup has to write it with its field.
+        let sum = if matches!(self, Op::HIncrBy | Op::HIncrByFloat) { KEY_BYTES } else { 0 };
         // Earlier versions have stored longer keys.
         if all <= KEY_BYTES || self.reads() || matches!(self, Op::Del | Op::Unlink) {
             Ok(())
         } else if self.keys(args).any(|key| key.len() > KEY_BYTES) {
             Err("ERR a key takes at most 64 KiB here")
-        } else if all - self.keys(args).next().map_or(0, <[u8]>::len) > REQUEST_BYTES {
+        } else if all + sum - self.keys(args).next().map_or(0, <[u8]>::len) > REQUEST_BYTES {
             Err("ERR a request takes at most 8 MiB here")
         } else {
             Ok(())
@@ -194,11 +197,13 @@ pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, 
     Ok(op)
 }
 
-/// Passes over a command, and says whether this version has it.
+/// Passes over a command, and says whether this version has it, and those within it.
 pub fn skip(input: &mut Reader<'_>) -> Result<bool, WireError> {
     let number = usize::from(input.byte()?);
-    for _ in 0..input.length()? {
-        input.bytes()?;
+    let mut known = number < ALL.len();
+    for place in 0..input.length()? {
+        let within = input.bytes()?.first().filter(|_| number == Op::Exec as usize && place > 0);
+        known &= within.is_none_or(|number| usize::from(*number) < ALL.len());
     }
-    Ok(number < ALL.len())
+    Ok(known)
 }

@@ -194,7 +194,8 @@ impl Machine for KvStore {
             if !reads {
                 return;
             }
-            let done = if out.is_long() { Err(TOO_LONG.into()) } else { self.read(op, args, out) };
+            let done =
+                if op.repeats() && out.is_long() { Err(TOO_LONG.into()) } else { self.read(op, args, out) };
             if let Err(why) = done {
                 out.error(&why);
             }

@@ -158,6 +158,8 @@ fn a_command_of_a_later_version_is_told_from_damage() {
         KvStore::knows(&Command { now: 5, batch: bytes.into() }),
         "all versions end where it cannot be read"
     );
+    assert!(KvStore::knows(&batch(5, &[(Op::Exec, &["\u{e9}", "\0\0"])])));
+    assert!(!KvStore::knows(&batch(5, &[(Op::Exec, &["", "\u{10000}"])])), "within a transaction");
 }
 
 #[test]
