@@ -54,26 +54,28 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         true => Supervised::new(protocol, deployment, options),
     };
     let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
-    keep_all(vec![(nodes, report)], &mut |_| {})
+    keep_all(vec![(nodes, report)], &mut |_, _| {})
 }
 
-/// Keeps nodes running until SIGINT or SIGTERM. `look` sees them several times a second, and may let some come and go.
+/// Keeps nodes running until SIGINT or SIGTERM. `look` sees them several times a second, and may let some come and go; it is told when it does so for the last time.
 pub(crate) fn keep_all(
     mut all: Vec<(Supervised, Report)>,
-    look: &mut dyn FnMut(&mut Vec<(Supervised, Report)>),
+    look: &mut dyn FnMut(&mut Vec<(Supervised, Report)>, bool),
 ) -> Result {
     until_stopped(|| {
         let turn = Duration::from_millis(100) / all.len().max(1) as u32;
         for (nodes, report) in &mut all {
             nodes.watch(turn, &mut |event| report.event(event));
         }
-        look(&mut all);
+        look(&mut all, false);
         for (nodes, report) in &mut all {
             report.publish(nodes.deployment());
             // Not before it is written where they are: whoever waits for this line calls them at once.
             report.all_ready();
         }
     })?;
+    // A node that has just been removed ends by itself, which is no failure.
+    look(&mut all, true);
     let mut unclean = Vec::new();
     // All at once, so that each still finds the others while it drains.
     let stop = |(nodes, report): (Supervised, Report)| {

@@ -103,8 +103,8 @@ pub fn run(args: &Kv) -> Result {
     let (mut crew, mut nodes) = (Crew { args, groups, who: Vec::new() }, Vec::new());
     crew.muster(&mut nodes)?;
     let (mut edge, mut opened, mut mustered) = (Some(edge), Ok(()), Instant::now());
-    let ended = keep_all(nodes, &mut |nodes| {
-        if mustered.elapsed() >= Duration::from_secs(1) {
+    let ended = keep_all(nodes, &mut |nodes, last| {
+        if last || mustered.elapsed() >= Duration::from_secs(1) {
             // What cannot be read now is told by the nodes that keep it, and may be read later.
             let _ = crew.muster(nodes);
             mustered = Instant::now();
