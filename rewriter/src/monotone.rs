@@ -35,8 +35,7 @@
 //! `forget` rules may see their event late, so late they are; but what they delete from no longer only grows.
 
 use crate::analysis::accumulate::{Growing, Growth};
-use crate::analysis::forget::Spent;
-use crate::analysis::forget::{Forgetting, forgetting};
+use crate::analysis::forget::{Forgetting, Spent, forgetting};
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
 use crate::cut::Cut;
@@ -204,18 +203,18 @@ fn stored(
         }
         _ => false,
     };
-    // What it leaves out may overtake the rest, and must do no harm then.
-    let mut bare = s.p.clone();
-    bare.rules[id.index()].body.retain(|l| !spent(l));
-    let one_row = |spent: &Spent| !spent.picky || Keys::of(&bare).keyed(table, &spent.key, Span::Life);
-    let harmless =
-        || forgetting.spent.get(&table).is_some_and(one_row) && !walk::exprs(rule).into_iter().any(may_panic);
-    if rule.body.iter().any(spent) && harmless() {
-        let sides = Sides { p: &bare, ..s.clone() };
-        maps::source(&sides, id).map_err(|why| why.label(rule.place, "in this rule"))?;
-    } else {
-        maps::source(s, id)?;
+    if rule.body.iter().any(spent) && !walk::exprs(rule).into_iter().any(may_panic) {
+        let mut bare = s.p.clone();
+        bare.rules[id.index()].body.retain(|l| !spent(l));
+        // What it leaves out may overtake the rest, and must do no harm then.
+        let Spent { picky, key, .. } = &forgetting.spent[&table];
+        if !picky || Keys::of(&bare).keyed(table, key, Span::Life) {
+            let sides = Sides { p: &bare, ..s.clone() };
+            maps::source(&sides, id).map_err(|why| why.label(rule.place, "in this rule"))?;
+            return Ok("store");
+        }
     }
+    maps::source(s, id)?;
     Ok("store")
 }
 
