@@ -3,7 +3,8 @@
 # each write on disk before it is acknowledged. Both serve in turn; what counts are medians.
 #
 # Usage: benches/kv.sh
-# ROUNDS (3), REQUESTS (1000000 in pipelines, a tenth of it without) and ANABRANCH (the command) may be set. Wants
+# ROUNDS (3), REQUESTS (1000000 in pipelines, a tenth of it without), KEYS (one, as redis-benchmark has it) and ANABRANCH (the
+# command) may be set. Wants
 # redis-server, redis-cli and redis-benchmark (Debian's packages redis-server and redis-tools).
 set -eu
 cd "$(dirname "$0")/.."
@@ -37,15 +38,19 @@ start() { # WHO WHERE
   done
 }
 
+load() { redis-benchmark -p $port -d 256 -c 50 ${KEYS:+-r "$KEYS"} --csv "$@"; }
+
 for round in $(seq "${ROUNDS:-3}"); do
   for where in memory disk; do
     for who in redis kv; do
       echo "round $round: $who, $where" >&2
       start $who $where
+      # Not counted: an election, and memory that is touched for the first time.
+      load -t set -P 16 -n $((requests / 4)) > /dev/null
       for depth in 16 1; do
         n=$((depth == 1 ? requests / 10 : requests))
         # A line each for SET and GET: the name, then how many a second.
-        redis-benchmark -p $port -t set,get -d 256 -c 50 -P $depth -n $n --csv |
+        load -t set,get -P $depth -n $n |
           awk -F '"' -v to="$out/$who-$where-$depth" '$2 ~ /^[SG]ET$/ { print $4 >> (to "-" $2) }'
       done
       stop

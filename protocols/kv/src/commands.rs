@@ -188,6 +188,7 @@ pub fn write(op: Op, args: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 /// Reads a command. `args` is emptied first: one list serves for many commands.
+#[inline]
 pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, WireError> {
     args.clear();
     let (op, ..) = *ALL.get(usize::from(input.byte()?)).ok_or(WireError::Invalid("command"))?;
@@ -198,6 +199,7 @@ pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, 
 }
 
 /// Passes over a command, and says whether this version has it, and those within it.
+#[inline]
 pub fn skip(input: &mut Reader<'_>) -> Result<bool, WireError> {
     let number = usize::from(input.byte()?);
     let mut known = number < ALL.len();

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::ReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -40,8 +41,8 @@ const GATHER: Duration = Duration::from_millis(5);
 const READ_BYTES: usize = 64 << 10;
 /// What a client may send ahead while it takes no replies.
 const AHEAD_BYTES: usize = 8 * REQUEST_BYTES;
-/// Room for the first bytes of a client that was silent: most requests are short, and most clients silent.
-const FIRST_BYTES: usize = 4 << 10;
+/// Input that is shorter keeps no room for more: most clients are silent most of the time.
+const SHORT_BYTES: usize = 4 << 10;
 /// What all clients may have here, in requests that are not taken and replies that are not sent. Beyond it, those go who have more than
 /// their share; so there is never twice as much.
 const ALL_BYTES: usize = 1 << 30;
@@ -352,28 +353,23 @@ async fn converse(
     mut share: Share,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let (mut input, mut room) = (BytesMut::new(), FIRST_BYTES);
+    let (mut input, mut spent) = (BytesMut::new(), 0);
     loop {
         let (used, next) = session.take(&input);
         input.advance(used);
-        // One long request is no reason to keep room for others.
-        if used > 4 * READ_BYTES && input.is_empty() {
-            input = BytesMut::new();
+        // What was used keeps its memory, which no share counts.
+        spent += used;
+        if input.len() < SHORT_BYTES.max(spent) {
+            (input, spent) = (BytesMut::from(&input[..]), 0);
         }
         match next {
             Next::Read => {
                 let known = input.len();
                 send(&mut socket, &mut session, &mut input, &mut share).await?;
                 if input.len() == known {
-                    if input.is_empty() && room == FIRST_BYTES {
-                        input = BytesMut::new();
-                    }
-                    input.reserve(room);
-                    let read = socket.read_buf(&mut input).await?;
-                    if read == 0 {
+                    if !receive(&mut socket.split().0, &mut input).await? {
                         return Ok(());
                     }
-                    room = if read < FIRST_BYTES { FIRST_BYTES } else { READ_BYTES };
                     share.hold(input.len() + session.bytes())?;
                 }
             }
@@ -397,6 +393,14 @@ async fn converse(
     }
 }
 
+/// Waits for input; false at its end. There is room for a whole unit, since a pipeline that is read in two parts goes through the
+/// log twice.
+async fn receive(reader: &mut ReadHalf<'_>, input: &mut BytesMut) -> io::Result<bool> {
+    reader.readable().await?;
+    input.reserve(READ_BYTES);
+    Ok(reader.read_buf(input).await? > 0)
+}
+
 /// Sends replies, and receives meanwhile: a client may take none before it has sent all that it has to say.
 async fn send(
     socket: &mut TcpStream,
@@ -409,11 +413,10 @@ async fn send(
     let (mut sent, mut more) = (0, true);
     while sent < replies.len() {
         share.hold(kept + replies.len() + input.len())?;
-        input.reserve(FIRST_BYTES);
         tokio::select! {
             biased;
             written = writer.write(&replies[sent..]) => sent += written?,
-            read = reader.read_buf(input), if more && input.len() < AHEAD_BYTES => more = read? > 0,
+            read = receive(&mut reader, input), if more && input.len() < AHEAD_BYTES => more = read?,
         }
     }
     replies.clear();

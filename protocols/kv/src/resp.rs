@@ -85,7 +85,8 @@ impl Parser {
             self.words.push(at..end);
             self.at = end + 2;
         }
-        words.extend(self.words.drain(..).map(|word| &input[word]));
+        words.extend(self.words.iter().map(|word| &input[word.start..word.end]));
+        self.words.clear();
         self.words.shrink_to(64);
         self.count = None;
         Ok(Some(std::mem::take(&mut self.at)))
@@ -116,7 +117,7 @@ fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'stat
 }
 
 /// The number of the line at `at`, which begins with `mark`; `at` is behind it then.
-#[inline]
+#[inline(always)]
 fn number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow<'static, str>> {
     // Nearly all have few digits, and something behind them.
     if let Some([first, b'1'..=b'9', ..]) = input[*at..].first_chunk::<8>()

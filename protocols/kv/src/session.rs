@@ -182,19 +182,16 @@ impl Session {
                                 self.unit.commands.reserve((input.len() - at).min(UNIT_BYTES));
                             }
                             self.unit.push(op, args);
-                            (self.unit.commands.len() >= UNIT_BYTES).then_some(Next::Submit)
                         }
-                        Err(why) => {
-                            self.out.error(why);
-                            None
-                        }
+                        Err(why) => self.out.error(why),
                     }
+                    None
                 }
                 _ if self.unit.count > 0 => return (at, Next::Submit),
                 _ => self.answer(op, name, args),
             };
             at += length;
-            if let Some(next) = next {
+            if let Some(next) = next.or((self.unit.commands.len() >= UNIT_BYTES).then_some(Next::Submit)) {
                 return (at, next);
             }
         }
@@ -281,9 +278,6 @@ impl Session {
                 self.out.error("ERR WATCH inside MULTI is not allowed");
             }
             (b"WATCH", keys @ [_, ..]) => {
-                if self.watched.is_empty() {
-                    self.watched_bytes = 0;
-                }
                 self.watched_bytes += keys.iter().map(|key| key.len() + KEPT_BYTES).sum::<usize>();
                 let shard = match self.watched_bytes > REQUEST_BYTES {
                     true => Err("ERR the keys under WATCH take at most 8 MiB here"),
@@ -318,12 +312,8 @@ impl Session {
                     None => (op, args),
                 };
                 // With its watched keys it is one command of a batch, which others share.
-                let room = REQUEST_BYTES.saturating_sub(if self.watched.is_empty() {
-                    0
-                } else {
-                    self.watched_bytes
-                });
-                let length: usize = args.iter().map(|arg| arg.len()).sum();
+                let room = REQUEST_BYTES.saturating_sub(self.watched_bytes);
+                let length: usize = args.iter().map(|arg| arg.len() + 1).sum();
                 let Some(transaction) = &mut self.transaction else { return None };
                 match (op, shard) {
                     (Some(_), Err(why)) => {
@@ -377,7 +367,7 @@ impl Session {
 
     fn discard(&mut self) {
         (self.transaction, self.slot) = (None, None);
-        self.watched.clear();
+        (self.watched, self.watched_bytes) = (Vec::new(), 0);
     }
 
     fn exec(&mut self) {
@@ -385,9 +375,10 @@ impl Session {
             return self.out.error("ERR EXEC without MULTI");
         };
         let mut watched = Vec::new();
-        std::mem::take(&mut self.watched).encode(&mut watched);
+        self.watched.encode(&mut watched);
         // Without any key, any group will do.
-        let slot = self.slot.take();
+        let slot = self.slot;
+        self.discard();
         self.unit.shard = slot.map_or(self.chosen.unwrap_or(0), |slot| shard(slot, self.shards.max(1)));
         if transaction.broken {
             return self.out.error("EXECABORT Transaction discarded because of previous errors.");
@@ -404,9 +395,8 @@ impl Session {
             (b"PING", []) => out.simple("PONG"),
             (b"PING" | b"ECHO", [text]) => out.bulk(text),
             (b"UNWATCH", []) => {
-                self.watched.clear();
-                self.slot = None;
                 out.ok();
+                self.discard();
             }
             (b"SELECT", [number]) => match integer(number) {
                 Some(0) => out.ok(),

@@ -5,8 +5,9 @@ use anabranch::core::machine::Machine;
 use anabranch::core::node::NodeIndex;
 use anabranch::embed::LocalCluster;
 use anabranch::{Bytes, Data};
+use anabranch_kv::commands::Op;
 use anabranch_kv::edge::{self, Lane, Lanes};
-use anabranch_kv::kv::{Command, KvStore, Outcome};
+use anabranch_kv::kv::{Command, KvStore, Outcome, Unit};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -160,6 +161,32 @@ fn who_waits_for_company_goes_alone_in_the_end() {
         hung.recv().expect("a lane has it");
     }
     Client::new(address).ask("SET a 1\r\n", "+OK\r\n");
+}
+
+/// A store that counts its batches under the key `batches`.
+struct Counting(KvStore);
+
+impl Lane for Counting {
+    async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        let mut count = Unit::default();
+        count.push(Op::Incr, &[b"batches"]);
+        let mut apply = |command: Bytes| self.0.apply(0, &Command::decode_all(&command).expect("a batch"));
+        apply(Command::encoded(0, [&count].into_iter()));
+        Ok(apply(command))
+    }
+}
+
+#[test]
+fn a_pipeline_that_has_arrived_goes_through_the_log_once() {
+    let (written, is_written) = std::sync::mpsc::channel();
+    let lanes = Lanes { log: vec![Counting(KvStore::default())], reads: Vec::new() };
+    let mut client = Client::new(serve(move |listener| {
+        is_written.recv().expect("the test goes on");
+        edge::serve(listener, vec![lanes], false, None)
+    }));
+    client.ask(&(format!("SET a {}\r\n", "v".repeat(256)).repeat(32) + "GET batches\r\n"), "");
+    written.send(()).expect("the edge waits");
+    client.ask("", &("+OK\r\n".repeat(32) + "$1\r\n1\r\n"));
 }
 
 #[test]

@@ -232,3 +232,13 @@ fn a_transaction_is_done_whole_though_its_replies_are_too_long() {
     talk.say(format!("MULTI\r\n{}SPOP s\r\nEXEC\r\n", "GET long\r\n".repeat(10)).as_bytes());
     assert_eq!(talk.say(b"SCARD s\r\n").0, b":0\r\n");
 }
+
+/// Together they would be too long for a frame, and other clients' commands in the batch would fail with them.
+#[test]
+fn a_long_transaction_ends_its_unit() {
+    let set = request(&[b"SET", b"a", &vec![b'x'; 5 << 20]]);
+    let mut session = Session::new(1, false);
+    let input = [request(&[b"MULTI"]), set.clone(), request(&[b"EXEC"]), set].concat();
+    assert_eq!(session.take(&input).1, Next::Submit);
+    assert_eq!(session.unit().count, 1);
+}

@@ -26,6 +26,7 @@ impl StableHasher {
         self.state = mix(self.state ^ mix(word));
     }
     /// Feeds bytes, with their length.
+    #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         let (whole, rest) = bytes.as_chunks::<8>();
