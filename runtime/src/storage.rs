@@ -23,6 +23,8 @@ pub type Waker = Box<dyn Fn() + Send>;
 
 /// Log bytes after which a snapshot is due, unless another number is said.
 pub const SNAPSHOT_BYTES: u64 = 16 << 20;
+/// So much is written though nobody waits for it. Longer groups save next to nothing, and hold up whatever else needs the disk.
+const GROUP_BYTES: usize = 512 << 10;
 /// How long a log that is dropped waits for its disk: one that hangs must not keep the process.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -165,6 +167,9 @@ impl Wal {
         self.stats.records += 1;
         self.stats.bytes += bytes;
         self.since_snapshot += bytes;
+        if self.batch.bytes().len() >= GROUP_BYTES {
+            self.sync();
+        }
         record
     }
 

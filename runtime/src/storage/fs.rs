@@ -23,8 +23,27 @@ pub struct FsDisk {
     current: Option<Current>,
     /// Held as long as any handle is.
     lock: Arc<File>,
-    /// Its device and number.
-    lock_id: (u64, u64),
+    lock_id: FileId,
+}
+
+/// A file's device, and its number there.
+type FileId = (u64, u64);
+
+fn id(file: &fs::Metadata) -> FileId {
+    (file.dev(), file.ino())
+}
+
+/// Which file a path leads to, and its length.
+fn look_up(path: &Path) -> io::Result<(FileId, u64)> {
+    // Without its times: once somebody has read those, Linux notes the next write's exactly, and the sync may write the inode, too.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+        if let Ok(file) = statx(CWD, path, AtFlags::empty(), StatxFlags::INO | StatxFlags::SIZE) {
+            return Ok(((makedev(file.stx_dev_major, file.stx_dev_minor), file.stx_ino), file.stx_size));
+        }
+    }
+    fs::metadata(path).map(|file| (id(&file), file.len()))
 }
 
 /// An open folder. Files are found through it, not by their paths: if another folder is mounted or renamed into its place, that
@@ -70,8 +89,16 @@ impl Folder {
 struct Current {
     name: String,
     file: File,
-    /// How long it was when it was last looked at.
+    id: FileId,
+    /// How long it is, unless somebody else has changed it.
     length: u64,
+}
+
+impl Current {
+    fn new(name: &str, file: File) -> io::Result<Current> {
+        let found = file.metadata()?;
+        Ok(Current { name: name.to_owned(), file, id: id(&found), length: found.len() })
+    }
 }
 
 impl FsDisk {
@@ -107,16 +134,21 @@ impl FsDisk {
         let _ =
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
-        let lock_id = (file.dev(), file.ino());
+        let lock_id = id(&file);
         Ok(FsDisk { path: path.to_owned(), folder, current: None, lock: Arc::new(lock), lock_id })
     }
 
-    fn file(&mut self, op: &'static str, name: &str) -> Result<&mut File, DiskError> {
+    fn changed(&self) -> DiskError {
+        let why = "it was removed or replaced while the node ran, or a file in it was, or was cut short";
+        DiskError { op: "use", name: self.path.display().to_string(), kind: DiskErrorKind::Other(why.into()) }
+    }
+
+    fn file(&mut self, op: &'static str, name: &str) -> Result<&mut Current, DiskError> {
         if self.current.as_ref().is_none_or(|current| current.name != name) {
-            let file = self.folder.open(name, OFlag::O_WRONLY).map_err(|error| fault(op, name, &error))?;
-            self.current = Some(Current { name: name.to_owned(), file, length: 0 });
+            let file = self.folder.open(name, OFlag::O_WRONLY).and_then(|file| Current::new(name, file));
+            self.current = Some(file.map_err(|error| fault(op, name, &error))?);
         }
-        Ok(&mut self.current.as_mut().expect("opened above").file)
+        Ok(self.current.as_mut().expect("opened above"))
     }
 }
 
@@ -145,38 +177,33 @@ impl Disk for FsDisk {
             _ => {}
         }
         let file = self.folder.open(name, OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY);
-        let file = file.map_err(|error| fault("create", name, &error))?;
-        self.current = Some(Current { name: name.to_owned(), file, length: 0 });
+        let file = file.and_then(|file| Current::new(name, file));
+        self.current = Some(file.map_err(|error| fault("create", name, &error))?);
         Ok(())
     }
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file("write", name)?.write_all_at(bytes, at).map_err(|error| fault("write", name, &error))
+        let (current, end) = (self.file("write", name)?, at + bytes.len() as u64);
+        // This write would hide that the file was cut short.
+        if end >= current.length && current.file.seek(SeekFrom::End(0)).is_ok_and(|is| is < current.length) {
+            return Err(self.changed());
+        }
+        current.file.write_all_at(bytes, at).map_err(|error| fault("write", name, &error))?;
+        current.length = current.length.max(end);
+        Ok(())
     }
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.file("sync", name)?.sync_data().map_err(|error| fault("sync", name, &error))?;
+        self.file("sync", name)?.file.sync_data().map_err(|error| fault("sync", name, &error))?;
         self.check()
     }
     /// A file that is open takes writes and syncs, whatever has become of its name.
     fn check(&mut self) -> Result<(), DiskError> {
-        let there = self.current.as_mut().is_none_or(|current| {
-            // Not by its metadata: once somebody has read a file's times, Linux notes the next write's exactly, and the sync may write the inode, too.
-            match File::open(self.path.join(&current.name)).and_then(|mut file| file.seek(SeekFrom::End(0))) {
-                // Nothing here makes a file shorter; `logrotate` does.
-                Ok(length) => length >= std::mem::replace(&mut current.length, length),
-                Err(error) => error.kind() != ErrorKind::NotFound,
-            }
-        });
-        let lock = fs::metadata(self.path.join(LOCK)).map(|lock| (lock.dev(), lock.ino()));
-        let same = match lock {
-            Ok(lock) => lock == self.lock_id,
+        let is_there = |name: &str, id: FileId, least: u64| match look_up(&self.path.join(name)) {
+            // Nothing here makes a file shorter; `logrotate` does.
+            Ok((found, length)) => found == id && length >= least,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
-        if there && same {
-            return Ok(());
-        }
-        let why =
-            "it was removed or replaced while the node ran, or a file in it was, or was cut short".into();
-        Err(DiskError { op: "use", name: self.path.display().to_string(), kind: DiskErrorKind::Other(why) })
+        let whole = self.current.as_ref().is_none_or(|file| is_there(&file.name, file.id, file.length));
+        if whole && is_there(LOCK, self.lock_id, 0) { Ok(()) } else { Err(self.changed()) }
     }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.current = None;

@@ -131,19 +131,43 @@ fn a_full_disk_is_reported_and_stays() {
     assert!(wal.poll().is_err());
 }
 
-/// It would go on to acknowledge writes, and never start again.
+/// It would go on to acknowledge writes, and never start again. A write at the end gives the file its length back.
 #[test]
 fn a_file_that_is_cut_short_takes_no_more_syncs() {
-    let folder = std::env::temp_dir().join(format!("anabranch-cut-{}", std::process::id()));
-    let mut disk = FsDisk::open(&folder).expect("a folder");
+    for at in [100, 4090, 4096] {
+        let error = write_after(Folder::new("cut"), at, |log| std::fs::write(log, []));
+        assert!(error.to_string().contains("cut short"), "{error}");
+    }
+}
+
+/// As `rsync` does it. Later writes would go to a file without a name.
+#[test]
+fn a_file_that_a_copy_has_replaced_takes_no_more_syncs() {
+    let error = write_after(Folder::new("copied"), 100, |log| {
+        let copy = log.with_extension("copy");
+        std::fs::copy(log, &copy).and_then(|_| std::fs::rename(copy, log))
+    });
+    assert!(error.to_string().contains("replaced"), "{error}");
+}
+
+/// Why a record is not synced after somebody has changed its file of 4096 bytes.
+fn write_after(folder: Folder, at: u64, change: fn(&Path) -> std::io::Result<()>) -> DiskError {
+    let mut disk = FsDisk::open(&folder.0).expect("a folder");
     disk.create("log")
         .and_then(|()| disk.write("log", 0, &[0; 4096]))
         .and_then(|()| disk.sync("log"))
         .expect("room");
-    std::fs::write(folder.join("log"), []).expect("it is there");
-    let error = disk.write("log", 100, b"record").and_then(|()| disk.sync("log")).expect_err("noticed");
-    assert!(error.to_string().contains("cut short"), "{error}");
-    std::fs::remove_dir_all(&folder).expect("removed");
+    change(&folder.0.join("log")).expect("it is there");
+    disk.write("log", at, b"record").and_then(|()| disk.sync("log")).expect_err("noticed")
+}
+
+#[test]
+fn a_long_group_is_written_unasked() {
+    let (_, mut wal) = open(Box::new(SimDisk::new())).expect("opens");
+    for (tick, groups) in [(1, 0), (2, 1)] {
+        wal.append(tick, &mut vec![0; GROUP_BYTES / 2]);
+        assert_eq!(wal.stats().groups, groups);
+    }
 }
 
 /// A volume is mounted late, or a copy is renamed into place.

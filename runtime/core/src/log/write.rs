@@ -22,6 +22,8 @@ impl Default for LogOptions {
 
 /// What a segment is lengthened by at first, bytes; later by as much as it has.
 const FIRST_RESERVE: u64 = 64 << 10;
+/// For longer groups, writing zeros first costs more than lengthening the file does.
+const LONG_GROUP: usize = 256 << 10;
 /// Segments that are needed no more and are kept to be written over: about as many as come between two snapshots. Writing over them
 /// takes half the writes, and does not wait for the file system's journal.
 pub(super) const SPARES: usize = 8;
@@ -182,7 +184,9 @@ impl<D: Disk> Log<D> {
             }
             self.append(part)?;
         }
-        self.reserve()?;
+        if batch.bytes().len() < LONG_GROUP {
+            self.reserve()?;
+        }
         self.disk.sync(&self.segment)?;
         self.since_snapshot += batch.bytes().len() as u64;
         self.next = batch.next();
@@ -205,7 +209,12 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         let ahead = self.size.max(FIRST_RESERVE).min(self.options.reserve_bytes);
-        match self.disk.write(&self.segment, self.size, &vec![0; ahead as usize]) {
+        // Linux caches a file in pieces as long as its first writes, and each later write and sync goes through a whole piece.
+        let zeros = vec![0; ahead.min(FIRST_RESERVE) as usize];
+        let write = |at: u64| {
+            self.disk.write(&self.segment, self.size + at, &zeros[..FIRST_RESERVE.min(ahead - at) as usize])
+        };
+        match (0..ahead.max(1)).step_by(FIRST_RESERVE as usize).try_for_each(write) {
             Ok(()) => self.reserved = self.size + ahead,
             // What little room is left is for records.
             Err(error) if error.kind == DiskErrorKind::Full => self.options.reserve_bytes = 0,
