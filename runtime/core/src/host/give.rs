@@ -248,9 +248,8 @@ impl<O: Outside> Host<O> {
     #[inline(never)]
     fn hold(&mut self, on: Points, now: Duration) {
         let (peers, clients) = (&self.peers, &self.clients);
-        let waits =
-            |peer: &&u32| self.speculation.as_ref().is_none_or(|speculation| !speculation.with(**peer));
-        let outside = self.dirty_peers.iter().filter(waits);
+        // An acknowledgement makes a peer dirty, too, and waits for nothing.
+        let outside = self.dirty_peers.iter().filter(|&&peer| peers[peer as usize].stream.holds());
         let held_back = |client: &&super::Client| !client.at_once && client.stream.holds();
         let held = Held {
             round: self.counters.rounds,
