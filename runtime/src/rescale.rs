@@ -179,7 +179,7 @@ pub fn rescale(
             |(_, kept, have): &Outbox<'_>| kept.role == seat.role && [kept.role, have.role].contains(&number);
         let sent: Vec<Outbox<'_>> = outboxes(&tables).filter(concerns).collect();
         if !sent.is_empty() {
-            let node = node(protocol, deployment, seat, Some(&recovered))?;
+            let node = node(protocol, deployment, seat, Some(recovered.clone()))?;
             let has_rows = |table: &str| node.rows(table).is_some_and(|rows| !rows.is_empty());
             let keeps =
                 |(_, kept, _): &&Outbox<'_>| has_rows(kept.name) || has_rows(&beside(kept, "self_own"));
@@ -193,7 +193,7 @@ pub fn rescale(
         if seat.role == number {
             let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
             judged.map_err(|error| RescaleError::Open(deployment.seat_name(seat), Box::new(error)))?;
-            mine.push((seat, node(protocol, deployment, seat, Some(&recovered))?, log));
+            mine.push((seat, node(protocol, deployment, seat, Some(recovered))?, log));
         } else {
             others.push((seat, log));
         }
@@ -354,11 +354,11 @@ fn node(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     seat: Seat,
-    recovered: Option<&Recovered>,
+    recovered: Option<Recovered>,
 ) -> Result<Box<dyn Node>, RescaleError> {
     let setup = Setup {
         params: deployment.params.clone(),
-        incarnation: recovered.map_or(0, |r| r.incarnation),
+        incarnation: recovered.as_ref().map_or(0, |r| r.incarnation),
         ..Setup::first(deployment.layout(), seat)
     };
     let mut node = protocol.node(setup);

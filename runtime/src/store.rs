@@ -645,6 +645,7 @@ impl Store {
         speculates: bool,
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
+        let ends = recovered.ends.clone();
         let (dropped, past) = match speculates {
             true => recovered.rebuild_past(protocol, seat.role, node).map(|(d, past)| (d, Some(past))),
             false => recovered.rebuild(protocol, seat.role, node).map(|dropped| (dropped, None)),
@@ -657,7 +658,7 @@ impl Store {
             // It replaces what the other version wrote.
             self.wal.want_snapshot();
         }
-        Ok(past.map(|past| (past, recovered.ends)))
+        Ok(past.map(|past| (past, ends)))
     }
 
     /// Appends a round's record, and gives its number.

@@ -326,8 +326,9 @@ impl World<'_> {
         if self.plan.runtime.loses_a_record {
             recovered.records.pop();
         }
-        let incarnation = recovered.incarnation;
-        let mut compiled = self.new_node(node, incarnation, recovered.replaced);
+        let (incarnation, tick, replaced) = (recovered.incarnation, recovered.tick, recovered.replaced);
+        let mut ends = recovered.ends.clone();
+        let mut compiled = self.new_node(node, incarnation, replaced);
         let (protocol, role) = (self.protocol, self.role(node));
         let rebuilt = match self.plan.vary.role_speculates(role) {
             true => recovered.rebuild_past(protocol, role, &mut *compiled).map(|(_, past)| Some(past)),
@@ -342,7 +343,7 @@ impl World<'_> {
         };
         if let Some(shadow) = &mut self.shadow {
             shadow.start(node, incarnation);
-            shadow.recovered(node, recovered.tick, recovered.replaced, &*compiled);
+            shadow.recovered(node, tick, replaced, &*compiled);
         }
         compiled.begin();
         self.correct_clock(node, incarnation);
@@ -358,7 +359,7 @@ impl World<'_> {
             log,
             waiting: VecDeque::new(),
             flushing: None,
-            rounds: recovered.tick,
+            rounds: tick,
             snapshot_bytes: home.snapshot_bytes,
             early: self.plan.runtime.releases_early,
             dialled: Vec::new(),
@@ -372,11 +373,10 @@ impl World<'_> {
         config.endless = ENDLESS;
         // A fault that is planted in the runtime is to show in what clients see.
         if !self.plan.runtime.releases_early && self.plan.runtime.breach.is_none() {
-            config.extent = Extent::of(&recovered.ends);
+            config.extent = Extent::of(&ends);
         }
         config.pace = if self.plan.vary.cuts_off { CLOSE_PACE } else { PACE };
         if let Some(past) = past {
-            let mut ends = recovered.ends.clone();
             if self.plan.runtime.hides_losses {
                 ends.iter_mut().for_each(|(_, record)| *record = u64::MAX);
             }

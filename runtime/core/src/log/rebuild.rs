@@ -162,7 +162,7 @@ impl Recovered {
     /// Brings a fresh node to this state. Gives what another version of the program wrote and this one has no place for, one
     /// text for each relation or column.
     pub fn rebuild(
-        &self,
+        self,
         protocol: &dyn Protocol,
         role: u16,
         node: &mut dyn Node,
@@ -172,7 +172,7 @@ impl Recovered {
 
     /// The same under speculative durability: gives also what of it may still be undone.
     pub fn rebuild_past(
-        &self,
+        self,
         protocol: &dyn Protocol,
         role: u16,
         node: &mut dyn Node,
@@ -182,7 +182,7 @@ impl Recovered {
     }
 
     fn replay(
-        &self,
+        self,
         protocol: &dyn Protocol,
         role: u16,
         node: &mut dyn Node,
@@ -221,6 +221,8 @@ impl Recovered {
                 _ => node.restore(&mut Reader::new(image))?,
             }
         }
+        // What the records add can have its memory.
+        drop(self.snapshot);
         let (records, ends) = parts(&self.records)?;
         // What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
         let sure = records.iter().rposition(|parts| parts.on.is_empty() && !parts.void);
