@@ -7,7 +7,7 @@ use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, instance_of};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::WHOLE;
+use anabranch_core::session::points::{Point, WHOLE};
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -383,6 +383,7 @@ struct Strict(BTreeMap<u64, u64>);
 const PANICS: u64 = 2;
 
 impl Behaviour for Strict {
+    const STARTS: bool = true;
     fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
         cx.log(args);
         let back = cx.node(1, 0);
@@ -651,4 +652,62 @@ fn what_came_of_a_quick_answer_is_lost_with_it() {
     assert_eq!((noted(&mut town, 1), noted(&mut town, BACK)), (vec![1], vec![1]));
     note(&mut town, 0);
     assert!(answers(&mut town, 0).iter().all(|answer| answer.outcome.is_err()), "it has to begin anew");
+}
+
+/// The back goes back to before its start, a tick breaks once more, and a message comes while it stands still.
+#[test]
+fn a_start_comes_alone_after_a_void_fault() {
+    let mut town = town(Strict::default(), &["front", "back"], |_| {});
+    send(&mut town, 0, &[5, 50]);
+    town.pass(20);
+    town.sync(BACK);
+    let log = town.kill(BACK);
+    restart(&mut town, BACK, 2, log, Vec::new());
+    for value in [10, 20] {
+        send(&mut town, 1, &[1, value]);
+        town.pass(20);
+    }
+    let log = town.kill(0);
+    restart(&mut town, 0, 2, log, Vec::new());
+    send(&mut town, 0, &[7, 70]);
+    town.pass(2000);
+    assert!(town.host(BACK).is_in_doubt() && noted(&mut town, BACK).is_empty());
+    let log = town.kill(1);
+    restart(&mut town, 1, 2, log, Vec::new());
+    town.pass(2000);
+    assert_eq!((noted(&mut town, BACK), town.host(BACK).is_in_doubt()), (vec![70], false));
+}
+
+/// As a participant does that is opened after a change of durability.
+#[test]
+fn who_comes_to_rest_on_nodes_that_speculate_no_more_is_undone() {
+    let mut town = town(Relay::default(), &["front", "back"], |town| {
+        (town.quick, town.committing) = (true, vec![0, 1, BACK]);
+    });
+    town.clients[0].rest_on(&Point { node: 0, incarnation: 1, record: 1 }.into());
+    town.clients[0].barrier(1);
+    assert_eq!(passed(&mut town, 0), [(1, false)]);
+}
+
+/// Fronts send so much that it is acknowledged at once; the back writes, and says nothing.
+#[derive(Clone)]
+struct Swallows;
+
+impl Behaviour for Swallows {
+    fn request(&mut self, cx: &mut Cx<'_>, _: Req, _: &[u8]) {
+        let back = cx.node(1, 0);
+        cx.send(back, &vec![0; 300 << 10]);
+    }
+    fn message(&mut self, cx: &mut Cx<'_>, body: &[u8]) {
+        cx.log(&body[..8]);
+    }
+}
+
+#[test]
+fn an_acknowledgement_waits_for_no_record() {
+    let mut town = town(Swallows, &["front", "back"], |town| town.committing = vec![0, 1, BACK]);
+    note(&mut town, 0);
+    town.pass(50);
+    let back = town.host(BACK);
+    assert_eq!((back.counted().log_records, back.outside.stable, back.held()), (1, 0, 0));
 }

@@ -67,7 +67,7 @@ impl<S: State> Participant<S> {
     /// Goes on with the last version that stands; an empty state becomes the first one. Waits until that is known.
     pub async fn open(client: &Client, mut state: S) -> Result<Participant<S>, ParticipantError<S::Error>> {
         if state.versions().map_err(ParticipantError::State)?.is_empty() {
-            state.persist(1, &encode(&Points::default())).map_err(ParticipantError::State)?;
+            state.persist(1, &encode(&Points::default(), 0)).map_err(ParticipantError::State)?;
         }
         let (thread, version) = go_back(client, &mut state).await?;
         Ok(Participant { client: client.clone(), thread, state, version })
@@ -87,7 +87,9 @@ impl<S: State> Participant<S> {
         let value = self.thread.0.lend(|client| work(client, &mut self.state)).await;
         let on = self.thread.0.rest_on(Points::default()).await?;
         self.version += 1;
-        self.state.persist(self.version, &encode(&on)).map_err(ParticipantError::State)?;
+        self.state
+            .persist(self.version, &encode(&on, self.client.layout))
+            .map_err(ParticipantError::State)?;
         Ok(Unsure { value, thread: self.thread.clone() })
     }
 
@@ -115,8 +117,7 @@ async fn go_back<S: State>(
 ) -> Result<(Thread, u64), ParticipantError<S::Error>> {
     let versions = state.versions().map_err(ParticipantError::State)?;
     for (version, on) in versions.into_iter().rev() {
-        // What cannot be read was not written here.
-        let Ok(on) = Points::decode(&mut Reader::new(&on)) else { continue };
+        let Some(on) = decode(&on, client.layout) else { continue };
         let thread = Thread(client.quick().await?);
         thread.0.rest_on(on).await?;
         if thread.0.barrier().await? {
@@ -131,13 +132,36 @@ async fn go_back<S: State>(
 fn make_certain<S: State>(state: &mut S, version: u64) -> Result<u64, S::Error> {
     // An action that was dropped may have changed the state since.
     state.restore(version)?;
-    state.persist(version + 1, &encode(&Points::default()))?;
+    state.persist(version + 1, &encode(&Points::default(), 0))?;
     state.prune(version + 1)?;
     Ok(version + 1)
 }
 
-fn encode(points: &Points) -> Vec<u8> {
+/// What a version rests on, if nodes with this layout can judge it: after `rescale` the same numbers are those of other nodes.
+fn decode(bytes: &[u8], layout: u64) -> Option<Points> {
+    let mut input = Reader::new(bytes);
+    let on = Points::decode(&mut input).ok()?;
+    // Earlier versions did not write the layout.
+    (on.is_empty() || input.is_empty() || input.rest() == layout.to_le_bytes()).then_some(on)
+}
+
+fn encode(points: &Points, layout: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     points.encode(&mut bytes);
+    bytes.extend(layout.to_le_bytes());
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anabranch_core::session::points::Point;
+
+    #[test]
+    fn points_of_another_layout_are_not_judged() {
+        let on = Points::from(Point { node: 2, incarnation: 1, record: 7 });
+        assert_eq!(decode(&encode(&on, 5), 5), Some(on.clone()));
+        assert_eq!(decode(&encode(&on, 5), 6), None);
+        assert_eq!(decode(&encode(&Points::default(), 5), 6), Some(Points::default()));
+    }
 }

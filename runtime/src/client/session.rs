@@ -38,6 +38,8 @@ pub struct Client {
     /// Whom it asks where no key says so.
     to: To,
     session: u64,
+    /// Stands for how the nodes are numbered.
+    pub(super) layout: u64,
     /// If it hears answers at once: for as long as this lives it may ask. So none of them gets past a barrier by a handle that was kept.
     pub(super) lease: Option<Weak<()>>,
 }
@@ -125,7 +127,7 @@ impl Client {
         ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     ) -> Client {
         let (calls, queue) = mpsc::channel(QUEUE);
-        let session = core.client.session();
+        let (session, layout) = (core.client.session(), core.client.layout_hash());
         let task = Task {
             core,
             queue,
@@ -138,7 +140,7 @@ impl Client {
             closed: false,
         };
         tokio::spawn(task.run());
-        Client { calls, requests, timeout, to: To::Any, session, lease: None }
+        Client { calls, requests, timeout, to: To::Any, session, layout, lease: None }
     }
 
     /// Another client, with a session of its own, which hears answers at once though they may be taken back.

@@ -16,6 +16,8 @@ pub const TOLD: u16 = 9;
 
 /// What a node does.
 pub trait Behaviour: Clone + Send + Sync + 'static {
+    /// Whether a node begins with a start, which has to come alone.
+    const STARTS: bool = false;
     fn request(&mut self, _cx: &mut Cx<'_>, _req: Req, _args: &[u8]) {}
     fn message(&mut self, _cx: &mut Cx<'_>, _body: &[u8]) {}
     fn rows(&self) -> Vec<Value> {
@@ -176,6 +178,7 @@ pub const U64: Schema = Schema::Int { signed: false, bits: 64 };
 
 #[derive(Clone)]
 enum Input {
+    Start,
     Request(Req, Vec<u8>),
     Message(Vec<u8>),
 }
@@ -209,8 +212,11 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn tick(&mut self, _: &TickArgs, out: &mut Outbox) -> Result<(), Broken> {
         let Setup { seat: me, incarnation, layout, .. } = &self.setup;
         let mut cx = Cx { me: *me, incarnation: *incarnation, layout, out, broken: None };
+        let alone = self.inbox.len() == 1;
         for input in std::mem::take(&mut self.inbox) {
             match input {
+                Input::Start if alone => {}
+                Input::Start => cx.broken = Some(Broken { message: "start is not alone".into() }),
                 Input::Request(req, args) => self.behaviour.request(&mut cx, req, &args),
                 Input::Message(body) => self.behaviour.message(&mut cx, &body),
             }
@@ -252,7 +258,9 @@ impl<B: Behaviour> Node for MockNode<B> {
         self.behaviour.replay(all);
         Ok(())
     }
-    fn begin(&mut self) {}
+    fn begin(&mut self) {
+        self.inbox.extend(B::STARTS.then_some(Input::Start));
+    }
     fn fork(&self) -> Box<dyn Node> {
         Box::new(self.clone())
     }

@@ -383,6 +383,11 @@ impl<S: Sock> Client<S> {
         self.session
     }
 
+    /// Stands for how the nodes are numbered.
+    pub fn layout_hash(&self) -> u64 {
+        self.layout_hash
+    }
+
     /// Requests without a completion.
     pub fn open(&self) -> usize {
         self.open

@@ -376,7 +376,10 @@ impl<O: Outside> Host<O> {
     /// Ends a round: notes it, and lets frames leave that go to nodes which take part.
     pub(super) fn speculate(&mut self) {
         let Some(speculation) = &mut self.speculation else { return };
-        speculation.journal.round(self.counters.rounds, self.appended);
+        // All the time in doubt is one round, which is taken back at its end.
+        if speculation.broken.is_none() {
+            speculation.journal.round(self.counters.rounds, self.appended);
+        }
         if speculation.ahead.round(self.changed) {
             speculation.wanted = speculation.wanted.max(self.changed);
         }
@@ -566,8 +569,14 @@ impl<O: Outside> Host<O> {
         }
         if !on.iter().any(|point| speculation.verdict(point) == Verdict::Lost) {
             speculation.broken = Some((broken, on));
+            return Ok(());
         }
-        Ok(())
+        // What came meanwhile gets a macro-step of its own: the inbox may hold a start.
+        let mut speculation = self.speculation.take().expect("as before");
+        let cut = speculation.journal.last_round();
+        let undone = self.undo(&mut speculation, cut);
+        self.speculation = Some(speculation);
+        undone.map(drop)
     }
 
     /// Whether the program has broken its own rules in a state that may be void.
@@ -671,7 +680,7 @@ impl<O: Outside> Host<O> {
         }
         // Each waits there until its turn, since a tick before it may break.
         speculation.journal.retaken = retaken;
-        // At first on what the inbox has: a start, or what came while the node stood still.
+        // At first on what the inbox has: a start.
         self.steps(now_ms, look)?;
         while let Some(step) = self.speculation.as_mut().and_then(|s| s.journal.retaken.pop_front()) {
             for (taken, on) in step {
@@ -711,9 +720,10 @@ impl<O: Outside> Host<O> {
                 self.outside.snapshot(&*base.node, base.record);
                 self.counters.snapshots += 1;
             }
-        } else if wanted
-            || speculation.has_grown(self.now)
-            || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4)
+        } else if speculation.broken.is_none()
+            && (wanted
+                || speculation.has_grown(self.now)
+                || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4))
         {
             let (began, node) = (self.outside.clock(), self.node.fork());
             speculation.copy_at = self.now + COPY_SHARE * self.outside.clock().saturating_sub(began);

@@ -45,7 +45,22 @@ impl<S: Sock> Client<S> {
     pub fn rest_on(&mut self, on: &Points) -> Points {
         let Some(thread) = &mut self.thread else { return Points::default() };
         thread.on.unite(on);
-        thread.on.clone()
+        let all = thread.on.clone();
+        self.lose_orphans();
+        all
+    }
+
+    /// If it rests on a node that speculates no more, nobody can say whether that stands.
+    fn lose_orphans(&mut self) {
+        let certain = |node: usize| {
+            let remote = self.remotes.get(node)?.as_ref().filter(|remote| !remote.absent)?;
+            Some(remote.certain)
+        };
+        let nobody = (0..self.remotes.len()).filter_map(certain).min() == Some(true);
+        let orphan = |point: &Point| nobody || certain(point.node as usize) == Some(true);
+        if self.thread.as_ref().is_some_and(|thread| thread.on.iter().any(orphan)) {
+            self.lose();
+        }
     }
 
     /// Asks one of the nodes that speculate, each time another one, beginning with the one that answered last.
@@ -86,14 +101,7 @@ impl<S: Sock> Client<S> {
             if remote.phase == Phase::Met {
                 self.up(node);
             }
-            // It speculated when it was asked, and nobody can say any more whether that stands.
-            let certain =
-                |node: usize| self.remotes.get(node).and_then(Option::as_ref).map(|remote| remote.certain);
-            let nobody = (0..self.remotes.len()).all(|node| certain(node) != Some(false));
-            let orphan = |point: &Point| nobody || certain(point.node as usize) == Some(true);
-            if self.thread.as_ref().is_some_and(|thread| thread.on.iter().any(orphan)) {
-                self.lose();
-            }
+            self.lose_orphans();
         } else if let Some(at) = thread.waiting.iter().position(|waits| waits.number == number) {
             let passed = thread.waiting.remove(at).on;
             thread.on.retain(|point| !passed.cover(point));
