@@ -40,6 +40,8 @@ struct Place {
     incarnation: u64,
     /// Everything that it logged.
     log: Vec<Vec<u8>>,
+    /// It has lost an earlier log.
+    replaced: bool,
 }
 
 struct Message {
@@ -100,12 +102,13 @@ impl World {
             "pass" => self.pass(rest),
             "fire" => self.fire(rest),
             "crash" => self.crash(rest),
-            "restart" => self.restart(rest),
+            "restart" => self.restart(rest, false),
+            "replace" => self.restart(rest, true),
             "show" => self.show(rest),
             "waiting" => self.waiting(rest),
             "pending" => Ok(self.pending.iter().map(|message| self.line(message)).collect()),
             _ => Err(format!(
-                "there is no step `{verb}`; there are deploy, request, gone, deliver, together, drop, answer, fail, pass, fire, crash, restart, show, waiting and pending"
+                "there is no step `{verb}`; there are deploy, request, gone, deliver, together, drop, answer, fail, pass, fire, crash, restart, replace, show, waiting and pending"
             )),
         }
     }
@@ -141,7 +144,7 @@ impl World {
         *self = World::new(self.protocol);
         for i in 0..nodes {
             let name = deployment.node_name(NodeIndex(i));
-            self.seats.push(Place { name, node: None, incarnation: 0, log: Vec::new() });
+            self.seats.push(Place { name, node: None, incarnation: 0, log: Vec::new(), replaced: false });
         }
         self.deployment = Some(deployment);
         let mut lines = Vec::new();
@@ -161,6 +164,7 @@ impl World {
         let setup = Setup {
             params: deployment.params.clone(),
             incarnation: place.incarnation,
+            replaced: place.replaced && place.log.is_empty(),
             ..Setup::first(layout, seat)
         };
         let mut node = self.protocol.node(setup);
@@ -563,10 +567,13 @@ impl World {
         Ok(Vec::new())
     }
 
-    fn restart(&mut self, rest: &str) -> Step {
+    fn restart(&mut self, rest: &str, without_disk: bool) -> Step {
         let i = self.seat(rest)?;
         if self.seats[i].node.is_some() {
-            return Err(format!("{rest} runs"));
+            return Err(format!("{rest} runs: `crash` it first"));
+        }
+        if without_disk {
+            (self.seats[i].log, self.seats[i].replaced) = (Vec::new(), true);
         }
         self.start(i)
     }
