@@ -151,7 +151,14 @@ impl Logs {
             match self.client.append(log.to_string(), epoch, Some(end), Vec::new()).await {
                 Ok(Some(offset)) => {
                     let (logs, log) = (self.clone(), log.to_string());
-                    return Ok(Writer { logs, log, epoch, next: offset + 1, in_doubt: Vec::new() });
+                    return Ok(Writer {
+                        logs,
+                        log,
+                        epoch,
+                        next: offset + 1,
+                        in_doubt: Vec::new(),
+                        fenced: None,
+                    });
                 }
                 // Somebody else may have the same idea, and the same epoch: the next one is surely new.
                 Err(CallError::Refused(stands)) => {
@@ -187,7 +194,10 @@ impl Logs {
             let mut trimmed = false;
             while next < high {
                 let page = self.read(log, next, true).await?;
-                trimmed |= page.first > next;
+                if page.first > next {
+                    // A store that had not heard of the trim may have shown a batch, and a later one is gone.
+                    (trimmed, found) = (true, None);
+                }
                 next = page.next;
                 let mut below = page.batches.into_iter().filter(|b| b.offset < high && !b.records.is_empty());
                 found = below.next_back().or(found);
@@ -240,6 +250,8 @@ pub struct Writer {
     next: u64,
     /// Batches that were sent for the next offset, and may be there.
     in_doubt: Vec<Vec<Bytes>>,
+    /// Where the log stood when it heard of a later epoch.
+    pub(crate) fenced: Option<Stands>,
 }
 
 impl Writer {
@@ -286,6 +298,9 @@ impl Writer {
                 Err(CallError::NotSent(why)) if !sent => return Err(LogError::NotDone(why)),
                 Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(LogError::Unknown(why)),
             };
+            if stands.epoch > self.epoch {
+                self.fenced = Some(stands);
+            }
             let failed = if sent { LogError::Unknown } else { LogError::NotDone };
             if stands.end > at {
                 // Taken: by an earlier attempt, or by nothing.

@@ -212,6 +212,10 @@ async fn serve(
             match writer.append(records.clone()).await {
                 // As with a disk that hangs, the node waits, and others go on without it.
                 Err(error @ (LogError::NotDone(_) | LogError::Unknown(_))) => {
+                    // Its successor may have trimmed the offset, and nobody will ever know. To end now is an ordinary crash.
+                    if let Some(stands) = writer.fenced {
+                        break Err(LogError::Sealed(stands));
+                    }
                     tracing::warn!("{log} cannot be written, trying on: {error}");
                     tokio::time::sleep(PAUSE).await;
                 }

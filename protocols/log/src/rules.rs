@@ -59,7 +59,7 @@ anabranch::protocol! {
     message hello(by: store) to store;
     message status(log: String, by: store, upto: u64, floor: u64, since: Since) to store;
     message discard(req: Req, log: String, below: u64, by: store, since: Since) to store;
-    message discarded(req: Req, by: store) to store;
+    message discarded(req: Req, by: store, below: u64) to store;
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>, since: Since) to store;
     message forgot(by: store, life: u64) to store;                  // a disk is lost
@@ -403,6 +403,9 @@ anabranch::protocol! {
         loose(log, have) <= newest(log, n), let have = sure[log].unwrap_or(0), if n >= have;
         timer forgotten(log: String, have: u64) every 1s..10s jitter 200ms while loose(log, have);
         settle(log, n) @ l <~ forgotten(log, _), newest(log, n), leader(l);
+        // Whoever was sure of what lies before a turn may have lost its disk. Then only a new ballot decides that again.
+        outbid(log, (r + 1, l)) @ l <~ forgotten(log, have), known(log, k), let ((r, l), low, _) = k,
+            if have < low;
 
         // A trim is answered when a majority has it on the disk: it must outlive the store that was asked.
         floor(log, below.min(sure[log].unwrap_or(0))) <= trim(_, log, below);
@@ -416,9 +419,10 @@ anabranch::protocol! {
         on discard(req, log, f, s, since) {
             begun(log, since) <=;
             cut(log, f) <=;
-            discarded(req, me) @ s <~;
+            discarded(req, me, f) @ s <~;
         }
-        discards(req, s) <= discarded(req, s), trims(req, ..);
+        // A request that is repeated may come to a higher floor.
+        discards(req, s) <= discarded(req, s, f), trims(req, _, f);
         use module quorum(discards, store, (req), trimmed);
         on new trimmed(req), trims(req, _, f) {
             reply trim(req, f) <~;

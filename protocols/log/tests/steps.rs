@@ -64,3 +64,13 @@ fn a_fence_that_is_proposed_again_keeps_older_votes_out() {
 fn a_leader_hears_of_a_later_one_when_a_writer_is_further() {
     anabranch::transcript::check(anabranch_log::log::protocol(), "tests/stale.transcript");
 }
+
+#[test]
+fn a_repeated_trim_waits_for_a_majority_with_its_own_floor() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/trim.transcript");
+}
+
+#[test]
+fn what_only_a_lost_disk_was_sure_of_is_decided_again() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/unsure.transcript");
+}
