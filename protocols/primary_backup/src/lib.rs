@@ -97,7 +97,11 @@ anabranch::protocol! {
         copies(e, slot, s) <= stored(e, slot, s), open(e, slot, _);
         view lacks(e, n => count(s)) <= open(e, n, _), config(e, _, s, _), if s != me, !copies(e, n, s);
         view won(e, slot) <= open(e, slot, _), heads(e), if safe(lacks[e, slot].unwrap_or(0));
-        on new won(e, slot), open(e, slot, v) {
+        // In order: a slot that waited within the machine would outlast its epoch, and who joins may not have it.
+        event due(epoch: Epoch, slot: u64);
+        due(e, slot) <= new won(e, slot), old kv.next(n), if slot <= n;
+        due(e, later) <= due(e, slot), let later = slot + 1, won(e, later);
+        on due(e, slot), open(e, slot, v) {
             kv(slot, v) <=;
             open(e, slot, _) <-;
             copies(e, slot, _) <-;

@@ -6,3 +6,8 @@ use anabranch_primary_backup::primary_backup::protocol;
 fn takeover() {
     anabranch::transcript::check(protocol(), "tests/takeover.transcript");
 }
+
+#[test]
+fn a_slot_that_was_won_early_waits_for_who_joins() {
+    anabranch::transcript::check(protocol(), "tests/early.transcript");
+}
