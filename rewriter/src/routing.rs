@@ -133,6 +133,7 @@ pub fn fails(e: &Expr) -> Option<String> {
                 },
                 syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Neg(_)) => self.hit(u),
                 syn::Expr::Index(i) => self.hit(i),
+                syn::Expr::Path(p) if crate::obligations::is_partial(&p.path) => self.hit(p),
                 syn::Expr::MethodCall(m) if PARTIAL.split(' ').any(|name| m.method == name) => self.hit(m),
                 _ => {}
             }

@@ -314,6 +314,21 @@ pub(crate) fn may_panic(e: &Expr) -> bool {
     found || !functions(e).is_empty()
 }
 
+/// Whether a function of the standard types panics for some arguments.
+pub(crate) fn is_partial(function: &syn::Path) -> bool {
+    let names: Vec<String> = function.segments.iter().rev().map(|s| s.ident.to_string()).collect();
+    match &names[..] {
+        [name, of, ..] if of == "Duration" => {
+            matches!(
+                name.as_str(),
+                "new" | "from_mins" | "from_hours" | "from_nanos_u128" | "from_secs_f32" | "from_secs_f64"
+            )
+        }
+        [name, _, ..] => name == "with_capacity",
+        _ => false,
+    }
+}
+
 /// The same as [`functions`], of plain Rust.
 pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
     struct Calls(BTreeSet<String>);
@@ -327,7 +342,7 @@ pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
             // Constructors, and what the types of every protocol offer.
             let known = names.last().is_some_and(|last| last.starts_with(char::is_uppercase))
                 || matches!(names.first().map(String::as_str), Some("Bytes" | "String" | "Duration" | "Vec"));
-            if !known {
+            if !known || is_partial(&p.path) {
                 self.0.insert(names.join("::"));
             }
         }
