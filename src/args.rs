@@ -823,8 +823,8 @@ pub struct Verify {
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub first_seed: u64,
-    /// What may go wrong: none, delay, all, or kinds, each with its number a run if not the usual:
-    /// crash,power,partition=0.5,oneway,break,slow,lag,reorder,skew,disk; replace is not among `all`
+    /// What may go wrong: none, delay, all, storm, or kinds, each with its number a run if not the usual:
+    /// crash,power,partition=0.5,oneway,break,slow,lag,reorder,skew,disk; `storm` is these and hold; replace is in neither
     #[arg(long, value_name = "KINDS", default_value = "all")]
     pub faults: String,
     /// Under speculative durability: messages between nodes leave before logs are stable

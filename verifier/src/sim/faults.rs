@@ -38,6 +38,8 @@ pub enum Kind {
     Disk,
     /// A node's disk is lost, and somebody lets it begin without: only some protocols survive that, so it has to be asked for.
     Replace,
+    /// Messages of one name wait while all others pass. Runs with it are [storms](Faults::storm), so it has to be asked for.
+    Hold,
     /// A message that a tick gives in several ways is taken as often. No fault: it is counted with them, and varies like
     /// delays do ([`super::Vary::repeats`]).
     Repeat,
@@ -45,7 +47,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds that can be asked for.
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 12] = [
         Kind::Crash,
         Kind::Power,
         Kind::Partition,
@@ -57,6 +59,7 @@ impl Kind {
         Kind::Skew,
         Kind::Disk,
         Kind::Replace,
+        Kind::Hold,
     ];
 
     /// Its name on the command line.
@@ -73,6 +76,7 @@ impl Kind {
             Kind::Skew => "skew",
             Kind::Disk => "disk",
             Kind::Replace => "replace",
+            Kind::Hold => "hold",
             Kind::Repeat => "repeat",
         }
     }
@@ -93,6 +97,7 @@ impl Kind {
             Kind::Skew => "clocks are wrong, and run fast or slow",
             Kind::Disk => "flushes take long",
             Kind::Replace => "a node loses its disk and begins without",
+            Kind::Hold => "messages of one name wait while all others pass",
             Kind::Repeat => "messages with several ways to be given are taken as often",
         }
     }
@@ -117,8 +122,16 @@ impl Faults {
     }
     /// All kinds that every protocol has to survive.
     pub fn all() -> Faults {
-        let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Replace);
+        let kinds = Kind::ALL.into_iter().filter(|kind| !matches!(kind, Kind::Replace | Kind::Hold));
         kinds.fold(Faults::none(), |f, kind| f.with(kind, Faults::usual(kind)))
+    }
+    /// The same, and messages are held. All runs then last as long as the protocol's timers ask for.
+    pub fn storm() -> Faults {
+        Faults::all().with(Kind::Hold, 1.0)
+    }
+    /// The rate of holds, if runs are storms.
+    pub(super) fn holds(&self) -> Option<f64> {
+        self.rates.get(&Kind::Hold).copied()
     }
     /// What a healthy network and machine may do: nothing is lost.
     pub fn delay() -> Faults {
@@ -150,7 +163,12 @@ impl Faults {
     /// The kinds of which none has happened, so many times as often.
     pub(super) fn missing(&self, happened: &Tally, times: f64) -> Faults {
         let missing = self.rates.iter().filter(|(kind, _)| !happened.0.contains_key(kind));
-        Faults { rates: missing.map(|(kind, rate)| (*kind, (rate * times).min(1000.0))).collect() }
+        // No more disks are lost in a run than was asked for, and holds are dense as they are.
+        let dense = |(&kind, &rate): (&Kind, &f64)| match kind {
+            Kind::Replace | Kind::Hold => (kind, rate.max(1.0)),
+            _ => (kind, (rate * times).min(1000.0)),
+        };
+        Faults { rates: missing.map(dense).collect() }
     }
 
     /// Takes away what cannot happen to a protocol in its deployment; with reasons.
@@ -165,11 +183,13 @@ impl Faults {
                 out.push(format!("{kind}: {why}"));
             }
         };
-        if !sends {
-            leave(Kind::Reorder, "no rule sends a message");
-        }
-        if speculates {
-            leave(Kind::Reorder, "what nodes take is noted in order where they speculate");
+        for kind in [Kind::Reorder, Kind::Hold] {
+            if !sends {
+                leave(kind, "no rule sends a message");
+            }
+            if speculates {
+                leave(kind, "what nodes take is noted in order where they speculate");
+            }
         }
         if !durable {
             leave(Kind::Disk, "nothing is durable");
@@ -178,7 +198,7 @@ impl Faults {
         out
     }
 
-    /// Reads `none`, `delay`, `all`, or a list of kinds, each with its rate if it should not be the usual one:
+    /// Reads `none`, `delay`, `all`, `storm`, or a list of kinds, each with its rate if it should not be the usual one:
     /// `crash,partition=0.5`. A kind after a preset changes it: `all,skew=0`.
     pub fn parse(text: &str) -> Result<Faults, String> {
         let mut faults = Faults::none();
@@ -190,6 +210,10 @@ impl Faults {
                     faults.rates.extend(Faults::all().rates);
                     continue;
                 }
+                ("storm", None) => {
+                    faults.rates.extend(Faults::storm().rates);
+                    continue;
+                }
                 ("delay", None) => {
                     faults.rates.extend(Faults::delay().rates);
                     continue;
@@ -199,7 +223,7 @@ impl Faults {
             let Some(kind) = Kind::ALL.into_iter().find(|k| k.name() == name) else {
                 let known: Vec<&str> = Kind::ALL.iter().map(|k| k.name()).collect();
                 return Err(format!(
-                    "there is no kind of fault `{name}`; there are none, delay, all, {}",
+                    "there is no kind of fault `{name}`; there are none, delay, all, storm, {}",
                     known.join(", ")
                 ));
             };
@@ -337,6 +361,17 @@ pub enum FaultKind {
         /// How long.
         for_us: u64,
     },
+    /// Messages of one name are taken when the fault ends, also by a later life of their receiver.
+    Hold {
+        /// The name.
+        message: String,
+        /// From these nodes …
+        from: Vec<u32>,
+        /// … to these.
+        to: Vec<u32>,
+        /// How long.
+        for_us: u64,
+    },
     /// A clock jumps, and goes on at another rate.
     Skew {
         /// Whose.
@@ -376,6 +411,7 @@ impl Fault {
             FaultKind::Slow { .. } => Kind::Slow,
             FaultKind::Delay { .. } => Kind::Delay,
             FaultKind::Reorder { .. } => Kind::Reorder,
+            FaultKind::Hold { .. } => Kind::Hold,
             FaultKind::Skew { .. } => Kind::Skew,
             FaultKind::Disk { .. } => Kind::Disk,
             FaultKind::Replace { .. } => Kind::Replace,
@@ -395,6 +431,7 @@ impl Fault {
                 vec![(*a, true), (*b, true)]
             }
             FaultKind::Partition { from, to, .. } => from.iter().chain(to).map(|&p| (p, true)).collect(),
+            FaultKind::Hold { from, to, .. } => from.iter().chain(to).map(|&p| (p, false)).collect(),
         }
     }
 
@@ -405,6 +442,9 @@ impl Fault {
         let what = match &self.what {
             FaultKind::Crash { node, point, .. } => name(node) + point.when(),
             FaultKind::Partition { from, to, .. } => format!("{} | {}", all(from), all(to)),
+            FaultKind::Hold { message, from, to, .. } => {
+                format!("`{message}` from {} to {}", all(from), all(to))
+            }
             FaultKind::Break { a, b } => all(&[*a, *b]),
             FaultKind::Delay { from, to, by_us, .. } => {
                 format!("{} to {} by {}", name(from), name(to), ms(by_us))
@@ -430,6 +470,7 @@ impl Fault {
             | FaultKind::Slow { for_us, .. }
             | FaultKind::Delay { for_us, .. }
             | FaultKind::Reorder { for_us, .. }
+            | FaultKind::Hold { for_us, .. }
             | FaultKind::Disk { for_us, .. } => for_us,
             FaultKind::Break { .. } | FaultKind::Skew { .. } => 0,
         };
@@ -438,7 +479,7 @@ impl Fault {
 }
 
 impl Faults {
-    /// Draws the faults of a run, in order of time.
+    /// Draws the faults of a run, in order of time; but for holds, which depend on the protocol.
     pub fn draw(&self, dice: &mut Dice, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (&kind, &rate) in &self.rates {
@@ -446,8 +487,8 @@ impl Faults {
             count += usize::from((dice.below(1000) as f64) < rate.fract() * 1000.0);
             // Runs differ: some have none of a kind, some twice as many.
             let count = if count > 0 && dice.percent(70) { dice.within(0, 2 * count) } else { count };
-            // A second node is replaced when the first knows again what it knew; when that is, only a plan by hand can say.
-            let count = if kind == Kind::Replace { count.min(1) } else { count };
+            // Most protocols bear a second loss only when the first is repaired, and nothing here knows when that is.
+            let count = if kind == Kind::Replace && rate <= 1.0 { count.min(1) } else { count };
             for _ in 0..count {
                 let at_us = dice.word() % span.us.max(1);
                 if let Some(what) = draw(kind, dice, nodes, clients, span.us - at_us, span) {
@@ -533,7 +574,7 @@ fn draw(
         }
         Kind::Disk => FaultKind::Disk { node, by_us: lasting(1000, 100), for_us: lasting(5000, 270) },
         Kind::Replace => FaultKind::Replace { node, down_us: lasting(500, 530) },
-        Kind::Repeat => return None,
+        Kind::Hold | Kind::Repeat => return None,
     })
 }
 
@@ -582,6 +623,16 @@ mod tests {
         assert!(Faults::parse("all,replace").unwrap().kinds().any(|k| k == Kind::Replace));
         assert!(Faults::parse("crsh").unwrap_err().contains("there is no kind of fault `crsh`"));
         assert!(Faults::parse("crash=-1").is_err());
+    }
+
+    #[test]
+    fn several_disks_are_lost_only_if_that_is_asked_for() {
+        let span = Span { us: 1_000_000, longest_us: 1_500_000, slow: false };
+        let most = |asked: &str| {
+            let dense = Faults::parse(asked).unwrap().missing(&Tally::default(), 20.0);
+            (0..50).map(|seed| dense.draw(&mut Dice::new(seed), 4, 8, span).len()).max()
+        };
+        assert_eq!(["replace=0.1", "replace", "replace=2"].map(most), [Some(1), Some(1), Some(4)]);
     }
 
     #[test]

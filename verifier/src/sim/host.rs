@@ -592,11 +592,18 @@ impl World<'_> {
 
     /// Of messages that come to a node, those that it takes now.
     fn taken_now<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
-        let (now, vary) = (self.now_us, self.plan.vary.batches);
         if self.plan.vary.speculates {
             self.heard(node, from, messages);
             return Cow::Borrowed(messages);
         }
+        match self.hold(node, from, messages) {
+            Some(others) => Cow::Owned(self.in_any_order(node, from, &others).into_owned()),
+            None => self.in_any_order(node, from, messages),
+        }
+    }
+
+    fn in_any_order<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
+        let (now, vary) = (self.now_us, self.plan.vary.batches);
         let home = &mut self.homes[node as usize];
         let life = home.lives;
         let later =

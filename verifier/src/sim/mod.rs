@@ -48,6 +48,7 @@ mod shadow;
 pub(crate) mod shapes;
 pub mod shrink;
 
+mod storm;
 mod tell;
 mod tester;
 pub mod workload;

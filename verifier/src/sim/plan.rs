@@ -170,7 +170,7 @@ pub(super) fn calm_us(faults: &[Fault]) -> u64 {
 fn span(shape: &Shape, pace: &Pace, seed: u64) -> Span {
     let mut dice = Dice::part(seed, 4);
     let hurried = |by: u64| Span { us: shape.span_us / by, longest_us: shape.span_us, slow: false };
-    match dice.below(4) {
+    match if shape.faults.holds().is_some() { 0 } else { dice.below(4) } {
         0 => pace.span(&mut dice).unwrap_or(hurried(1)),
         n => hurried([1, 8, 64][n - 1]),
     }
@@ -240,7 +240,11 @@ impl Plan {
             let ask = workload.draw(protocol, &mut dice, number);
             clients[(number % count) as usize].push(Ask { think_us, ..ask });
         }
-        let faults = shape.faults.draw(&mut Dice::part(seed, 2), layout.nodes(), count, span);
+        let mut faults = shape.faults.draw(&mut Dice::part(seed, 2), layout.nodes(), count, span);
+        if let Some(rate) = shape.faults.holds() {
+            faults.extend(super::storm::draw(protocol, &layout, rate, span_us, &mut Dice::part(seed, 12)));
+            faults.sort_by_key(|fault| fault.at_us);
+        }
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();

@@ -393,6 +393,11 @@ fn plainer(what: &FaultKind) -> Vec<FaultKind> {
         FaultKind::Replace { node, down_us } => {
             all.push(FaultKind::Crash { node, point: Point::Now, power: false, down_us });
         }
+        FaultKind::Hold { message, from, to, for_us } if from.len() * to.len() > 1 => {
+            for (from, to) in from.iter().flat_map(|&from| to.iter().map(move |&to| (vec![from], vec![to]))) {
+                all.push(FaultKind::Hold { message: message.clone(), from, to, for_us });
+            }
+        }
         FaultKind::Partition { from, to, both, broken, for_us } => {
             // As few as possible on either side.
             for i in 0..to.len() {
@@ -459,7 +464,7 @@ fn without_place(plan: &Plan, gone: u32) -> Plan {
             let (a, b) = (moved(a), moved(b));
             a && b
         }
-        FaultKind::Partition { from, to, .. } => {
+        FaultKind::Partition { from, to, .. } | FaultKind::Hold { from, to, .. } => {
             from.retain_mut(moved);
             to.retain_mut(moved);
             !from.is_empty() && !to.is_empty()

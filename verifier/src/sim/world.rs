@@ -3,7 +3,7 @@
 use super::check::{Checks, View};
 use super::client::Client;
 use super::copies::Copies;
-use super::faults::{FaultKind, Kind, Point};
+use super::faults::{Fault, FaultKind, Kind, Point};
 use super::host::Home;
 use super::net::{Connection, Link};
 use super::plan::Plan;
@@ -26,6 +26,7 @@ pub(super) enum Event {
     Round { node: u32, life: u32 },
     Flushed { node: u32, life: u32 },
     Late { node: u32, life: u32, from: u32, bytes: Vec<u8> },
+    Held { node: u32, life: u32, from: u32, bytes: Vec<u8> },
     Answer { node: u32, life: u32, call: u64, bytes: Vec<u8> },
     Again { node: u32, life: u32, tag: u16, req: Req, args: Vec<u8> },
     Restart { node: u32 },
@@ -99,6 +100,8 @@ pub(super) struct World<'a> {
     /// By pair of places: how many cuts there are.
     pub cut: Vec<u16>,
     pub cuts: Vec<Cut>,
+    /// Faults that have begun to hold messages.
+    pub holds: Vec<&'a Fault>,
     pub outcome: Outcome,
     pub checks: Checks<'a>,
     pub teller: Option<Teller>,
@@ -162,6 +165,7 @@ impl<'a> World<'a> {
             connections: Vec::new(),
             cut: vec![0; (places * places) as usize],
             cuts: Vec::new(),
+            holds: Vec::new(),
             outcome: Outcome { reach: Reach::new(nodes), ..Outcome::default() },
             checks,
             teller: None,
@@ -301,6 +305,7 @@ impl<'a> World<'a> {
                     self.late(node, from, &bytes);
                 }
             }
+            Event::Held { node, life, from, bytes } => self.release(node, life, from, &bytes),
             Event::Answer { node, life, call, bytes } => {
                 if self.homes[node as usize].lives == life {
                     self.answer(node, call, &bytes);
@@ -380,6 +385,7 @@ impl<'a> World<'a> {
             FaultKind::Reorder { node, by_us, for_us } => {
                 self.homes[node as usize].reorder = Some((until + for_us, by_us));
             }
+            FaultKind::Hold { .. } => self.holds.push(fault),
             FaultKind::Delay { from, to, by_us, for_us } => {
                 if let Some(link) = self.link_of(from, to) {
                     let way = &mut self.links[link as usize].ways[usize::from(from > to)];

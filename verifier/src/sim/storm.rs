@@ -1,0 +1,93 @@
+//! Storms: runs in which messages are held by their names.
+//!
+//! A partition stops heartbeats together with data, so a protocol notices it. Its worst mistakes show when it notices nothing: a member
+//! is taken for complete while what it lacks is still on its way. Each run holds another choice of names, since all of them at once would
+//! let nothing happen: the idea of swarm testing.
+
+use super::faults::{Fault, FaultKind, Kind};
+use super::world::{Event, World};
+use crate::random::Dice;
+use anabranch_core::node::{Layout, NodeIndex, Protocol};
+use anabranch_core::wire::Reader;
+
+/// Of a hundred names, so many are held in a run.
+const CHOSEN: usize = 40;
+/// So often on average, each time on some of its ways and for up to half of the run. With a few short holds, a retry mostly gets through.
+const TIMES: f64 = 10.0;
+
+/// The holds of a run of this length. A `rate` of 2 gives twice as many as usual.
+pub(super) fn draw(
+    protocol: &dyn Protocol,
+    layout: &Layout,
+    rate: f64,
+    span_us: u64,
+    dice: &mut Dice,
+) -> Vec<Fault> {
+    let all: Vec<u32> = (0..layout.nodes()).collect();
+    let mut holds = Vec::new();
+    for info in protocol.messages() {
+        let takes = |node: &u32| layout.seat(NodeIndex(*node)).is_some_and(|seat| seat.role == info.role);
+        let receivers: Vec<u32> = all.iter().copied().filter(takes).collect();
+        if receivers.is_empty() || !dice.percent(CHOSEN) {
+            continue;
+        }
+        for _ in 0..dice.within(0, (2.0 * TIMES * rate).ceil() as usize) {
+            let (mut from, mut to) = (all.clone(), receivers.clone());
+            if to.len() == 1 || dice.percent(30) {
+                from = vec![*dice.pick(&from)];
+            } else if dice.percent(80) {
+                to = vec![*dice.pick(&to)];
+            }
+            let [at_us, for_us] = [span_us, span_us / 2].map(|most| dice.word() % most.max(1));
+            holds
+                .push(Fault { at_us, what: FaultKind::Hold { message: info.name.into(), from, to, for_us } });
+        }
+    }
+    holds
+}
+
+impl World<'_> {
+    /// Keeps back those of the messages that a fault holds, and gives the others. `None` if no fault concerns their way.
+    pub(super) fn hold(&mut self, node: u32, sender: u32, messages: &[u8]) -> Option<Vec<u8>> {
+        self.holds.retain(|fault| fault.ends_us() > self.now_us);
+        let held = self.holds.iter().filter_map(|&fault| match &fault.what {
+            FaultKind::Hold { message, from, to, .. } if from.contains(&sender) && to.contains(&node) => {
+                Some((message.as_str(), fault.ends_us()))
+            }
+            _ => None,
+        });
+        let held = Some(held.collect::<Vec<_>>()).filter(|held| !held.is_empty())?;
+        let (mut others, mut input) = (Vec::new(), Reader::new(messages));
+        while !input.is_empty() {
+            let rest = input.rest();
+            let (info, _) = self.shapes.message(&mut input).expect("a node has written it");
+            let bytes = &rest[..rest.len() - input.rest().len()];
+            match held.iter().filter(|(name, _)| *name == info.name).map(|(_, until)| *until).max() {
+                None => others.extend_from_slice(bytes),
+                Some(until) => {
+                    self.outcome.faults.count(Kind::Hold);
+                    let home = &mut self.homes[node as usize];
+                    // Some come sooner, so that those of one name overtake each other, too.
+                    let sooner =
+                        if home.dice.percent(20) { home.dice.word() % (until - self.now_us) } else { 0 };
+                    let life = home.lives;
+                    self.schedule(
+                        until - sooner,
+                        Event::Held { node, life, from: sender, bytes: bytes.to_vec() },
+                    );
+                }
+            }
+        }
+        Some(others)
+    }
+
+    /// A message that was held arrives. A later life takes it once it has started, unless it has crashed together with the sender.
+    pub(super) fn release(&mut self, node: u32, life: u32, from: u32, message: &[u8]) {
+        let home = &self.homes[node as usize];
+        let both = |group: &Vec<NodeIndex>| [node, from].iter().all(|one| group.contains(&NodeIndex(*one)));
+        let has_started = || home.life.as_ref().is_some_and(|life| life.counted().steps > 0);
+        if home.lives == life || from != node && !self.fates.iter().any(both) && has_started() {
+            self.late(node, from, message);
+        }
+    }
+}
