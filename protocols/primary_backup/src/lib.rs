@@ -12,8 +12,9 @@
 //!
 //! **Clients** repeat a command until it is answered. It may get several numbers; `Sessions` carries it out once.
 //!
-//! **Who joins**, also after a lost disk, stores from the first moment, and is whole with the primary's image. If all lose their
-//! disks, all is lost. The keeper may lose his.
+//! **Who joins**, also after a lost disk, stores from the first moment, and is whole with the primary's image.
+//! If all who are whole in the latest epoch lose their disks, the service waits for ever, whatever those have who were left out. The
+//! keeper may lose his, but not together with a server: he could go back to an earlier epoch.
 //!
 //! Commands and their machine are what `crate::kv` has.
 
@@ -61,6 +62,7 @@ anabranch::protocol! {
         view first(=> min(p => s)) <= config(_, p, s, _);
         view heads(e) <= config(e, _, s, true), first(s), if s == me;
         var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // lost in a crash: then it takes over from itself
+        var inherited(upto: u64) = 0;                    // an earlier primary may have answered all below
         view serves(e, n) <= heads(e), turn(e, n);
         view idle(e) <= heads(e), !turn(e, _);
         timer begin(epoch: Epoch) every 50ms while idle(epoch);
@@ -68,6 +70,7 @@ anabranch::protocol! {
         on begin(e), old kv.next(n), let high = newest[].map_or(n, |s| n.max(s + 1)) {
             propose(e, slot, log[slot].flatten()) <= for slot in n..high;
             turn(e, high) <+;
+            inherited(high) <+;
         }
 
         // New commands, numbered within the tick.
@@ -124,10 +127,10 @@ anabranch::protocol! {
             kv(slot, v) <= for slot in n..high, log(slot, v);
         }
 
-        // Who joins gets an image.
+        // Who joins gets an image, once all that was ever answered is in it.
         view lends(e, s) <= serves(e, _), config(e, _, s, false);
         timer lend(epoch: Epoch, to: server) every 100ms..10s while lends(epoch, to);
-        kv.save(s) <= lend(_, s);
+        kv.save(s) <= lend(_, s), inherited(high), old kv.next(n), if n >= high;
         image(e, n, state) @ s <~ kv.saved(s, n, state), lends(e, s);
         on image(e, n, state), config(e, _, s, false), if s == me, full(f), if f < e {
             kv.load(n, state) <=;

@@ -11,3 +11,8 @@ fn takeover() {
 fn a_slot_that_was_won_early_waits_for_who_joins() {
     anabranch::transcript::check(protocol(), "tests/early.transcript");
 }
+
+#[test]
+fn an_image_has_all_that_an_earlier_primary_answered() {
+    anabranch::transcript::check(protocol(), "tests/inherited.transcript");
+}
