@@ -54,6 +54,7 @@
 //! | `pass 500ms` | time passes; whatever timer rows are due fire, node by node |
 //! | `fire node timer` | all waiting rows of one timer fire, due or not |
 //! | `crash node`, `restart node` | the node loses all that is not durable; what is under way stays so |
+//! | `replace node` | it restarts without its disk |
 //! | `show node table` | a table or view |
 //! | `waiting node` | timer rows that wait |
 //! | `pending` | messages under way |
