@@ -181,7 +181,10 @@ impl Share {
         self.room.bytes.fetch_add(bytes, Relaxed);
         let all = self.room.bytes.fetch_sub(self.bytes, Relaxed) - self.bytes;
         self.bytes = bytes;
-        if all > ALL_BYTES && bytes >= ALL_BYTES / self.room.clients.load(Relaxed).max(1) {
+        // Silent clients keep the larger shares of a time when there were fewer. So the last half is shared by all who may come.
+        let shares =
+            if all > ALL_BYTES / 2 * 3 { 2 * self.room.most } else { self.room.clients.load(Relaxed) };
+        if all > ALL_BYTES && bytes >= ALL_BYTES / shares.max(1) {
             let why = "clients have too much under way here, and this one more than its share";
             tracing::warn!("a client's connection is closed: {why}");
             return Err(io::Error::other(why));
@@ -385,6 +388,12 @@ async fn converse(
                         tracing::warn!("a client's connection is closed, since an outcome is unknown: {why}");
                         return send(&mut socket, &mut session, &mut input, &mut share).await;
                     }
+                }
+                // The rest of the pipeline may take many rounds, and a client that hears nothing for long sends it again.
+                if !input.is_empty()
+                    && let Ok(sent) = socket.try_write(&session.out.bytes)
+                {
+                    session.out.bytes.drain(..sent);
                 }
             }
             Next::Send => send(&mut socket, &mut session, &mut input, &mut share).await?,

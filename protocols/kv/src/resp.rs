@@ -46,10 +46,11 @@ impl Parser {
         words.clear();
         if input.first().is_some_and(|first| *first != b'*') {
             // As typed into a terminal.
-            let line = &input[..input.len().min(LINE_BYTES)];
+            let most = most.min(LINE_BYTES);
+            let line = &input[..input.len().min(most)];
             let Some(end) = line[self.at..].iter().position(|byte| *byte == b'\n') else {
                 self.at = line.len();
-                return if line.len() < LINE_BYTES { Ok(None) } else { Err("too big inline request".into()) };
+                return if line.len() < most { Ok(None) } else { Err("too big inline request".into()) };
             };
             let end = std::mem::take(&mut self.at) + end;
             typed(&input[..end], words)?;
@@ -163,6 +164,23 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [b'0'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
     }
+}
+
+/// Splits off the first of some [`Replies`].
+pub(crate) fn first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (mut at, mut open) = (0, 1_usize);
+    while open > 0 {
+        let (mark, rest) = replies.get(at..)?.split_first()?;
+        let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
+        (at, open) = (at + line.len() + 3, open - 1);
+        match (mark, integer(line).and_then(|length| usize::try_from(length).ok())) {
+            (b'$', Some(length)) => at += length + 2,
+            (b'*' | b'~', Some(items)) => open = open.checked_add(items)?,
+            (b'%', Some(pairs)) => open = open.checked_add(2 * pairs)?,
+            _ => {}
+        }
+    }
+    replies.split_at_checked(at)
 }
 
 /// Replies, one behind the other.

@@ -1,12 +1,12 @@
 //! What the edge knows of one client, without I/O: bytes come in; units for the log and replies go out.
 //!
 //! Commands of the store gather in a unit as long as they follow each other. Everything else (PING, MULTI, HELLO …) is answered
-//! here, in its turn: after the replies to what came before it.
+//! here, in its turn: after the replies to what came before it. Transactions and PING do not end a unit; their replies wait for its.
 
 use crate::commands::{self, Op};
 use crate::glob::fits;
 use crate::kv::{Unit, wrong_number};
-use crate::resp::{Parser, REQUEST_BYTES, Replies, WHOLE_BYTES, integer};
+use crate::resp::{Parser, REQUEST_BYTES, Replies, WHOLE_BYTES, first_reply, integer};
 use crate::slot::{shard, slot};
 use anabranch::Bytes;
 use anabranch::Data;
@@ -67,6 +67,9 @@ pub struct Session {
     unit: Unit,
     /// How many replies the unit that was taken owes.
     owed: u64,
+    /// Replies that were made here while the unit was open, each with the number of the unit's replies before it.
+    between: Vec<(u64, Vec<u8>)>,
+    between_bytes: usize,
     /// Between MULTI and EXEC.
     transaction: Option<Transaction>,
     /// Keys that the unit asks the versions of.
@@ -187,20 +190,45 @@ impl Session {
                     }
                     None
                 }
-                _ if self.unit.count > 0 => return (at, Next::Submit),
-                _ => self.answer(op, name, args),
+                _ if self.unit.count == 0 => self.answer(op, name, args),
+                _ if op.is_some() || self.joins_unit(name) => {
+                    let (before, count) = (self.out.bytes.len(), self.unit.count);
+                    let next = self.answer(op, name, args);
+                    self.between_bytes += self.out.bytes.len() - before + KEPT_BYTES;
+                    self.between.push((count, self.out.bytes.drain(before..).collect()));
+                    next
+                }
+                _ => return (at, Next::Submit),
             };
             at += length;
-            if let Some(next) = next.or((self.unit.commands.len() >= UNIT_BYTES).then_some(Next::Submit)) {
+            if let Some(next) = next.or((self.unit_bytes() >= UNIT_BYTES).then_some(Next::Submit)) {
                 return (at, next);
             }
         }
     }
 
+    /// Whether a command of the connection needs no outcome of the open unit, and leaves its group and its version of RESP as they are.
+    fn joins_unit(&self, name: &[u8]) -> bool {
+        match own(name) {
+            Some(("multi" | "discard" | "ping" | "echo", _)) => true,
+            Some(("exec", _)) => self.transaction_shard() == self.unit.shard,
+            _ => false,
+        }
+    }
+
+    /// Without any key, any group will do.
+    fn transaction_shard(&self) -> usize {
+        self.slot.map_or(self.chosen.unwrap_or(0), |slot| shard(slot, self.shards.max(1)))
+    }
+
+    fn unit_bytes(&self) -> usize {
+        self.unit.commands.len() + self.between_bytes
+    }
+
     /// What is kept for this client, without replies.
     pub fn bytes(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
-        self.parser.bytes() + self.unit.commands.len() + self.watched_bytes + queued + self.name.len()
+        self.parser.bytes() + self.unit_bytes() + self.watched_bytes + queued + self.name.len()
     }
 
     /// The unit that is to be carried out.
@@ -213,7 +241,7 @@ impl Session {
     /// Takes the replies to the unit.
     pub fn done(&mut self, replies: &[u8]) {
         if self.watching.is_empty() {
-            return self.out.bytes.extend_from_slice(replies);
+            return self.merge(replies);
         }
         let mut versions = Reader::new(replies);
         for key in std::mem::take(&mut self.watching) {
@@ -227,7 +255,24 @@ impl Session {
         if !std::mem::take(&mut self.watching).is_empty() {
             self.watch_failed();
         }
-        (0..self.owed).for_each(|_| self.out.error(&format!("TRYAGAIN not done: {why}")));
+        let mut errors = Replies::default();
+        (0..self.owed).for_each(|_| errors.error(&format!("TRYAGAIN not done: {why}")));
+        self.merge(&errors.bytes);
+    }
+
+    /// Puts the unit's replies and those that were made here in the order of their requests.
+    fn merge(&mut self, mut replies: &[u8]) {
+        let mut sent = 0;
+        for (before, own) in std::mem::take(&mut self.between) {
+            for _ in std::mem::replace(&mut sent, before)..before {
+                let (reply, rest) = first_reply(replies).unwrap_or((replies, &[]));
+                self.out.bytes.extend_from_slice(reply);
+                replies = rest;
+            }
+            self.out.bytes.extend(own);
+        }
+        self.between_bytes = 0;
+        self.out.bytes.extend_from_slice(replies);
     }
 
     /// The transaction may have been sent already, and must not be carried out without its guard.
@@ -278,13 +323,13 @@ impl Session {
                 self.out.error("ERR WATCH inside MULTI is not allowed");
             }
             (b"WATCH", keys @ [_, ..]) => {
-                self.watched_bytes += keys.iter().map(|key| key.len() + KEPT_BYTES).sum::<usize>();
-                let shard = match self.watched_bytes > REQUEST_BYTES {
+                let bytes = self.watched_bytes + keys.iter().map(|key| key.len() + KEPT_BYTES).sum::<usize>();
+                let shard = match bytes > REQUEST_BYTES {
                     true => Err("ERR the keys under WATCH take at most 8 MiB here"),
                     false => self.shard(Op::Versions, keys, true),
                 };
                 match shard {
-                    Ok(shard) => self.unit.shard = shard,
+                    Ok(shard) => (self.unit.shard, self.watched_bytes) = (shard, bytes),
                     Err(why) => {
                         self.out.error(why);
                         self.watch_failed();
@@ -376,10 +421,8 @@ impl Session {
         };
         let mut watched = Vec::new();
         self.watched.encode(&mut watched);
-        // Without any key, any group will do.
-        let slot = self.slot;
+        self.unit.shard = self.transaction_shard();
         self.discard();
-        self.unit.shard = slot.map_or(self.chosen.unwrap_or(0), |slot| shard(slot, self.shards.max(1)));
         if transaction.broken {
             return self.out.error("EXECABORT Transaction discarded because of previous errors.");
         }

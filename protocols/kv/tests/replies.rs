@@ -97,6 +97,43 @@ fn a_pipeline_gives_the_same_in_whatever_pieces_it_comes() {
 }
 
 #[test]
+fn replies_of_the_edge_keep_their_places_among_those_of_the_store() {
+    for hello in ["HELLO 2\n", "HELLO 3\n"] {
+        let tricky = [hello.into(), request(&[b"SET", b"tricky", b"\r\n*2\r\n"]), b"GETDEL tricky\n".into()];
+        let requests = tricky.into_iter().chain(recorded().into_iter().map(|(request, _)| request));
+        let all: Vec<_> = requests.flat_map(|request| [request, b"PING\n".into()]).collect();
+        let mut one_by_one = Talk::new();
+        let expected: Vec<u8> = all.iter().flat_map(|request| one_by_one.say(request).0).collect();
+        assert!(Talk::new().say(&all.concat()).0 == expected, "after {hello}");
+    }
+}
+
+#[test]
+fn transactions_of_a_pipeline_share_a_slot_if_they_are_for_one_group() {
+    for (shards, slots) in [(1, 1), (2, 20)] {
+        let mut talk = Talk { session: Session::new(3, false).with_shards(shards), ..Talk::default() };
+        talk.say(&b"MULTI\nINCR a\nEXEC\nPING\nMULTI\nINCR b\nEXEC\n".repeat(10));
+        assert_eq!(talk.slot, slots);
+    }
+}
+
+#[test]
+fn a_transaction_outlives_the_unit_before_it() {
+    let mut talk = Talk::new();
+    assert_eq!(talk.session.take(b"INCR a\nMULTI\nINCR a\n").1, Next::Submit);
+    talk.session.unit();
+    talk.session.not_done("no");
+    assert_eq!(talk.say(b"EXEC\n").0, b"-TRYAGAIN not done: no\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+}
+
+#[test]
+fn keys_that_watch_refuses_take_no_room() {
+    let mut talk = Talk::new();
+    assert!(talk.say(&request(&[b"WATCH", &vec![0; REQUEST_BYTES]])).0.starts_with(b"-ERR"));
+    assert!(talk.session.bytes() < KEY_BYTES);
+}
+
+#[test]
 fn lines_are_requests_too() {
     let mut talk = Talk::new();
     assert_eq!(talk.say(b"PING\r\n\r\n set  a 1 \nGET a\r\n").0, b"+PONG\r\n+OK\r\n$1\r\n1\r\n");
