@@ -303,7 +303,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);
                 say(format!(
-                    "no answer for {since}: its process is stopped or hangs, perhaps on its disk, or the network from here is cut; if other nodes miss it, too, kill it"
+                    "no answer for {since}: its process is stopped or hangs, perhaps on its disk or `storage`, or the network from here is cut; if other nodes miss it, too, kill it"
                 ));
             }
             (State::Up(stats), _) => {

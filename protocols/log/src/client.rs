@@ -144,9 +144,8 @@ impl Logs {
         self.may_change(log)?;
         let (mut epoch, mut end) = (1, 0);
         let until = Instant::now() + PATIENCE;
-        // The last epoch has no successor.
-        let after =
-            |epoch: u64, end: u64| epoch.checked_add(1).ok_or(LogError::Sealed(Stands { epoch, end }));
+        let last = || LogError::NotDone("the log is in the last epoch, which none follows".into());
+        let after = |epoch: u64| epoch.checked_add(1).ok_or_else(last);
         loop {
             match self.client.append(log.to_string(), epoch, Some(end), Vec::new()).await {
                 Ok(Some(offset)) => {
@@ -162,11 +161,11 @@ impl Logs {
                 }
                 // Somebody else may have the same idea, and the same epoch: the next one is surely new.
                 Err(CallError::Refused(stands)) => {
-                    (epoch, end) = (after(epoch.max(stands.epoch), stands.end)?, stands.end)
+                    (epoch, end) = (after(epoch.max(stands.epoch))?, stands.end)
                 }
-                Ok(None) => epoch = after(epoch, end)?,
+                Ok(None) => epoch = after(epoch)?,
                 Err(CallError::Unknown(_)) if Instant::now() < until => {
-                    epoch = after(epoch, end)?;
+                    epoch = after(epoch)?;
                     tokio::time::sleep(PAUSE).await;
                 }
                 Err(CallError::Unknown(why)) => return Err(LogError::Unknown(why)),

@@ -128,6 +128,7 @@ async fn begin(
     log: &str,
     mut copy: Box<dyn Disk>,
 ) -> Result<(Logs, Writer, Born), DiskError> {
+    tracing::info!("reading {log} from its storage, which takes a majority of the stores there");
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
     let writer = logs.writer(log).await.map_err(failed)?;
