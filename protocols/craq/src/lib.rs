@@ -18,7 +18,8 @@
 //! minutes. (A client repeats for five at most.)
 //!
 //! **A lost disk** makes somebody else of a member: it leaves the chain and joins at its end. While the copy travels, writes wait.
-//! If all lose their disks, all is lost. The keeper may lose his.
+//! If all who are whole in the latest epoch lose their disks, the service waits for ever, whatever those have who were left out. The
+//! keeper may lose his, but not together with a server: he could go back to an earlier epoch.
 
 use anabranch::core::id::Req;
 
@@ -42,10 +43,15 @@ pub fn asks_tail(dirty: u64) -> bool {
     dirty > 0
 }
 
+/// Whether a member has the version that the tail calls valid, or a later one. It has not if it lost its disk since it asked.
+pub fn has_reached<V: Ord>(own: V, valid: V) -> bool {
+    own >= valid
+}
+
 anabranch::protocol! {
     /// Chain replication with apportioned queries: writes pass all members in order, and any of them answers reads.
     protocol craq;
-    use crate::{asks_tail, confirmed_by_all, counts, known_until};
+    use crate::{asks_tail, confirmed_by_all, counts, has_reached, known_until};
 
     role keeper;
     role server;
@@ -73,6 +79,12 @@ anabranch::protocol! {
         durable var newest(version: Max<Version>);
         durable var full(epoch: Epoch) = (0, 0);     // the last one in which this member took a copy
 
+        // So `status` fails, and `replace` refuses to give up the disk that this server waits for.
+        view whole(e) <= config(e, _, s, true), if s == me;
+        view alarm(why: String);
+        alarm(String::from("it does not serve before the keeper has taken it in, and it has all data from a server that served last: if their disks are all lost, it waits for ever")) <=
+            full(_), !whole(_);
+
         // The place in the chain. Who joins takes no part before the copy is there.
         view stands(epoch: Epoch, place: u64);
         stands(e, p) <= config(e, p, s, true), if s == me;
@@ -89,7 +101,7 @@ anabranch::protocol! {
         event fresh(index(req), req, k, v) <= put(req, k, v), leads(_), !again(req, _), !late(req);
         redirect put(req, h) <~ put(req, ..), !leads(_), !again(req, _), let h = head[].unwrap_or(me);
         reply put(req) <~ again(req, w), !dirty(w, ..);
-        on late(_) {}                                // nobody waits for it any more
+        on late(_) {} // nobody waits for it any more
 
         event accept(version: Version, key: Bytes, value: Bytes, req: Req);
         accept((e, w.1 + 1 + i), k, v, req) <= fresh(i, req, k, v), leads(e), old newest(w);
@@ -165,7 +177,8 @@ anabranch::protocol! {
         pass(w) <= look(k), dirty(w, k, ..), !next(_);
         event ahead(req, v) <= found(req, _, Some(w)), dirty(w, _, v, _);
         reply get(req, Some(v)) <~ ahead(req, v);
-        reply get(req, object[k].map(|o| o.1)) <~ found(req, k, _), !ahead(req, _);
+        reply get(req, object[k].map(|o| o.1)) <~ found(req, k, w), !ahead(req, _),
+            if has_reached(object[k].map(|o| o.0), w);
 
         // The last whole member copies all that it has to the one that joins.
         view lends(e, s) <= stands(e, _), next(s), config(e, _, s, false);
@@ -182,6 +195,7 @@ anabranch::protocol! {
             dirty(w, k, v, req) <+ for (w, k, v, req) in open;
             known(t, req, _) <- known(t, req, _);
             known(t, req, w) <+ for (t, req, w) in done;
+            minute(t) <= for (t, _, _) in done;      // what the lender has forgotten is late here, too
         }
 
         durable var minute(last: Max<u64>);

@@ -4,11 +4,11 @@
 use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::check::models::Builtin;
-use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
+use anabranch_verifier::sim::campaign::{Options, Report, campaign, must_pass};
 use anabranch_verifier::sim::kv::{Linearizable, puts_and_gets};
-use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
+use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod disks;
 
@@ -26,6 +26,8 @@ enum Mistake {
     Unconfirmed,
     /// A member answers with what is clean, whatever is under way.
     IgnoresDirty,
+    /// A member answers from an empty disk when the tail answers its earlier life.
+    Replaced,
 }
 
 /// One for the whole process: what the rules call depends on nothing else, and a run on it alone.
@@ -45,6 +47,9 @@ fn confirmed_by_all(missing: u64) -> bool {
 }
 fn asks_tail(dirty: u64) -> bool {
     !made(Mistake::IgnoresDirty) && anabranch_craq::asks_tail(dirty)
+}
+fn has_reached<V: Ord>(own: V, valid: V) -> bool {
+    made(Mistake::Replaced) || anabranch_craq::has_reached(own, valid)
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
@@ -71,16 +76,44 @@ fn it_is_linearizable_under_all_faults() {
     assert!(report.compared > 0);
 }
 
+/// With a lost disk, which may be that of the only member who is whole: then nobody is answered any more.
+fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
+    let shape = Shape { faults: Faults::storm().with(Kind::Replace, 1.0), ..options.shape.clone() };
+    let make = || {
+        let mut tester = tester(protocol)?;
+        tester.answers = false;
+        Ok(tester)
+    };
+    campaign(&make, &workload(protocol), &Options { shape, compare: 0, shrink: 0, ..options }, &|_| {})
+        .unwrap()
+}
+
+#[test]
+fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
+    let _alone = make(Mistake::Replaced);
+    let found = storms(rules::craq::protocol(), options(3000)).failure.expect("it is noticed");
+    assert_eq!(found.smallest().1.property, "linearizable", "{found}");
+    println!("{found}");
+    let shipped = storms(anabranch_craq::craq::protocol(), Options { first: found.seed, ..options(5) });
+    assert!(shipped.failure.is_none(), "{shipped}");
+}
+
 #[test]
 fn disks_may_be_lost_one_after_the_other() {
     let shipped = anabranch_craq::craq::protocol();
     disks::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
 }
 
-fn noticed(mistake: Mistake) {
+/// One mistake at a time, for as long as this is kept.
+fn make(mistake: Mistake) -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
-    let _alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     MADE.store(mistake as u8, Ordering::SeqCst);
+    alone
+}
+
+fn noticed(mistake: Mistake) {
+    let _alone = make(mistake);
     let broken = rules::craq::protocol();
     // From here on it is found soon; from 0 on it takes twenty times as long.
     let first = if mistake == Mistake::Unconfirmed { 140 } else { 0 };

@@ -58,9 +58,15 @@ anabranch::protocol! {
         view newest(=> max(slot)) <= log(slot, _);
         view oldest(min(slot)) <= log(slot, _);
 
+        // So `status` fails, and `replace` refuses to give up the disk that this server waits for.
+        view whole(e) <= config(e, _, s, true), if s == me;
+        view alarm(why: String);
+        alarm(String::from("it does not serve before the keeper has taken it in, and it has all data from a server that served last: if their disks are all lost, it waits for ever")) <=
+            full(_), !whole(_);
+
         // The primary takes over what it finds in its log.
         view first(=> min(p => s)) <= config(_, p, s, _);
-        view heads(e) <= config(e, _, s, true), first(s), if s == me;
+        view heads(e) <= whole(e), first(s), if s == me;
         var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // lost in a crash: then it takes over from itself
         var inherited(upto: u64) = 0;                    // an earlier primary may have answered all below
         view serves(e, n) <= heads(e), turn(e, n);
