@@ -326,6 +326,24 @@ fn nodes_are_replaced_one_after_the_other() {
     assert!(refused("proposer.1").contains("no node of this deployment answers"));
 }
 
+/// The server that runs may have been left out long ago, which only the other two know.
+#[test]
+fn the_only_one_of_a_role_is_not_given_up_together_with_another() {
+    let file = deployment("replaced_together", "").join("craq.toml");
+    let path = file.to_str().unwrap();
+    let text_of_file = "protocol = \"craq\"\n\
+                        [roles.keeper]\ninstances = 1\naddresses = [\"127.84.19.1:7000\"]\n\
+                        [roles.server]\ninstances = 2\naddresses = [\"127.84.19.2:7000\", \"127.84.19.2:7001\"]\n";
+    std::fs::write(&file, text_of_file).unwrap();
+    let start = |node| Running(Command::new(BIN).args(["node", path, node]).spawn().unwrap());
+    let (_stays, lost) = (start("server.1"), ["keeper.0", "server.0"].map(start));
+    assert!(run(&["status", path, "--wait", "5min"]).status.success());
+    drop(lost);
+    std::fs::remove_dir_all(file.with_file_name("data").join("keeper.0")).unwrap();
+    assert!(text(&run(&["replace", path, "keeper.0"]).stderr).contains("server.0 does not answer either"));
+    assert_eq!(run(&["replace", path, "server.0"]).status.code(), Some(3));
+}
+
 /// A participant may have been cut off, which only the coordinator's folder says.
 #[test]
 fn a_node_that_speculates_is_replaced_while_the_others_run() {
