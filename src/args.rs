@@ -825,7 +825,7 @@ pub struct Verify {
     pub first_seed: u64,
     /// What may go wrong: none, delay, all, storm, or kinds, each with its number a run if not the usual:
     /// crash,power,partition=0.5,oneway,break,slow,lag,reorder,skew,disk; `storm` is these and hold; replace is in neither
-    #[arg(long, value_name = "KINDS", default_value = "all")]
+    #[arg(long, value_name = "KINDS", default_value = "all", conflicts_with_all = ["exhaustive", "against"])]
     pub faults: String,
     /// Under speculative durability: messages between nodes leave before logs are stable
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
@@ -856,10 +856,10 @@ pub struct Verify {
     #[arg(long, value_name = "N", default_value_t = 50)]
     pub compare: u64,
     /// So many faults must happen in each run: runs in which fewer did are given more
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
     pub least_faults: u64,
     /// So many requests must be answered in each run, else the campaign is vacuous
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
     pub least_answered: u64,
     /// Requests that nothing stands in the way of may stay unanswered
     #[arg(long)]

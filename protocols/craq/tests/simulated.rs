@@ -5,6 +5,7 @@ use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign, must_pass};
+use anabranch_verifier::sim::file::{Counterexample, rerun};
 use anabranch_verifier::sim::kv::{Linearizable, puts_and_gets};
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -91,9 +92,19 @@ fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
 #[test]
 fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
     let _alone = make(Mistake::Replaced);
-    let found = storms(rules::craq::protocol(), options(3000)).failure.expect("it is noticed");
+    // About one run in a hundred shows it; from here on one of the first does.
+    let found = storms(rules::craq::protocol(), Options { first: 58, ..options(3000) })
+        .failure
+        .expect("it is noticed");
     assert_eq!(found.smallest().1.property, "linearizable", "{found}");
-    println!("{found}");
+    let text = Counterexample::new(
+        &tester(rules::craq::protocol()).unwrap(),
+        found.smallest().0,
+        found.smallest().1,
+    )
+    .text();
+    let renamed = rerun(rules::craq::protocol(), &text.replace("\"found\"", "\"other\"")).map(drop);
+    assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
     let shipped = storms(anabranch_craq::craq::protocol(), Options { first: found.seed, ..options(5) });
     assert!(shipped.failure.is_none(), "{shipped}");
 }

@@ -347,7 +347,7 @@ pub fn campaign(
                 if outcome.violation.is_some() || outcome.faults.total() >= options.least_faults {
                     break;
                 }
-                plan.more_faults(&options.shape, &tester.pace, more);
+                plan.more_faults(tester.protocol, &options.shape, &tester.pace, more);
                 outcome = run(&plan);
             }
             report.add(tester, options, seed, &outcome);

@@ -199,26 +199,24 @@ impl Faults {
     }
 
     /// Reads `none`, `delay`, `all`, `storm`, or a list of kinds, each with its rate if it should not be the usual one:
-    /// `crash,partition=0.5`. A kind after a preset changes it: `all,skew=0`.
+    /// `crash,partition=0.5`. A kind beside a preset changes it: `all,skew=0`.
     pub fn parse(text: &str) -> Result<Faults, String> {
-        let mut faults = Faults::none();
+        let (mut faults, mut kinds) = (Faults::none(), Vec::new());
         for word in text.split(',').map(str::trim).filter(|w| !w.is_empty()) {
             let (name, rate) = word.split_once('=').map_or((word, None), |(n, r)| (n.trim(), Some(r.trim())));
-            match (name, rate) {
-                ("none", None) => continue,
-                ("all", None) => {
-                    faults.rates.extend(Faults::all().rates);
-                    continue;
+            let preset = match name {
+                "none" => Some(Faults::none()),
+                "all" => Some(Faults::all()),
+                "storm" => Some(Faults::storm()),
+                "delay" => Some(Faults::delay()),
+                _ => None,
+            };
+            if let Some(preset) = preset {
+                if rate.is_some() {
+                    return Err(format!("`{name}` takes no number; kinds do: write {name},crash=2"));
                 }
-                ("storm", None) => {
-                    faults.rates.extend(Faults::storm().rates);
-                    continue;
-                }
-                ("delay", None) => {
-                    faults.rates.extend(Faults::delay().rates);
-                    continue;
-                }
-                _ => {}
+                faults.rates.extend(preset.rates);
+                continue;
             }
             let Some(kind) = Kind::ALL.into_iter().find(|k| k.name() == name) else {
                 let known: Vec<&str> = Kind::ALL.iter().map(|k| k.name()).collect();
@@ -235,9 +233,9 @@ impl Faults {
                     .filter(|r: &f64| r.is_finite() && (0.0..=1000.0).contains(r))
                     .ok_or(format!("`{rate}` is no number of faults a run: write {name}=0.5"))?,
             };
-            faults = faults.with(kind, rate);
+            kinds.push((kind, rate));
         }
-        Ok(faults)
+        Ok(kinds.into_iter().fold(faults, |faults, (kind, rate)| faults.with(kind, rate)))
     }
 }
 
@@ -623,6 +621,8 @@ mod tests {
         assert!(Faults::parse("all,replace").unwrap().kinds().any(|k| k == Kind::Replace));
         assert!(Faults::parse("crsh").unwrap_err().contains("there is no kind of fault `crsh`"));
         assert!(Faults::parse("crash=-1").is_err());
+        assert_eq!(Faults::parse("hold=2,skew=0,storm"), Faults::parse("storm,hold=2,skew=0"));
+        assert!(Faults::parse("storm=2").unwrap_err().contains("takes no number"));
     }
 
     #[test]

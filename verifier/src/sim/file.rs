@@ -4,7 +4,7 @@
 //! Values are written as in Rust, by the protocol's own schemas, so that a file can be read and changed by hand.
 
 use super::campaign::Failure;
-use super::faults::Fault;
+use super::faults::{Fault, FaultKind};
 use super::plan::{Ask, Plan, Runtime, Vary, calm_us};
 use super::tester::Tester;
 use super::{Outcome, Violation};
@@ -229,6 +229,14 @@ impl Counterexample {
                 .any(|(place, client)| place >= if client { places } else { layout.nodes() })
             {
                 return wrong(format!("a fault at a place that there is not: {fault:?}"));
+            }
+            if fault.ends_us() > u64::MAX / 4 {
+                return wrong(format!("a fault that never ends: {fault:?}"));
+            }
+            if let FaultKind::Hold { message, .. } = &fault.what
+                && protocol.messages().iter().all(|info| info.name != message)
+            {
+                return wrong(format!("`{}` has no message `{message}`", self.protocol));
             }
         }
         Ok(Plan {

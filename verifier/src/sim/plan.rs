@@ -283,11 +283,14 @@ impl Plan {
     }
 
     /// The same run with more faults, for the `more`th time.
-    pub fn more_faults(&mut self, shape: &Shape, pace: &Pace, more: u64) {
+    pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
         let mut dice = Dice::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);
         self.faults.extend(shape.faults.draw(&mut dice, nodes, clients, span));
+        if let Some(rate) = shape.faults.holds() {
+            self.faults.extend(super::storm::draw(protocol, &self.layout, rate, span.us, &mut dice));
+        }
         self.faults.sort_by_key(|fault| fault.at_us);
         self.calm();
     }

@@ -23,6 +23,14 @@ pub(super) fn draw(
     span_us: u64,
     dice: &mut Dice,
 ) -> Vec<Fault> {
+    // Of few names, often none is chosen.
+    (0..20)
+        .map(|_| choose(protocol, layout, rate, span_us, dice))
+        .find(|holds| !holds.is_empty())
+        .unwrap_or_default()
+}
+
+fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, dice: &mut Dice) -> Vec<Fault> {
     let all: Vec<u32> = (0..layout.nodes()).collect();
     let mut holds = Vec::new();
     for info in protocol.messages() {

@@ -385,7 +385,10 @@ impl<'a> World<'a> {
             FaultKind::Reorder { node, by_us, for_us } => {
                 self.homes[node as usize].reorder = Some((until + for_us, by_us));
             }
-            FaultKind::Hold { .. } => self.holds.push(fault),
+            FaultKind::Hold { .. } => {
+                self.tell_note(fault.tell(&|place| self.place(*place)));
+                self.holds.push(fault);
+            }
             FaultKind::Delay { from, to, by_us, for_us } => {
                 if let Some(link) = self.link_of(from, to) {
                     let way = &mut self.links[link as usize].ways[usize::from(from > to)];
