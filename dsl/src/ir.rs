@@ -295,9 +295,9 @@ pub enum RelationKind {
     MachineNext(MachineId),
     /// `kv.save(tag) <= …`: asks for an image (head only).
     MachineSave(MachineId),
-    /// `kv.saved(tag, n, bytes)`: event.
+    /// `kv.saved(tag, n, bytes)`, `kv.image(tag, n, image)`: event.
     MachineSaved(MachineId),
-    /// `kv.load(n, bytes) <= …`: jumps forward (head only).
+    /// `kv.load(n, bytes) <= …`, `kv.part(n, length, at, bytes) <= …`: jumps forward (head only).
     MachineLoad(MachineId),
     /// `kv.ask(command) <= …`: asks what a command would give that changes nothing (head only).
     MachineAsk(MachineId),
@@ -470,8 +470,12 @@ pub struct Machine {
     pub save: RelId,
     /// `kv.saved(tag, n, bytes)`.
     pub saved: RelId,
+    /// Whether that is `kv.image(tag, n, image)`, whose bytes are made when they are read.
+    pub lazy: bool,
     /// `kv.load(n, bytes)`.
     pub load: RelId,
+    /// `kv.part(n, length, at, bytes)`, if a rule names it: `load`, part by part.
+    pub part: Option<RelId>,
     /// `kv.ask(command)`.
     pub ask: RelId,
     /// `kv.answer(command, reply)`.
@@ -481,17 +485,25 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// What changes its state.
+    pub fn writes(&self) -> Vec<RelId> {
+        [self.feed, self.load].into_iter().chain(self.part).collect()
+    }
     /// What rules give it.
-    pub fn inputs(&self) -> [RelId; 4] {
-        [self.feed, self.load, self.save, self.ask]
+    pub fn inputs(&self) -> Vec<RelId> {
+        [self.writes(), vec![self.save, self.ask]].concat()
     }
     /// What it gives to rules.
     pub fn outputs(&self) -> [RelId; 4] {
         [self.done, self.next, self.saved, self.answer]
     }
+    /// All relations that are part of it.
+    pub fn relations(&self) -> Vec<RelId> {
+        self.inputs().into_iter().chain(self.outputs()).collect()
+    }
     /// Whether a relation is part of it.
     pub fn has(&self, rel: RelId) -> bool {
-        self.inputs().contains(&rel) || self.outputs().contains(&rel)
+        self.relations().contains(&rel)
     }
 }
 

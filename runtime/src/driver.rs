@@ -196,8 +196,8 @@ impl Outside for World {
     fn unstable_bytes(&self) -> usize {
         self.store.as_ref().map_or(0, Store::waiting_bytes)
     }
-    fn wants_snapshot(&self) -> bool {
-        self.store.as_ref().is_some_and(Store::wants_snapshot)
+    fn wants_snapshot(&self, coming: u64) -> bool {
+        self.store.as_ref().is_some_and(|store| store.wants_snapshot(coming))
     }
     fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if let Some(store) = &mut self.store {

@@ -3,6 +3,7 @@
 pub use anabranch_core as core;
 pub use anabranch_core::data::{Bytes, Data};
 pub use anabranch_core::id::{Id, Req};
+pub use anabranch_core::machine::Image;
 pub use anabranch_macros::protocol;
 
 pub mod calls;

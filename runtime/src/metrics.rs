@@ -82,7 +82,7 @@ pub struct PeerStats {
     pub silent_ms: u64,
     /// Bytes that it has not confirmed.
     pub queued_bytes: u64,
-    /// Whether it asks the others to take no requests.
+    /// Whether it asks the others to take no requests, and is heeded.
     pub pressed: bool,
     /// Whether messages to it were dropped, so that it must be restarted.
     pub given_up: bool,

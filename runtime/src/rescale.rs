@@ -19,7 +19,9 @@ use crate::storage::{FsDisk, LogError};
 use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered, claim};
-use anabranch_core::node::{Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, partition_of};
+use anabranch_core::node::{
+    Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, fate_of, partition_of,
+};
 use anabranch_core::session::extent::Extent;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
@@ -241,6 +243,11 @@ pub fn rescale(
         log.snapshot(0, &image).and_then(|()| log.close()).map_err(|e: LogError| failed(&e))?;
     }
     for (seat, log) in others {
+        // To one that shares their fate, new folders would look as if they had been replaced without it.
+        let fate = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
+        if fate.into_iter().any(|node| layout.seat(node).is_some_and(|seat| seat.role == number)) {
+            log.beside().and_then(|disk| store::forget_lives(disk, role)).map_err(|e| write(seat, &e))?;
+        }
         log.close().map_err(|e| write(seat, &e))?;
         let (_, log) = open(protocol, deployment, seat, least)?;
         log.close().map_err(|e| write(seat, &e))?;

@@ -268,9 +268,10 @@ impl Wal {
     }
 
     /// Whether the log has grown enough since the last snapshot to be worth another: by that one's length. A start takes
-    /// longer over a log than over an image, and has both in memory.
-    pub fn wants_snapshot(&self) -> bool {
-        !self.snapshotting && self.since_snapshot > self.snapshot_bytes.max(self.last_image)
+    /// longer over a log than over an image, and has both in memory. Bytes that are `coming` do not count.
+    pub fn wants_snapshot(&self, coming: u64) -> bool {
+        !self.snapshotting
+            && self.since_snapshot.saturating_sub(coming) > self.snapshot_bytes.max(self.last_image)
     }
 
     /// What a start would read: the last image, and the log since. The next image is no longer than that.

@@ -214,6 +214,14 @@ fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
     Some(unsummed(file)?.lines().filter_map(life).collect())
 }
 
+/// Has a node forget the lives of a role's nodes.
+pub(crate) fn forget_lives(mut disk: Box<dyn Disk>, role: &str) -> Result<(), DiskError> {
+    let file = read_note(&mut disk, MET)?;
+    let Some(text) = file.as_deref().and_then(unsummed) else { return Ok(()) };
+    let others = text.split_inclusive('\n').filter(|line| line.split('.').next() != Some(role));
+    write_note(&mut disk, MET, &summed(&others.collect::<String>()))
+}
+
 /// Judges a folder as the other nodes of its data folder would: for who passes its rows on without meeting them.
 pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Result<(), StoreError> {
     let (names, me) = (deployment.node_names(), deployment.layout().index(seat).0);
@@ -528,6 +536,8 @@ pub(crate) struct Store {
     names: Vec<String>,
     /// What the file [`MET`] said at the start.
     met: BTreeMap<u32, Life>,
+    /// The small files beside the log that stay.
+    notes: BTreeMap<&'static str, String>,
     extent: Extent,
 }
 
@@ -546,7 +556,11 @@ impl Store {
         follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
         let names = deployment.node_names();
-        let met = read_note(&mut disk, MET)?.map_or(Some(BTreeMap::new()), |file| lives(&file, &names));
+        let mut notes = BTreeMap::new();
+        for name in [MET, ARBITER] {
+            notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
+        }
+        let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
         let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
         let options = WalOptions {
             // What is written ahead, or again to an old file, would cost a log the same once more.
@@ -565,7 +579,7 @@ impl Store {
             tracing::warn!(node = %identity.node, ?cut, "the log's torn end was cut off");
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
-        let may_lose = !contested && !Catalog::of(protocol, seat.role).is_empty();
+        let may_lose = !Catalog::of(protocol, seat.role).is_empty();
         Ok(Store {
             wal,
             incarnation,
@@ -579,6 +593,7 @@ impl Store {
             contested,
             names,
             met,
+            notes,
         })
     }
 
@@ -587,15 +602,15 @@ impl Store {
         self.met.clone()
     }
 
-    /// Keeps them for later ones. Folders in a log cannot be lost, and need not be told from empty ones.
+    /// Keeps them for later ones.
     pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
         let line = |(node, life): (&u32, &Life)| {
             let Life { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
             format!("{} {incarnation} {boot} {seat} {epoch} {record}\n", self.names[*node as usize])
         };
-        if !self.contested {
-            self.wal.note(MET, summed(&lives.iter().map(line).collect::<String>()));
-        }
+        let text = summed(&lives.iter().map(line).collect::<String>());
+        self.notes.insert(MET, text.clone());
+        self.wal.note(MET, text);
     }
 
     pub fn extent(&self) -> Extent {
@@ -616,7 +631,7 @@ impl Store {
         self.replaced
     }
 
-    /// Another node knows a life of this one that is not in this folder. One in a log is always the last.
+    /// Another node knows a life of this one that is not in this folder. One in a log is not marked: that life has it now, as a rule.
     pub fn supersede(&mut self, by: &str) {
         if self.contested {
             return;
@@ -692,13 +707,17 @@ impl Store {
     }
 
     /// Whether the log has grown enough for a snapshot, and none is under way.
-    pub fn wants_snapshot(&self) -> bool {
-        self.wal.wants_snapshot()
+    pub fn wants_snapshot(&self, coming: u64) -> bool {
+        self.wal.wants_snapshot(coming)
     }
 
     /// Replaces the records up to this one by an image of the node. Short rows are written down at once, which takes less time and memory
     /// than copying them. A fork shares long values, so their image is made of one, on a thread of its own.
     pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
+        if self.contested {
+            // A replicated log is kept from the beginning of its oldest file on.
+            self.notes.iter().for_each(|(name, text)| self.wal.note(name, text.clone()));
+        }
         let round = self.rounds - (self.wal.last() - record);
         if self.wal.replayed_bytes() < SHORT_ROW * node.durable_rows() as u64 {
             let mut pieces = Vec::new();

@@ -25,7 +25,7 @@ const EDITS: &[(&str, &str)] = &[
         event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Mistake::OutOfOrder.is(mistake);
         kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",
     ),
-    ("whole(&all)", "damaged(whole(&all), mistake)"),
+    ("give(r, n, 0, 1, state, m)", "give(r, n, 0, 1, damaged(&state, mistake), m)"),
     ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, mistake)"),
     (
         "// Whoever reads must",

@@ -20,6 +20,7 @@ pub mod exec;
 pub mod explore;
 pub mod history;
 pub mod interp;
+mod machines;
 pub mod property;
 pub mod random;
 pub mod routing;

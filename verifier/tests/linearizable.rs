@@ -19,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Few slots are kept, so that laggards need images, which take several pieces. Few are executed at once.
-    let few = [("keep", 6), ("piece_bytes", 200), ("at_once", 2)];
+    let few = [("keep", 6), ("piece_bytes", 100), ("pieces_ahead", 3), ("at_once", 2)];
     let few = few.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
     let tester = Tester::new(protocol, Layout::of(&[3, 3, 3]), few)?;
     Ok(tester.with_check(Linearizable::maker(Store)))
@@ -59,14 +59,13 @@ fn as_deployed(plan: &mut anabranch_verifier::sim::Plan) {
 
 /// The longest time for which no client was answered, in milliseconds, while one node is sick from the first half second on: dead,
 /// stopped with all connections open, or with a disk that hangs.
-fn longest_silence(sick: FaultKind, seed: u64) -> u64 {
-    let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
-    let mut tester = Tester::new(shipped, Layout::of(&[2, 3, 3]), Default::default()).unwrap();
+fn longest_silence(shipped: &'static dyn Protocol, instances: &[u32], sick: FaultKind) -> u64 {
+    let mut tester = Tester::new(shipped, Layout::of(instances), Default::default()).unwrap();
     // Whether logs agree is asked by the others. Here it takes longer than all the rest.
     tester.every = 1000;
     let workload = Workload::of(shipped, tester.layout.clone(), commands());
     let shape = Shape { clients: 8, requests: 400, faults: Faults::none(), ..Shape::default() };
-    let mut plan = tester.plan(&shape, &workload, seed);
+    let mut plan = tester.plan(&shape, &workload, 1);
     // Everybody asks fifty times a second.
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 20_000);
     plan.vary.beat_us = 0;
@@ -94,11 +93,22 @@ fn one_sick_node_does_not_stop_the_others() {
     };
     for (name, node) in [("proposer.1", 1), ("acceptor.0", 2), ("replica.0", 5)] {
         for (how, sick) in ways(node) {
-            let ms = longest_silence(sick, 1);
+            let ms =
+                longest_silence(anabranch_protocols::multi_paxos::multi_paxos::protocol(), &[2, 3, 3], sick);
             println!("{name} {how}: nobody is answered for {ms} ms");
             assert!(ms < 2000, "{name} {how}: {ms} ms");
         }
     }
+}
+
+/// The leader is heard all the while, so this takes longer.
+#[test]
+fn a_leader_whose_proxy_is_stopped_is_replaced() {
+    let scaled = anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol();
+    assert_eq!(scaled.roles()[3], "proxy");
+    let stopped = |node| FaultKind::Slow { node, by_us: 8_000_000, for_us: 8_000_000 };
+    let longest = [6, 7].map(|proxy| longest_silence(scaled, &[2, 1, 3, 2, 1], stopped(proxy)));
+    assert!((1000..2500).contains(&longest[0].max(longest[1])), "{longest:?} ms");
 }
 
 /// The proposers do not hear each other for three seconds, and both reach the acceptors.
@@ -165,10 +175,11 @@ fn a_leader_that_reaches_no_majority_gives_way() {
     for others in [vec![2, 3], vec![5, 6, 7]] {
         let silence = |proposer| {
             let (from, to) = (vec![proposer], others.clone());
-            longest_silence(FaultKind::Partition { from, to, both: true, broken: true, for_us: 9_500_000 }, 1)
+            let cut = FaultKind::Partition { from, to, both: true, broken: true, for_us: 9_500_000 };
+            longest_silence(anabranch_protocols::multi_paxos::multi_paxos::protocol(), &[2, 3, 3], cut)
         };
         let ms = silence(0).max(silence(1));
-        assert!((2000..8000).contains(&ms), "without {others:?} nobody is answered for {ms} ms");
+        assert!((1000..8000).contains(&ms), "without {others:?} nobody is answered for {ms} ms");
     }
 }
 

@@ -235,8 +235,7 @@ fn multi_paxos() {
         "owing",
     ];
     // Pieces that make up a whole image do not come by chance either.
-    let images =
-        ["assembled", "give", "image", "images", "jump", "kv.load", "kv.save", "kv.saved", "unwanted"];
+    let images = ["give", "images", "jump", "kv.image", "kv.load", "kv.save", "pieces", "unwanted"];
     let idle = [&leading[..], &lost, &rare, &images].concat();
     compare(multi_paxos::multi_paxos::protocol(), &[2, 3, 3], 15, 60, &idle);
 }

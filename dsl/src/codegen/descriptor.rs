@@ -178,7 +178,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     });
     let logged = of(&|i, r| {
         let id = RelId(i as u32);
-        let machine = protocol.machines.iter().any(|m| m.durable && (m.feed == id || m.load == id));
+        let machine = protocol.machines.iter().any(|m| m.durable && m.writes().contains(&id));
         let event = matches!(r.kind, RelationKind::Event);
         if !(machine || r.durable && (event || r.is_table())) {
             return None;

@@ -188,15 +188,18 @@ impl Cx<'_> {
                 (#tag, _) => { #delete }
             });
         }
+        let (mut runs, mut coming) = (quote!(), quote!());
         for (id, machine) in self.durable_machines() {
             let runner = format_ident!("__machine{}", id.0);
             let place = name_of(&machine.implementation.0);
             let command = self.protocol.relation(machine.feed).columns[1].ty.0.clone();
             let (feed, jump) = (u64::from(machine.feed.0), u64::from(machine.load.0));
+            let part: Vec<u64> = machine.part.iter().map(|part| part.0.into()).collect();
             save.extend(blamed(
                 quote! {
                     __core::code::log(__out, #jump, __core::code::PUT);
                     self.#runner.snapshot(__out, __put);
+                    #(self.#runner.snapshot_parts(#part, __out, __put);)*
                     for (__slot, __command) in self.#runner.early() {
                         __core::code::log(__out, #feed, __core::code::PUT);
                         __core::data::Data::encode(&__slot, __out);
@@ -219,11 +222,16 @@ impl Cx<'_> {
                     (#jump, _) => {
                         let __n = <u64 as __core::data::Data>::decode(__input)?;
                         if !self.#runner.load(__n, __input.bytes()?) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
-                        self.#runner.run(|_, _| {});
                     }
+                    #((#part, _) => {
+                        if !self.#runner.load_part(&__core::data::Data::decode(__input)?) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
+                    })*
                 },
                 place,
             ));
+            // As in the tick, commands that waited are applied after all of its jumps.
+            runs.extend(blamed(quote!(self.#runner.run(|_, _| {});), place));
+            coming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.coming()), place)));
         }
         for rel in self.told().into_iter().filter(|rel| !self.is_called(*rel)) {
             let (tag, row_ty) = (self.tag(rel), self.row_ty(rel));
@@ -245,6 +253,7 @@ impl Cx<'_> {
                 __put(__out);
             }
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
+            fn coming_bytes(&self) -> u64 { 0 #coming }
             fn replay(&mut self, __input: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
                 while !__input.is_empty() {
                     match __core::code::read_log(__input)? {
@@ -252,6 +261,7 @@ impl Cx<'_> {
                         _ => return Err(__core::wire::WireError::Invalid("table in a log record")),
                     }
                 }
+                #runs
                 Ok(())
             }
         }

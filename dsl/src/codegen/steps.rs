@@ -291,7 +291,6 @@ impl Cx<'_> {
         let of = |rel: &ir::RelId| self.plan.of.get(rel).copied();
         let mut out = quote!();
         if let Some(load) = of(&machine.load) {
-            let events = event_field(load);
             let rows = self.slice(load);
             let log = match machine.durable {
                 true => {
@@ -312,7 +311,20 @@ impl Cx<'_> {
                     #log
                 }
             });
-            let _ = events;
+        }
+        if let Some((tag, part)) = machine.part.and_then(|part| Some((u64::from(part.0), of(&part)?))) {
+            let (rows, name, durable) = (self.slice(part), &machine.name, machine.durable);
+            out.extend(quote! {
+                for __t in __core::code::different(&#rows[..]) {
+                    if #durable && self.__logging && self.#runner.wants(__t) {
+                        __core::code::log(&mut self.__log, #tag, __core::code::PUT);
+                        __core::data::Data::encode(__t, &mut self.__log);
+                    }
+                    if !self.#runner.load_part(__t) {
+                        return Err(__core::node::Broken { message: ::std::format!("`{}.part` was given bytes that are not an image", #name) });
+                    }
+                }
+            });
         }
         if let Some(feed) = of(&machine.feed) {
             let rows = self.slice(feed);
@@ -379,6 +391,7 @@ impl Cx<'_> {
         let of = |rel: &ir::RelId| self.plan.of.get(rel).copied();
         let mut out = quote!();
         if let (Some(save), Some(saved)) = (of(&machine.save), of(&machine.saved)) {
+            let make = if machine.lazy { quote!(image) } else { quote!(save) };
             let rows = self.slice(save);
             let emit = self.emit_row(
                 saved,
@@ -388,7 +401,7 @@ impl Cx<'_> {
             );
             out.extend(quote! {
                 if !#rows.is_empty() {
-                    let (__n, __image) = (self.#runner.next(), self.#runner.save());
+                    let (__n, __image) = (self.#runner.next(), self.#runner.#make());
                     for __t in __core::code::different(&#rows[..]) {
                         let (__tag,) = ::core::clone::Clone::clone(__t);
                         #emit

@@ -204,7 +204,7 @@ fn relation_order(ir: &Protocol, blocks: &[Vec<Entry>]) -> Vec<RelId> {
             match ir.relation(*rel).kind {
                 RelationKind::MachineFeed(id) => {
                     let m = &ir.machines[id.index()];
-                    let mut parts = [m.inputs(), m.outputs()].concat();
+                    let mut parts = m.relations();
                     parts.sort();
                     order.extend(parts);
                 }
@@ -238,7 +238,7 @@ fn renumber(ir: &mut Protocol, rels: &[RelId], machines: &[MachineId]) {
     for m in &mut ir.machines {
         let commands = [&mut m.feed, &mut m.done, &mut m.next, &mut m.load];
         let questions = [&mut m.save, &mut m.saved, &mut m.ask, &mut m.answer];
-        commands.into_iter().chain(questions).for_each(&mut renumber);
+        commands.into_iter().chain(questions).chain(&mut m.part).for_each(&mut renumber);
     }
     ir.requires.iter_mut().for_each(|e| e.walk(&mut renumber));
     for relation in &mut ir.relations {

@@ -54,7 +54,13 @@ impl Resolver {
             match item {
                 Item::Relation(relation) if relation.rule.is_some() => late.push((*owner, relation)),
                 Item::Relation(relation) => self.local(*owner, relation, errors),
-                Item::Machine(machine) => self.machine(*owner, machine, errors),
+                Item::Machine(machine) => {
+                    let named = |part: &str| {
+                        let name = format!("{}.{part}", machine.name);
+                        locals.iter().any(|(role, item)| role == owner && names(item, &name))
+                    };
+                    self.machine(*owner, machine, named, errors);
+                }
                 _ => {}
             }
         }
@@ -62,7 +68,7 @@ impl Resolver {
         // Few roles ask for it.
         for i in 0..self.protocol.roles.len() {
             let id = RoleId(i as u32);
-            if locals.iter().any(|(owner, item)| *owner == id && reads(item, "replaced")) {
+            if locals.iter().any(|(owner, item)| *owner == id && names(item, "replaced")) {
                 let place = self.protocol.roles[i].place;
                 let rel =
                     self.push(plain("replaced", Some(id), RelationKind::Start, None, place), Vec::new());
@@ -222,7 +228,7 @@ impl Resolver {
         let declared = |r: &&Relation| ast.name == r.name && matches!(r.kind, RelationKind::Request(_));
         let Some(request) = self.protocol.relations.last().filter(declared) else { return };
         let name = format!("{}.gone", ast.name);
-        if items.iter().any(|item| reads(item, &name)) {
+        if items.iter().any(|item| names(item, &name)) {
             let mut gone = plain(&name, request.role, RelationKind::Message, None, request.place);
             gone.call = Some(Call::Gone);
             let types = self.written.last().expect("each relation has its types");
@@ -398,7 +404,13 @@ impl Resolver {
         }
     }
 
-    fn machine(&mut self, role: RoleId, ast: &ast::Machine, errors: &mut Vec<Diagnostic>) {
+    fn machine(
+        &mut self,
+        role: RoleId,
+        ast: &ast::Machine,
+        named: impl Fn(&str) -> bool,
+        errors: &mut Vec<Diagnostic>,
+    ) {
         if !self.claim(role, &ast.name, errors) {
             return;
         }
@@ -423,6 +435,16 @@ impl Resolver {
         }
         let n = self.column("n", "u64", place);
         let bytes = self.column("image", "Bytes", place);
+        let lazy = named("image");
+        if lazy && named("saved") {
+            let message = format!("rules read both `{name}.image` and `{name}.saved`");
+            let help = format!("keep `{name}.image`: `image.read(0, u64::MAX)` gives all bytes");
+            errors.push(Diagnostic::error("machine", place.0, message).help(help));
+        }
+        let (saved, image) =
+            if lazy { ("image", self.column("image", "Image", place)) } else { ("saved", bytes.clone()) };
+        let piece = [("n", "u64"), ("length", "u64"), ("at", "u64"), ("bytes", "Bytes")];
+        let piece = piece.map(|(name, ty)| self.column(name, ty, place)).to_vec();
         // The tag's type follows from the rules.
         let tag = (
             Column { name: "tag".into(), ty: Tokens(quote::quote!(_)), lattice: None, first: None, place },
@@ -446,10 +468,12 @@ impl Resolver {
             done: part("done", RelationKind::MachineDone(id), None, done),
             next: part("next", RelationKind::MachineNext(id), Some(0), vec![n.clone()]),
             save: part("save", RelationKind::MachineSave(id), None, vec![tag.clone()]),
-            saved: part("saved", RelationKind::MachineSaved(id), None, vec![tag, n.clone(), bytes.clone()]),
+            saved: part(saved, RelationKind::MachineSaved(id), None, vec![tag, n.clone(), image]),
+            lazy,
             load: part("load", RelationKind::MachineLoad(id), None, vec![n, bytes]),
             ask: part("ask", RelationKind::MachineAsk(id), None, vec![command]),
             answer: part("answer", RelationKind::MachineAnswer(id), None, answer),
+            part: named("part").then(|| part("part", RelationKind::MachineLoad(id), None, piece)),
             place,
         };
         let feed = machine.feed.index();
@@ -458,8 +482,8 @@ impl Resolver {
     }
 }
 
-/// Whether a rule has an atom of this name.
-fn reads(item: &Item, name: &str) -> bool {
+/// Whether a rule has an atom or a head of this name.
+fn names(item: &Item, name: &str) -> bool {
     fn among(body: &[ast::Literal], name: &str) -> bool {
         body.iter().any(|literal| match literal {
             ast::Literal::Atom(atom) => atom.name.text() == name,
@@ -468,10 +492,11 @@ fn reads(item: &Item, name: &str) -> bool {
         })
     }
     let any = |body: &[ast::Literal]| among(body, name);
+    let within = |rule: &ast::Rule| rule.head.name.text() == name || any(&rule.body);
     match item {
-        Item::At(_, items) => items.iter().any(|item| reads(item, name)),
-        Item::Rule(rule) => any(&rule.body),
-        Item::On(on) => any(&on.prefix) || on.rules.iter().any(|rule| any(&rule.body)),
+        Item::At(_, items) => items.iter().any(|item| names(item, name)),
+        Item::Rule(rule) => within(rule),
+        Item::On(on) => any(&on.prefix) || on.rules.iter().any(within),
         Item::Relation(relation) => relation.rule.as_ref().is_some_and(|rule| any(&rule.body)),
         _ => false,
     }

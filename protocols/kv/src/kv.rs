@@ -15,7 +15,7 @@ use crate::sorted::{Place, Sorted};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::data::StableHasher;
-use anabranch::core::machine::{Machine, PIECE, whole};
+use anabranch::core::machine::{Machine, PIECE, Pieces, whole};
 use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,6 +146,8 @@ pub struct KvStore {
     keys: Sorted<Entry>,
     /// Keys that go, by when they do.
     due: Sorted<()>,
+    /// The same while an image is loaded: sorting them at its end is faster than looking for the place of each.
+    loaded_due: Vec<(u64, Bytes, ())>,
     /// For what is drawn at random: begins anew with each slot.
     dice: u64,
 }
@@ -222,19 +224,21 @@ impl Machine for KvStore {
         whole(self.pieces())
     }
 
-    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
+    fn pieces(&self) -> (usize, impl Pieces + use<>) {
         let mut head = Vec::new();
         (self.now, self.changes).encode(&mut head);
         let mut length = Length(head.len());
         self.keys.iter().for_each(|((_, key), entry)| entry.write(key, &mut length));
-        let mut rows = self.keys.iter();
+        let (keys, mut from) = (self.keys.clone(), 0);
         let piece = move || {
             let mut piece = Vec::with_capacity(PIECE.min(length.0));
-            // A row that fits no more has the piece copied.
-            while piece.len() < PIECE - PIECE / 8
-                && let Some(((_, key), entry)) = rows.next()
-            {
+            for ((number, key), entry) in keys.rows_from(from) {
+                // A row that fits no more has the piece copied. Those with one number stay together.
+                if piece.len() >= PIECE - PIECE / 8 && number >= from {
+                    break;
+                }
                 entry.write(key, &mut piece);
+                from = number + 1;
             }
             (!piece.is_empty()).then(|| piece.into())
         };
@@ -242,19 +246,32 @@ impl Machine for KvStore {
     }
 
     fn load(image: &[u8]) -> Option<KvStore> {
-        let mut input = Reader::new(image);
-        let (now, changes) = Data::decode(&mut input).ok()?;
-        let mut going = Vec::new();
-        let keys = rows(input).map(|row| {
-            let Row { key, value, due, version } = row.ok()?;
+        KvStore::default().load_rest(0, image)
+    }
+
+    fn load_some(&mut self, at: usize, bytes: &[u8]) -> usize {
+        let mut input = Reader::new(bytes);
+        if at == 0 {
+            let Ok(head) = Data::decode(&mut input) else { return 0 };
+            (self.now, self.changes) = head;
+        }
+        let mut left = input.rest().len();
+        self.keys.extend(from_fn(|| {
+            let Row { key, value, due, version } = Row::decode(&mut input).ok()?;
+            left = input.rest().len();
             if due != 0 {
-                going.push((due, key.clone(), ()));
+                self.loaded_due.push((due, key.clone(), ()));
             }
             Some((place(&key).0, key, Entry { value: value.into_value(), due, version }))
-        });
-        let keys = keys.collect::<Option<_>>()?;
-        going.sort_unstable();
-        Some(KvStore { now, changes, keys, due: going.into_iter().collect(), dice: 0 })
+        }));
+        bytes.len() - left
+    }
+
+    fn load_rest(mut self, at: usize, rest: &[u8]) -> Option<KvStore> {
+        let taken = self.load_some(at, rest);
+        self.loaded_due.sort_unstable();
+        self.due.extend(std::mem::take(&mut self.loaded_due));
+        (taken == rest.len() && at + taken > 0).then_some(self)
     }
 }
 

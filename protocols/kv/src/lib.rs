@@ -22,7 +22,7 @@ pub mod sorted;
 #[path = "../../multi_paxos/src/lib.rs"]
 pub mod multi_paxos;
 // The rules find these at the root of their crate.
-use multi_paxos::{bears, majority, nth_largest, piece, toward, whole};
+use multi_paxos::{bears, majority, nth_largest, toward};
 pub use named::protocol;
 
 use anabranch::core::node::Protocol;

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 /// The most rows of a node.
 const FULL: usize = 32;
+/// So many has one of rows that came in order.
+const LOADED: usize = FULL * 3 / 4;
 
 /// What rows are sorted by: a number, and a name for those with the same. So most comparisons follow no pointer.
 pub type Place<'a> = (u64, &'a [u8]);
@@ -138,6 +140,27 @@ impl<V: Clone> Node<V> {
         }
     }
 
+    fn last(&self) -> Option<Place<'_>> {
+        match self {
+            Node::Leaf(rows) => Some(rows.last()?.place()),
+            Node::Inner(children, _) => children.last()?.value.last(),
+        }
+    }
+
+    /// Adds a leaf behind all others. If there is no room, gives a node as high as this one that has it.
+    fn append(&mut self, leaf: Node<V>) -> Option<Node<V>> {
+        let Node::Inner(children, len) = self else { return Some(leaf) };
+        let (rows, last) = (leaf.len(), children.len() - 1);
+        if let Some(next) = Arc::make_mut(&mut children[last].value).append(leaf) {
+            if children.len() >= LOADED {
+                return Some(Node::above(vec![next.into_child()]));
+            }
+            children.push(next.into_child());
+        }
+        *len += rows;
+        None
+    }
+
     /// Gives the value, and whether it was the last one here.
     fn remove(&mut self, place: Place) -> Option<(V, bool)> {
         match self {
@@ -220,12 +243,25 @@ impl<V: Clone> Sorted<V> {
         match Arc::make_mut(root).insert(place, name, value) {
             Ok(old) => return Some(old),
             Err(None) => {}
-            Err(Some(upper)) => {
-                let lower = Row { number: 0, name: Bytes::new(), value: root.clone() };
-                *root = Arc::new(Node::above(vec![lower, upper.into_child()]));
-            }
+            Err(Some(upper)) => self.grow(upper),
         }
         None
+    }
+    /// Puts a node beside the root.
+    fn grow(&mut self, upper: Node<V>) {
+        self.root = Some(Arc::new(match self.root.take() {
+            Some(value) => {
+                Node::above(vec![Row { number: 0, name: Bytes::new(), value }, upper.into_child()])
+            }
+            None => upper,
+        }));
+    }
+    fn append(&mut self, rows: Vec<Row<V>>) {
+        let upper = match &mut self.root {
+            Some(root) => Arc::make_mut(root).append(Node::Leaf(rows)),
+            None => Some(Node::Leaf(rows)),
+        };
+        upper.into_iter().for_each(|upper| self.grow(upper));
     }
     /// Takes a row out.
     pub fn remove(&mut self, place: Place) -> Option<V> {
@@ -297,24 +333,33 @@ impl<'a, V> Iterator for Rows<'a, V> {
 }
 
 /// Rows that come in order, as those of an image do, are not looked for: they make one leaf after the other.
-impl<V: Clone> FromIterator<(u64, Bytes, V)> for Sorted<V> {
-    fn from_iter<I: IntoIterator<Item = (u64, Bytes, V)>>(rows: I) -> Sorted<V> {
-        let (mut leaves, mut others) = (Vec::<Vec<Row<V>>>::new(), Vec::new());
+impl<V: Clone> Extend<(u64, Bytes, V)> for Sorted<V> {
+    fn extend<I: IntoIterator<Item = (u64, Bytes, V)>>(&mut self, rows: I) {
+        let (mut leaf, mut others) = (Vec::<Row<V>>::with_capacity(LOADED), Vec::new());
         for (number, name, value) in rows {
             let row = Row { number, name, value };
-            match leaves.last_mut() {
-                Some(leaf) if leaf.last().is_some_and(|last| last.place() >= row.place()) => others.push(row),
-                Some(leaf) if leaf.len() < FULL * 3 / 4 => leaf.push(row),
-                _ => leaves.push_mut(Vec::with_capacity(FULL * 3 / 4)).push(row),
+            let last = leaf.last().map(Row::place).or_else(|| self.root.as_ref()?.last());
+            if last >= Some(row.place()) {
+                others.push(row);
+                continue;
             }
+            if leaf.len() == LOADED {
+                self.append(std::mem::replace(&mut leaf, Vec::with_capacity(LOADED)));
+            }
+            leaf.push(row);
         }
-        leaves.last_mut().into_iter().for_each(Vec::shrink_to_fit);
-        let mut level: Vec<_> = leaves.into_iter().map(|leaf| Node::Leaf(leaf).into_child()).collect();
-        while level.len() > 1 {
-            level = level.chunks(FULL * 3 / 4).map(|some| Node::above(some.to_vec()).into_child()).collect();
+        if !leaf.is_empty() {
+            leaf.shrink_to_fit();
+            self.append(leaf);
         }
-        let mut sorted = Sorted { root: level.pop().map(|root| root.value) };
-        others.into_iter().for_each(|row| drop(sorted.insert_shared((row.number, &row.name), row.value)));
+        others.into_iter().for_each(|row| drop(self.insert_shared((row.number, &row.name), row.value)));
+    }
+}
+
+impl<V: Clone> FromIterator<(u64, Bytes, V)> for Sorted<V> {
+    fn from_iter<I: IntoIterator<Item = (u64, Bytes, V)>>(rows: I) -> Sorted<V> {
+        let mut sorted = Sorted::new();
+        sorted.extend(rows);
         sorted
     }
 }

@@ -1,8 +1,11 @@
 //! The store as a machine: the same at every replica, and whenever it is saved, loaded or copied.
 
-use anabranch::Bytes;
-use anabranch::Data;
+use anabranch::core::code::read_log;
 use anabranch::core::machine::{Machine, PIECE};
+use anabranch::core::sessions::Sessions;
+use anabranch::core::store::machine::Runner;
+use anabranch::core::wire::Reader;
+use anabranch::{Bytes, Data, Req};
 use anabranch_kv::commands::Op;
 use anabranch_kv::kv::{Command, KvStore, Unit};
 use anabranch_kv::sorted::{Place, Sorted};
@@ -116,6 +119,45 @@ fn a_large_store_gives_its_image_in_short_pieces() {
         ask(&mut store, now, Op::DbSize, &[]);
         assert!(twin.save() == store.save());
     }
+}
+
+#[test]
+fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
+    type Replica = Runner<Sessions<KvStore>>;
+    let restarted = |replica: &Replica| {
+        let (mut snapshot, mut again) = (Vec::new(), Replica::default());
+        replica.snapshot_parts(0, &mut Vec::new(), &mut |piece| snapshot.extend_from_slice(piece));
+        let mut input = Reader::new(&snapshot);
+        read_log(&mut input).unwrap();
+        assert!(again.load_part(&Data::decode_all(input.rest()).unwrap()));
+        again
+    };
+    let (mut dice, mut giver) = (Dice(1), Replica::default());
+    for slot in 0..900 {
+        let ((op, args), key) = (some_command(&mut dice), slot.to_string());
+        let command =
+            batch(slot, &[(op, &args), (Op::Set, &[&key, "v", "PX", "5000"]), (Op::SAdd, &["long", &key])]);
+        giver.feed(slot, Some((Req { session: 1, number: slot }, command))).unwrap();
+    }
+    giver.run(|_, _| {});
+    let (image, whole) = (giver.image(), giver.save());
+    for most in [2, 30, 1000, 100_000] {
+        let (mut taker, mut at, length) = (Replica::default(), 0, image.len() as u64);
+        while at < length {
+            let part = (900, length, at, image.read(at, 1 + dice.below(most)));
+            assert!(taker.next() == 0 && taker.load_part(&part));
+            assert!(at == 0 || !taker.wants(&part), "a repeat");
+            at += part.3.len() as u64;
+            if at < length && (at < 40 || dice.below(2000) < most) {
+                taker = restarted(&taker);
+            }
+        }
+        assert!((taker.next(), taker.coming(), taker.save()) == (900, 0, whole.clone()));
+        let left = [&giver, &taker].map(|it| ask(&mut it.machine().machine().clone(), 5800, Op::DbSize, &[]));
+        assert_eq!(left[0], left[1], "keys expire");
+    }
+    let half = &whole[..whole.len() / 4];
+    assert!(Sessions::<KvStore>::default().load_some(0, half) > 0, "and it does not wait for the end");
 }
 
 /// In the order of the numbers. Some leaves have one number, and some numbers several leaves.

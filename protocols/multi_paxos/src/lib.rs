@@ -107,24 +107,12 @@ pub fn nth_largest(sorted: &[u64], k: u64) -> u64 {
     usize::try_from(k).ok().and_then(|k| sorted.len().checked_sub(k)).map_or(0, |i| sorted[i])
 }
 
-/// At most so many bytes of an image, from a place on.
-pub fn piece(image: &anabranch::Bytes, at: u64, most: u64) -> anabranch::Bytes {
-    let start = image.len().min(at as usize);
-    let end = image.len().min(start.saturating_add(most.max(1) as usize));
-    image.slice_ref(&image[start..end])
-}
-
-/// The image that its pieces are, each with its place.
-pub fn whole(pieces: &[(u64, anabranch::Bytes)]) -> anabranch::Bytes {
-    let pieces: Vec<&[u8]> = pieces.iter().map(|(_, piece)| &piece[..]).collect();
-    pieces.concat().into()
-}
-
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
     protocol multi_paxos;
     use crate::kv::{Command, Outcome, KvStore};
-    use crate::{bears, majority, nth_largest, piece, toward, whole};
+    use crate::{bears, majority, nth_largest, toward};
+    use anabranch::Image;
 
     role proposer;
     role acceptor;
@@ -133,14 +121,15 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
     param at_once: u64 = 1024;                      // slots that a replica executes in one tick
-    param piece_bytes: u64 = 2_000_000;             // an image is sent in pieces of this length
+    param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
+    param pieces_ahead: u64 = 7;                    // under way at most; beyond `pressure_bytes` they would hold requests up
     param acceptors: u64 = u64::MAX;                // how many of the seats are members at the beginning
     param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;                          // members of each role that must stay: one lets none in that was replaced
     type Members = (u64, Vec<acceptor>, Vec<replica>); // the slot from which on they decide, and who
     type Ballot = (u64, u64, proposer, u64);        // its members' slot, a round (0 is nobody's), whose, its members' majority
     type Beat = (Ballot, u64);
-    type Image = (replica, u64, u64);               // whose, the slot that it leads to, its length
+    type Offer = (replica, u64, u64);               // whose image, the slot that it leads to, its length
     type Value = Result<(Req, Command), Option<Members>>; // Err(None) fills a hole; a change has the slot of those before
 
     request submit(command: Command) -> (outcome: Outcome) at proposer, resend, early;
@@ -165,7 +154,7 @@ anabranch::protocol! {
     message pace(by: replica, upto: u64, members: Members) to proposer;
     message fetch(by: replica, from: u64) to replica;
     message relearn(slot: u64) to proposer;
-    message part(of: Image, at: u64, bytes: Bytes, members: Members) to replica;
+    message part(of: Offer, at: u64, bytes: Bytes, members: Members) to replica;
     message go_on(by: replica, upto: u64, at: u64) to replica;
     message again(req: Req, command: Command) to proposer, once;
     message forgot(life: Id) to proposer;           // a disk is lost; each loss has an id
@@ -394,16 +383,22 @@ anabranch::protocol! {
             redirect submit(req, b.2) <~;
             again(req, c) @ b.2 <~;                  // the client may not reach him
             waiting(req, _) <-;
-            handed(b, n) <+ furthest(n);
+            handed(b.2, n) <+ furthest(n);
         }
         // A leader may be heard, and get nothing long. Who has handed commands on, and then hears that nothing is executed, stands.
         var furthest(slot: Max<u64>);
         furthest(n) <= pace(_, n, _);
-        table handed(=> to: Ballot, furthest: u64);
-        timer unserved(to: Ballot, slot: u64) every 2s while handed(to, slot), top(to), furthest(slot);
-        table deaf(=> leader: Ballot, furthest: u64);
-        deaf(b, n) <+ unserved(b, n);
-        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
+        view ruler(t.2) <= top(t);                   // his further ballots change nothing
+        table handed(=> to: proposer, furthest: u64);
+        timer unserved(to: proposer, slot: u64) after 1500ms while handed(to, slot), ruler(to),
+            furthest(slot);
+        table deaf(=> leader: proposer, furthest: u64);
+        deaf(p, n) <+ unserved(p, n), ruler(p);
+        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(p, n), if t.2 == p;
+        on new ruler(p) {
+            handed(q, _) <- handed(q, _), if q != p;
+            deaf(..) <-;
+        }
         event taken(req) <= submit(req, _), serving(_); // commands are long, and stay where they are
         taken(req) <= ready(req, _);
         event assign(index(req), req) <= taken(req);
@@ -452,7 +447,7 @@ anabranch::protocol! {
         vain(req) <= yields(_), wishes(req, ..);
         on vain(req) {
             refuse membership(req,
-                    String::from("too few of those who were to decide are there, or have caught up: start who is to join, and remove first who is down")) <~;
+                    String::from("too few of those who were to decide are there, or have caught up: start them; with a majority of the members running, remove who is down before anybody joins")) <~;
             wishes(req, ..) <-;
         }
         on heartbeat(b, _), top(b), if b.2 != me, wishes(req, ..) {
@@ -537,7 +532,7 @@ anabranch::protocol! {
         // A tick has all its outcomes in memory, and hears nobody. So slots that came too early come again in their turn.
         chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
             log(later, v);
-        chosen(slot, v) @ me <~ jump(n, _), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         view weight(bytes: u64);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);
@@ -612,50 +607,51 @@ anabranch::protocol! {
             sent(r, end) <+ !covered(r, from);
             part((me, n, 1), 0, Bytes::new(), m) @ r <~ !log(from, _), members(m);
         }
-        // Whoever makes an image is silent for a while. So he first offers one, by an empty piece: else the other would ask the
+        // Whoever makes an image may be silent for a while. So he first offers one, by an empty piece: else the other would ask the
         // next replica meanwhile, and none would answer clients.
         kv.save(r) <= go_on(r, _, 0);
 
-        // An image may be of any length. It goes in pieces, each asked for when the one before is there: so it holds nothing
-        // else up, and little of it is under way. Whoever is no longer asked for more drops it.
-        table images(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
-        event wants(r, n => min(at)) <= go_on(r, n, at);
-        event give(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
-        give(r, n, state, m, 0) <= kv.saved(r, n, state), members(m);
-        give(r, n, state, m, at) <= wants(r, n, at), old images(r, n, state, m, _), !kv.saved(r, ..);
-        on give(r, n, state, m, at) {
-            images(r, n, state, m, at) <+;
-            part((me, n, state.len() as u64), at, piece(&state, at, piece_bytes), m) @ r <~;
+        // An image may be of any length. It goes in pieces, a few ahead of what the other has on its disk: so one is made while
+        // another is loaded and a third is written, and little is under way. Whoever is no longer asked for more drops it.
+        table images(to: replica => upto: u64, given: u64, state: Image, members: Members);
+        event wants(r, n => max(at / piece_bytes.max(1))) <= go_on(r, n, at);
+        event give(to: replica => upto: u64, first: u64, end: u64, state: Image, members: Members);
+        give(r, n, 0, 1, state, m) <= kv.image(r, n, state), members(m);
+        give(r, n, given, end, state, m) <= wants(r, n, have), old images(r, n, given, state, m),
+            let end = have.min(given) + pieces_ahead.max(1), if end > given, !kv.image(r, ..);
+        on give(r, n, first, end, state, m), let length = state.len() as u64, let size = piece_bytes.max(1) {
+            part((me, n, length), i * size, state.read(i * size, size), m) @ r <~ for i in first..end,
+                if i * size < length;
+            images(r, n, end, state, m) <+ if end * size < length;
+            images(r, ..) <- if end * size >= length;
         }
-        timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
+        timer unwanted(to: replica, given: u64) after 10s while images(to, _, given, ..);
         images(r, ..) <- unwanted(r, _);
 
         // Of several images the last one that begins is taken, and of several offers the first.
-        var coming(of: Image, have: u64) = (Image::default(), 0);
-        table pieces(at: u64 => bytes: Bytes);
+        var coming(of: Offer, have: u64) = (Offer::default(), 0);
         view comes(have) <= coming(of, have), kv.next(here), if have < of.2 && of.1 > here;
         timer broken(have: u64) after 5s while comes(have);
-        coming(Image::default(), 0) <+ broken(_), !taken(_);
+        coming(Offer::default(), 0) <+ broken(_), !taken(_);
         event fits(of, at, bytes, m) <= part(of, at, bytes, m), old coming(now, have), kv.next(here),
             if of.1 > here && (at == 0 || now == of && at == have),
             if !bytes.is_empty() || have == now.2 || now.1 <= here;
+        table pieces(of: Offer, at: u64 => piece: (Bytes, Members)); // they came before their turn
+        pieces(of, at, max((bytes, m))) <+ part(of, at, bytes, m), old coming(of, have), if at > have;
+        fits(of, have, bytes, m) <= loaded(..), old coming(of, have), pieces(of, have, (bytes, m));
+        pieces(..) <- gossip(), !comes(_);
         event taken(max((of, at, bytes, m))) <= fits(of, at, bytes, m);
         on taken(p), let end = p.1 + p.2.len() as u64 {
-            pieces(at, _) <- pieces(at, _), if p.1 == 0;
-            pieces(p.1, p.2) <+;
+            pieces(of, at, _) <- pieces(of, at, _), if p.1 == 0 || at < end;
             coming(p.0, end) <+;
             go_on(me, p.0.1, end) @ p.0.0 <~ if end < p.0.2;
-            latest(p.3) <= if end >= p.0.2;          // then they are known when slots behind it are executed
-            assembled(p.0.1) <+ if end >= p.0.2;
+            latest(p.3) <= if end >= p.0.2;
+            loaded(p.0, p.1, p.2) <+;                // a tick later: members are known before slots behind the image are executed
         }
-        // It is loaded a tick later, into the memory that the pieces had.
-        event assembled(upto: u64);
-        event image(collect((at, bytes))) <= assembled(_), pieces(at, bytes);
-        pieces(at, _) <- assembled(_), pieces(at, _);
-        event jump(upto: u64, state: Bytes);
-        jump(n, whole(&all)) <+ assembled(n), image(all);
-        on jump(n, state) {
-            kv.load(n, state) <=;
+        event loaded(of: Offer, at: u64, bytes: Bytes);
+        kv.part(of.1, of.2, at, bytes) <= loaded(of, at, bytes);
+        event jump(of.1) <= loaded(of, at, bytes), if at + bytes.len() as u64 >= of.2;
+        on jump(n) {
             log(slot, _) <- log(slot, _), if slot < n;
             changes(slot, _) <- changes(slot, _), if slot < n;
         }

@@ -50,7 +50,8 @@ anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
     protocol multi_paxos_scaled;
     use crate::kv::{Command, Outcome, KvStore};
-    use crate::{bears, majority, nth_largest, piece, toward, whole};
+    use crate::{bears, majority, nth_largest, toward};
+    use anabranch::Image;
 
     role proposer, shares fate;
     role acceptor, partitioned, shares fate;
@@ -63,7 +64,8 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;
     param window: u64 = 100_000;
     param at_once: u64 = 1024;
-    param piece_bytes: u64 = 2_000_000;
+    param piece_bytes: u64 = 500_000;
+    param pieces_ahead: u64 = 7;
     param acceptors: u64 = u64::MAX;
     param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;
@@ -71,7 +73,7 @@ anabranch::protocol! {
     type Members = (u64, Vec<acceptor>, Vec<replica>);
     type Ballot = (u64, u64, proposer, u64);
     type Beat = (Ballot, u64);
-    type Image = (replica, u64, u64);
+    type Offer = (replica, u64, u64);
     type Value = Result<(Req, Command), Option<Members>>;
 
     request submit(command: Command) -> (outcome: Outcome) at proposer, resend, early;
@@ -95,7 +97,7 @@ anabranch::protocol! {
     message pace(by: replica, upto: u64, members: Members) to proposer;
     message fetch(by: replica, from: u64) to replica;
     message relearn(slot: u64) to proposer;
-    message part(of: Image, at: u64, bytes: Bytes, members: Members) to replica;
+    message part(of: Offer, at: u64, bytes: Bytes, members: Members) to replica;
     message go_on(by: replica, upto: u64, at: u64) to replica;
     message again(req: Req, command: Command) to proposer, once;
     message forgot(life: Id) to proposer;
@@ -247,9 +249,10 @@ anabranch::protocol! {
         table waiting(req: Req => command: Command);
         view backlog(bytes: u64);
         var furthest(slot: Max<u64>);
-        table handed(=> to: Ballot, furthest: u64);
-        timer unserved(to: Ballot, slot: u64) every 2s while handed(to, slot), top(to), furthest(slot);
-        table deaf(=> leader: Ballot, furthest: u64);
+        table handed(=> to: proposer, furthest: u64);
+        timer unserved(to: proposer, slot: u64) after 1500ms while handed(to, slot), ruler(to),
+            furthest(slot);
+        table deaf(=> leader: proposer, furthest: u64);
         table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
         table reporting(by: replica);
         timer step(req: Req) every 100ms while turn(req);
@@ -278,12 +281,18 @@ anabranch::protocol! {
             redirect submit(req, b.2) <~;
             again(req, c) @ b.2 <~;
             waiting(req, _) <-;
-            handed(b, n) <+ furthest(n);
+            handed(b.2, n) <+ furthest(n);
         }
 
         furthest(n) <= pace(_, n, _);
-        deaf(b, n) <+ unserved(b, n);
-        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(t, n);
+        view ruler(t.2) <= top(t);
+        deaf(p, n) <+ unserved(p, n), ruler(p);
+        stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(p, n), if t.2 == p;
+        on new ruler(p) {
+            handed(q, _) <- handed(q, _), if q != p;
+            deaf(..) <-;
+        }
+
         event taken(req) <= submit(req, _), serving(_);
         taken(req) <= ready(req, _);
         event assign(index(req), req) <= taken(req);
@@ -327,7 +336,7 @@ anabranch::protocol! {
         vain(req) <= yields(_), wishes(req, ..);
         on vain(req) {
             refuse membership(req,
-                    String::from("too few of those who were to decide are there, or have caught up: start who is to join, and remove first who is down")) <~;
+                    String::from("too few of those who were to decide are there, or have caught up: start them; with a majority of the members running, remove who is down before anybody joins")) <~;
             wishes(req, ..) <-;
         }
 
@@ -464,55 +473,51 @@ anabranch::protocol! {
 
         chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
             log(later, v);
+        chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+        log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
 
         timer gossip every 100ms;
         view weight(bytes: u64);
-        durable var latest(members: Max<Members>);
-        event changed(of: u64 => to: Members);
-        durable table lost(life: Id);
-        timer recall(life: Id) every 100ms..1s while lost(life);
-        view alarm(why: String);
-        table others(by: replica, upto: Max<u64>);
-        var past(older: u64, old: u64, last: u64) = (0, 0, 0);
-        table late(by: replica);
-        var newest(slot: Max<u64>);
-        timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
-        table sent(to: replica, upto: u64);
-        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
-        table images(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
-        event give(to: replica => upto: u64, state: Bytes, members: Members, at: u64);
-        timer unwanted(to: replica, at: u64) after 10s while images(to, _, _, _, at);
-        var coming(of: Image, have: u64) = (Image::default(), 0);
-        table pieces(at: u64 => bytes: Bytes);
-        timer broken(have: u64) after 5s while comes(have);
-        event assembled(upto: u64);
-        event jump(upto: u64, state: Bytes);
-        chosen(slot, v) @ me <~ jump(n, _), log(slot, v), if slot >= n && slot - n < at_once.max(1);
-        log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
         weight(sum(v.as_ref().map_or(0, |taken| taken.1.weight()))) <= log(_, v);
         view oldest(min(slot)) <= log(slot, _);
         view heavy(low, n) <= weight(bytes), if bytes > keep_bytes, oldest(low), kv.next(n), if low < n;
         log(slot, _) <- new heavy(low, n), for slot in low..low + 1 + (n - low) / 16;
+
+        durable var latest(members: Max<Members>);
         latest(m) <= gossip(), old members(m);
         view members(if !m.1.is_empty() { m } else { (0,
                 (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect()) }) <= latest(m);
+
+        event changed(of: u64 => to: Members);
         changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to), let (of, a, r) = to,
             old members(m), if of >= m.0;
         changes(slot, _) <- kv.done(slot, None);
         latest(m) <= changed(_, m);
+
+        durable table lost(life: Id);
         event told(n) <= gossip(), kv.next(n), !lost(_);
         progress(me, n) @ r <~ told(n), replica(r), if r != me;
         pace(me, n, m) @ p <~ told(n), members(m), proposer(p);
         lost(life) <- recovered(life);
         lost(unique()) <= replaced();
+
+        timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         event recovered(life) <= resume(life, high), kv.next(n), if n >= high;
+
+        view alarm(why: String);
         alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
+
+        table others(by: replica, upto: Max<u64>);
         others(r, n) <= progress(r, n);
+
+        var past(older: u64, old: u64, last: u64) = (0, 0, 0);
         past(b, c, n) <+ gossip(), past(_, b, c), kv.next(n);
         event lags(r) <= gossip(), past(n, ..), replica(r), if r != me && others[r].unwrap_or(0) < n;
+
+        table late(by: replica);
         late(r) <= lags(r);
         late(r) <- gossip(), late(r), !lags(r);
         view answers(r) <= replica(r), if r == me;
@@ -523,13 +528,21 @@ anabranch::protocol! {
             for slot in n.max(m.saturating_sub(keep))..m, log(slot, Ok((req, c))), if replica.of(slot) == r,
             proposer(p);
         view behind(here) <= kv.next(here), others(_, n), if n > here;
+
+        var newest(slot: Max<u64>);
         newest(max(slot)) <= chosen(slot, _);
         behind(here) <= kv.next(here), newest(s), if s > here;
+
+        timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
         relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
+
+        table sent(to: replica, upto: u64);
         event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
         others(r, from) <= fetch(r, from);
+
+        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
         sent(r, _) <- idle(r, _);
         sent(r, upto) <- progress(r, n), sent(r, upto), if n >= upto;
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
@@ -539,35 +552,50 @@ anabranch::protocol! {
         }
 
         kv.save(r) <= go_on(r, _, 0);
-        event wants(r, n => min(at)) <= go_on(r, n, at);
-        give(r, n, state, m, 0) <= kv.saved(r, n, state), members(m);
-        give(r, n, state, m, at) <= wants(r, n, at), old images(r, n, state, m, _), !kv.saved(r, ..);
-        on give(r, n, state, m, at) {
-            images(r, n, state, m, at) <+;
-            part((me, n, state.len() as u64), at, piece(&state, at, piece_bytes), m) @ r <~;
+        event wants(r, n => max(at / piece_bytes.max(1))) <= go_on(r, n, at);
+
+        table images(to: replica => upto: u64, given: u64, state: Image, members: Members);
+        event give(to: replica => upto: u64, first: u64, end: u64, state: Image, members: Members);
+        give(r, n, 0, 1, state, m) <= kv.image(r, n, state), members(m);
+        give(r, n, given, end, state, m) <= wants(r, n, have), old images(r, n, given, state, m),
+            let end = have.min(given) + pieces_ahead.max(1), if end > given, !kv.image(r, ..);
+        on give(r, n, first, end, state, m), let length = state.len() as u64, let size = piece_bytes.max(1) {
+            part((me, n, length), i * size, state.read(i * size, size), m) @ r <~ for i in first..end,
+                if i * size < length;
+            images(r, n, end, state, m) <+ if end * size < length;
+            images(r, ..) <- if end * size >= length;
         }
 
+        timer unwanted(to: replica, given: u64) after 10s while images(to, _, given, ..);
         images(r, ..) <- unwanted(r, _);
+
+        var coming(of: Offer, have: u64) = (Offer::default(), 0);
         view comes(have) <= coming(of, have), kv.next(here), if have < of.2 && of.1 > here;
-        coming(Image::default(), 0) <+ broken(_), !taken(_);
+
+        timer broken(have: u64) after 5s while comes(have);
+        coming(Offer::default(), 0) <+ broken(_), !taken(_);
         event fits(of, at, bytes, m) <= part(of, at, bytes, m), old coming(now, have), kv.next(here),
             if of.1 > here && (at == 0 || now == of && at == have),
             if !bytes.is_empty() || have == now.2 || now.1 <= here;
+
+        table pieces(of: Offer, at: u64 => piece: (Bytes, Members));
+        pieces(of, at, max((bytes, m))) <+ part(of, at, bytes, m), old coming(of, have), if at > have;
+
+        event loaded(of: Offer, at: u64, bytes: Bytes);
+        fits(of, have, bytes, m) <= loaded(..), old coming(of, have), pieces(of, have, (bytes, m));
+        pieces(..) <- gossip(), !comes(_);
         event taken(max((of, at, bytes, m))) <= fits(of, at, bytes, m);
         on taken(p), let end = p.1 + p.2.len() as u64 {
-            pieces(at, _) <- pieces(at, _), if p.1 == 0;
-            pieces(p.1, p.2) <+;
+            pieces(of, at, _) <- pieces(of, at, _), if p.1 == 0 || at < end;
             coming(p.0, end) <+;
             go_on(me, p.0.1, end) @ p.0.0 <~ if end < p.0.2;
             latest(p.3) <= if end >= p.0.2;
-            assembled(p.0.1) <+ if end >= p.0.2;
+            loaded(p.0, p.1, p.2) <+;
         }
 
-        event image(collect((at, bytes))) <= assembled(_), pieces(at, bytes);
-        pieces(at, _) <- assembled(_), pieces(at, _);
-        jump(n, whole(&all)) <+ assembled(n), image(all);
-        on jump(n, state) {
-            kv.load(n, state) <=;
+        kv.part(of.1, of.2, at, bytes) <= loaded(of, at, bytes);
+        event jump(of.1) <= loaded(of, at, bytes), if at + bytes.len() as u64 >= of.2;
+        on jump(n) {
             log(slot, _) <- log(slot, _), if slot < n;
             changes(slot, _) <- changes(slot, _), if slot < n;
         }

@@ -218,7 +218,7 @@ impl<'p> Sides<'p> {
     /// The relations that lie together: those of one machine.
     fn bundle(&self, rel: RelId) -> Vec<RelId> {
         let machine = self.p.machines.iter().find(|m| m.has(rel));
-        machine.map_or_else(|| vec![rel], |m| [m.inputs(), m.outputs()].concat())
+        machine.map_or_else(|| vec![rel], |m| m.relations())
     }
 
     fn owners(&mut self) {

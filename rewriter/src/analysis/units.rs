@@ -35,7 +35,7 @@ pub fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     }
     let head = local_head(s.p, s.rule(id))?;
     // What is asked of a machine by `save` changes nothing of it.
-    let machine = s.p.machines.iter().any(|m| m.durable && [m.feed, m.load].contains(&head));
+    let machine = s.p.machines.iter().any(|m| m.durable && m.writes().contains(&head));
     let table = s.relation(head).durable && !s.relation(head).ghost;
     (machine || table).then_some(head)
 }

@@ -1,5 +1,9 @@
 //! Machines: deterministic state machines fed with commands in slot order.
 
+mod image;
+
+pub use image::Image;
+
 use crate::data::{Bytes, Data};
 use crate::value::Value;
 
@@ -23,15 +27,29 @@ pub trait Machine: Clone + Default + Send + 'static {
     }
     /// The whole state.
     fn save(&self) -> Bytes;
-    /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, so that
-    /// a snapshot takes no memory for a whole image; its `save` is then [`whole`].
-    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
+    /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, from a
+    /// copy that shares its memory, so that neither a snapshot nor an [`Image`] is ever there as a whole; its `save` is then [`whole`].
+    fn pieces(&self) -> (usize, impl Pieces + use<Self>) {
         let image = self.save();
         (image.len(), std::iter::once(image))
     }
     /// The inverse of `save`; `None` if the bytes are not an image.
     fn load(image: &[u8]) -> Option<Self>;
+    /// Loads the beginning of an image whose rest has yet to come (`kv.part`). The machine began as the default one, and has taken `at`
+    /// bytes. Gives how many of these it takes; the others come again, with more. From the first byte on, `save` must give just
+    /// the bytes that were taken.
+    fn load_some(&mut self, _at: usize, _bytes: &[u8]) -> usize {
+        0
+    }
+    /// Ends what `load_some` has begun, if that has taken anything.
+    fn load_rest(self, _at: usize, _rest: &[u8]) -> Option<Self> {
+        None
+    }
 }
+
+/// See [`Machine::pieces`].
+pub trait Pieces: Iterator<Item = Bytes> + Clone + Send + 'static {}
+impl<I: Iterator<Item = Bytes> + Clone + Send + 'static> Pieces for I {}
 
 /// A good length for a piece of an image: it stays in the processor's cache until it is written.
 pub const PIECE: usize = 256 << 10;

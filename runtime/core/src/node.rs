@@ -258,6 +258,10 @@ pub trait Node: Send {
     fn durable_rows(&self) -> usize {
         0
     }
+    /// The length of the images that its durable machines are getting part by part.
+    fn coming_bytes(&self) -> u64 {
+        0
+    }
     /// The durable state, whole.
     fn image(&self) -> Vec<u8> {
         let mut image = Vec::new();

@@ -2,8 +2,8 @@
 
 use crate::data::{Bytes, Data};
 use crate::id::Req;
-use crate::machine::{Machine, whole};
-use crate::wire::{Reader, put_varint};
+use crate::machine::{Machine, Pieces, whole};
+use crate::wire::{Reader, put_varint, varint_len};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::once;
@@ -47,6 +47,8 @@ pub struct Sessions<M: Machine> {
     long_bytes: u64,
     /// For measuring them.
     scratch: Vec<u8>,
+    /// While it is loaded part by part: the length of the machine's image, which comes first.
+    loading: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +69,7 @@ impl<M: Machine> Default for Sessions<M> {
             queue: VecDeque::new(),
             long: VecDeque::new(),
             long_bytes: 0,
+            loading: None,
             scratch: Vec::new(),
         }
     }
@@ -186,7 +189,40 @@ impl<M: Machine> Machine for Sessions<M> {
         whole(self.pieces())
     }
 
-    fn pieces(&self) -> (usize, impl Iterator<Item = Bytes>) {
+    fn pieces(&self) -> (usize, impl Pieces + use<M>) {
+        let ((length, state), mut head) = (self.machine.pieces(), Vec::new());
+        put_varint(self.loading.unwrap_or(length) as u64, &mut head);
+        let rest = if self.loading.is_some() { Vec::new() } else { self.record() };
+        (head.len() + length + rest.len(), once(head.into()).chain(state).chain(once(rest.into())))
+    }
+
+    fn load(image: &[u8]) -> Option<Self> {
+        let mut input = Reader::new(image);
+        Sessions::with_record(M::load(input.bytes().ok()?)?, input)
+    }
+
+    fn load_some(&mut self, at: usize, bytes: &[u8]) -> usize {
+        let mut input = Reader::new(bytes);
+        let Some(length) = self.loading.or_else(|| Some(input.varint().ok()? as usize)) else { return 0 };
+        let (at, rest) = (at.saturating_sub(varint_len(length as u64)), input.rest());
+        let taken = self.machine.load_some(at, &rest[..rest.len().min(length - at)]);
+        if taken == 0 {
+            return 0;
+        }
+        self.loading = Some(length);
+        bytes.len() - rest.len() + taken
+    }
+
+    fn load_rest(self, at: usize, rest: &[u8]) -> Option<Self> {
+        let (length, mut input) = (self.loading?, Reader::new(rest));
+        let at = at - varint_len(length as u64);
+        Sessions::with_record(self.machine.load_rest(at, input.take(length - at).ok()?)?, input)
+    }
+}
+
+impl<M: Machine> Sessions<M> {
+    /// What an image has behind that of the machine.
+    fn record(&self) -> Vec<u8> {
         let mut rest = Vec::new();
         self.latest.encode(&mut rest);
         let horizon = self.horizon();
@@ -203,14 +239,10 @@ impl<M: Machine> Machine for Sessions<M> {
         if !self.long.is_empty() {
             (Vec::from(self.long.clone()), dropped).encode(&mut rest);
         }
-        let ((length, state), mut head) = (self.machine.pieces(), Vec::new());
-        put_varint(length as u64, &mut head);
-        (head.len() + length + rest.len(), once(head.into()).chain(state).chain(once(rest.into())))
+        rest
     }
 
-    fn load(image: &[u8]) -> Option<Self> {
-        let mut input = Reader::new(image);
-        let machine = M::load(input.bytes().ok()?)?;
+    fn with_record(machine: M, mut input: Reader<'_>) -> Option<Self> {
         let latest = u64::decode(&mut input).ok()?;
         let record = Vec::<Record<M::Output>>::decode(&mut input).ok()?;
         let (long, dropped): (Vec<(Req, u64)>, Vec<Req>) = match input.rest() {
@@ -244,6 +276,7 @@ impl<M: Machine> Machine for Sessions<M> {
             long: long.into(),
             long_bytes,
             scratch: Vec::new(),
+            loading: None,
         })
     }
 }

@@ -54,7 +54,7 @@ fn records_return() {
                 wal.sync();
             }
             assert!(wal.poll().expect("polls") <= wal.last());
-            if wal.wants_snapshot() {
+            if wal.wants_snapshot(0) {
                 let image: Vec<u8> = expected.iter().flat_map(|n| n.to_le_bytes()).collect();
                 wal.snapshot(wal.last(), tick, Box::new(move |put| put(&image)));
             }
@@ -100,7 +100,7 @@ fn groups_do_not_wait_for_a_snapshot() {
         wal.append(tick, &mut b"during".to_vec());
         wal.flush().expect("stable while the snapshot is made");
     }
-    assert!(!wal.wants_snapshot(), "one at a time");
+    assert!(!wal.wants_snapshot(0), "one at a time");
     go.send(()).expect("the snapshot waits");
     wal.close().expect("closes");
     let (recovered, _) = open(Box::new(disk)).expect("opens");

@@ -2,8 +2,8 @@
 
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
-use anabranch::{Bytes, Data};
-use anabranch_multi_paxos::{bears, kv, majority, nth_largest, piece, toward, whole};
+use anabranch::{Bytes, Data, Image};
+use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
 
 /// What can be wrong; 0 is nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +38,8 @@ fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, mistake
 }
 
 /// An image of `Sessions` is that of its machine, the time, and a list of records.
-fn damaged(image: Bytes, mistake: u64) -> Bytes {
+fn damaged(image: &Image, mistake: u64) -> Image {
+    let image = image.read(0, u64::MAX);
     let mut input = Reader::new(&image);
     let (mut machine, time) = <(Bytes, u64)>::decode(&mut input).expect("an image");
     if Mistake::NoKeyInImage.is(mistake) {
@@ -52,7 +53,7 @@ fn damaged(image: Bytes, mistake: u64) -> Bytes {
         true => Vec::<u64>::new().encode(&mut out),
         false => out.extend_from_slice(input.rest()),
     }
-    out.into()
+    Bytes::from(out).into()
 }
 
 include!(concat!(env!("OUT_DIR"), "/rules.rs"));

@@ -610,7 +610,8 @@ impl Parser<'_> {
             }
             (["Box" | "Arc" | "Rc", "new"], 1) => return self.expr(&e.args[0], want, frame),
             (["Bytes", "from" | "from_static" | "copy_from_slice"], 1) => {
-                return self.expr(&e.args[0], &Ty::Bytes, frame);
+                let (tree, _) = self.expr(&e.args[0], &Ty::Bytes, frame)?;
+                return Ok((Tree::Method(Method::ToBytes, Box::new(tree), vec![], None), Ty::Bytes));
             }
             (["Bytes", "new"], 0) => return Ok((Tree::Const(Value::Bytes(Bytes::new())), Ty::Bytes)),
             (["String", "from"], 1) => return self.expr(&e.args[0], &Ty::Str, frame),
@@ -844,6 +845,11 @@ impl Parser<'_> {
             Flatten => unary(receiver, ty.item()),
             ToOption => unary(receiver, option(ty.item())),
             Index | Len | Millis | Secs => unary(receiver, number),
+            Read if ty == Ty::Bytes => {
+                let span = vec![argument(0, &number)?.0, argument(1, &number)?.0];
+                Ok((Tree::Method(method, receiver, span, None), ty))
+            }
+            Read | ToBytes => Err(unknown()),
             First | Last => unary(receiver, option(ty.item())),
             Get => {
                 Ok((Tree::Method(method, receiver, vec![argument(0, &number)?.0], None), option(ty.item())))
@@ -870,6 +876,9 @@ impl Parser<'_> {
                 Ok((Tree::Method(method, receiver, vec![a], None), option(ty)))
             }
             Rev => unary(receiver, ty),
+            Same if name == "into" && *want == Ty::Bytes => {
+                Ok((Tree::Method(ToBytes, receiver, vec![], None), Ty::Bytes))
+            }
             Same => Ok((*receiver, ty)),
             ToString if ty == Ty::Str => Ok((*receiver, ty)),
             ToString => unary(receiver, Ty::Str),

@@ -366,6 +366,7 @@ fn method(
             }
             ThenSome | Then => of(Ty::Bool),
             ToString => of(Ty::Str),
+            Read | ToBytes => of(Ty::Bytes),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | CheckedAdd
             | CheckedSub | CheckedMul | AbsDiff | DivCeil => of(Ty::Int(Width::U64)),
             IsZero | Millis | Secs => of(Ty::Duration),
@@ -417,6 +418,15 @@ fn method(
         (ToString, Value::Str(s)) => Ok(Value::Str(s)),
         (Len, Value::Str(s)) => Ok(Value::Int(s.len() as i128)),
         (Len, Value::Bytes(b)) => Ok(Value::Int(b.len() as i128)),
+        (Read, Value::Bytes(b)) => match (first(frame)?, eval(&arguments[1], frame, scene)?) {
+            (Value::Int(at), Value::Int(most)) => {
+                Ok(Value::Bytes(anabranch_core::machine::Image::from(b).read(at as u64, most as u64)))
+            }
+            _ => Err(Stop::Fault),
+        },
+        (ToBytes, Value::Str(s)) => Ok(Value::Bytes(s.to_string().into())),
+        (ToBytes, other) => Ok(<Vec<u8> as anabranch_core::data::Data>::from_value(&other)
+            .map_or(other, |list| Value::Bytes(list.into()))),
         (IsEmpty, Value::Str(s)) => bool(s.is_empty()),
         (IsEmpty, Value::Bytes(b)) => bool(b.is_empty()),
         (StartsWith, Value::Bytes(b)) => match first(frame)? {

@@ -183,6 +183,7 @@ impl Ty {
                     "bool" => Ty::Bool,
                     "String" | "str" => Ty::Str,
                     "Bytes" => Ty::Bytes,
+                    "Image" if protocol.machines.iter().any(|machine| machine.lazy) => Ty::Bytes,
                     "Id" => Ty::Id,
                     "Req" => Ty::Req,
                     "Duration" => Ty::Duration,

@@ -20,12 +20,12 @@ pub mod timers;
 mod tests;
 
 use crate::engine::{Engine, Facts, Input, Outcome, Row};
+use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{MachineId, Protocol, RelId, RoleId};
 use anabranch_dsl::plan::*;
 use apply::ViewState;
-use machines::MachineState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -157,7 +157,7 @@ impl Exec {
         self.waits = Waits::default();
         self.scheduled.clear();
         self.tick = 0;
-        self.machines = self.fresh_machines();
+        self.machines = crate::machines::fresh(&self.protocol, plan.role, &*self.leaves);
         self.machines.extend(machines);
 
         for (i, relation) in plan.relations.iter().enumerate() {

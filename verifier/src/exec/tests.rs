@@ -248,6 +248,10 @@ programs! {
         table images(n: u64 => b: Bytes); images(n, b) <+ k.saved(_, n, b); k.load(n, b) <= q(_, n, 3), old images(n, b);
         k.ask(y) <= m(_, y); k.ask(x) <= d(x); out2(v, r) @ me <~ k.answer(v, r); out(r) @ me <~ d(x), k.answer(x, r);
         view ahead(x) <= k.next(n), t(x), if x < n; table t(x: u64); t(x) <= d(x); out(x) @ me <~ new ahead(x);";
+    images_in_parts: "machine k(slot: u64, v: u64) -> (done: u64) = Tally; k(n, x) <= d(x), old k.next(n); k.save(x) <= d(x);
+        table kept(=> n: u64, state: Image); kept(n + 9, state) <+ k.image(_, n, state), if n % 4 == 1;
+        k.part(n, 8, x % 2 * 4, state.read(x % 2 * 4, 4)) <= m(x, _), kept(n, state);
+        out2(s, r) @ me <~ k.done(s, r); out(n) @ me <~ new k.next(n);";
     for_and_let: "table t(x: u64, y: u64); t(x, y) <= m(x, y); t(x, _) <- d(x);
         view v(x, z) <= t(x, y), for z in x..y + 1; view c(x => count()) <= t(x, y), for z in 0..y;
         view w(x, z) <= t(x, y), for z in x..y + 1, t(z, _), let k = z + 1, !t(k, x);

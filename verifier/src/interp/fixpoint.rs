@@ -3,11 +3,11 @@
 use super::Program;
 use super::body::{Moment, Versions, World};
 use super::head::rows;
-use super::machines::MachineState;
 use super::strata::Stratum;
 use super::table::{Conflict, key_of};
 use super::ways::Ways;
 use crate::engine::{Facts, Row, endless};
+use crate::machines::MachineState;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk::atoms;

@@ -39,10 +39,10 @@ mod ways;
 mod tests;
 
 use crate::engine::{Engine, Facts, Input, Outcome, Row, tidy};
+use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::*;
-use machines::MachineState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use timers::Waits;

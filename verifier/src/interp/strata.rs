@@ -31,7 +31,7 @@ pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, String>
         }
     }
     for machine in &protocol.machines {
-        for input in [machine.feed, machine.load] {
+        for input in machine.writes() {
             edges.extend(machine.outputs().map(|output| (input, output, true)));
         }
         for question in [machine.save, machine.ask] {

@@ -350,6 +350,13 @@ impl Gen {
                 body: vec!["kv.saved(tag, n, b)".into(), "if tag > 0".into()],
             });
             self.push_rule(Rule { head: "kv.load(n, b) <=".into(), body: vec!["image(n, b)".into()] });
+            // Halves of an image, in the order in which they happen to come.
+            for (at, bytes, when) in [(0, r"\x01\0\0\0", "n % 2 == 1"), (4, r"\0\0\0\0", "n % 4 > 1")] {
+                self.push_rule(Rule {
+                    head: format!("kv.part(n / 4 * 4 + 5, 8, {at}, Bytes::from(\"{bytes}\")) <="),
+                    body: vec!["image(n, _)".into(), format!("if {when}")],
+                });
+            }
             self.edges.push((image, load, false));
         }
     }

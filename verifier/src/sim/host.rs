@@ -83,7 +83,8 @@ impl Outside for Shell {
         let groups = self.waiting.iter().chain(&self.flushing);
         self.records.bytes().len() + groups.map(|group| group.records.bytes().len()).sum::<usize>()
     }
-    fn wants_snapshot(&self) -> bool {
+    /// Also in the middle of an image, which is rare on real disks.
+    fn wants_snapshot(&self, _coming: u64) -> bool {
         let image = |group: &Group| group.image.is_some();
         self.log.since_snapshot() > self.snapshot_bytes
             && !self.waiting.iter().chain(&self.flushing).any(image)

@@ -402,7 +402,7 @@ impl<O: Outside> Host<O> {
         if self.speculation.is_some() {
             return self.advance();
         }
-        if self.outside.forgets() || !self.outside.wants_snapshot() {
+        if self.outside.forgets() || !self.outside.wants_snapshot(self.node.coming_bytes()) {
             return;
         }
         let untold = |events: &Batch| !events.ends.is_empty();

@@ -277,7 +277,7 @@ impl<O: Outside> Host<O> {
     pub(super) fn has_crashed_since(&self, ago_ms: u64, now: Duration) -> bool {
         // Those that share its fate may have begun much earlier.
         self.config.incarnation > 1
-            && !self.config.shares_fate
+            && self.config.fate.len() == 1
             && now.saturating_sub(self.began_at) < Duration::from_millis(ago_ms)
     }
 
@@ -311,6 +311,11 @@ impl<O: Outside> Host<O> {
         }
         if self.peers[peer as usize].absent {
             return Err(Refusal::Absent);
+        }
+        // If this node had been replaced with it, it would not know of its earlier folder.
+        let is_replaced = (1..extent.epoch).contains(&self.peers[peer as usize].life.stable.epoch);
+        if is_replaced && self.config.extent.epoch > 0 && self.config.fate.iter().any(|node| node.0 == peer) {
+            return Err(Refusal::ReplacedAlone);
         }
         let last = self.last_met(peer);
         if let Some(last) = last.filter(|last| last.boot != boot) {

@@ -124,8 +124,9 @@ pub trait Outside {
     fn stable(&mut self) -> Result<u64, Self::Error>;
     /// Bytes appended and not stable.
     fn unstable_bytes(&self) -> usize;
-    /// Whether the log has grown enough to be replaced by an image of the node.
-    fn wants_snapshot(&self) -> bool;
+    /// Whether the log has grown enough to be replaced by an image of the node, beyond the bytes that are `coming`
+    /// ([`Node::coming_bytes`]): a snapshot would only write those again.
+    fn wants_snapshot(&self, coming: u64) -> bool;
     /// Replaces all records up to this one by an image of the node as it was then, which is this one.
     fn snapshot(&mut self, node: &dyn Node, record: u64);
 
@@ -267,8 +268,8 @@ pub struct Config {
     pub incarnation: u64,
     /// Whether it begins without its state, and the protocol is told so.
     pub replaced: bool,
-    /// Whether it begins and ends together with other nodes.
-    pub shares_fate: bool,
+    /// The nodes that begin and end together with it, and it itself.
+    pub fate: Vec<NodeIndex>,
     /// A number that no other incarnation of any node has.
     pub boot: u64,
     /// By tag: whether the request may be repeated.
@@ -341,7 +342,7 @@ impl Config {
             address: None,
             incarnation,
             replaced: false,
-            shares_fate: fate_of(&protocol.role_infos(), layout, NodeIndex(me)).len() > 1,
+            fate: fate_of(&protocol.role_infos(), layout, NodeIndex(me)),
             boot,
             resend,
             early_answers,
@@ -1015,7 +1016,7 @@ impl<O: Outside> Host<O> {
             connected: connection.is_some(),
             silent: now.saturating_sub(connection.map_or(peer.heard_at, |link| link.conn.last_heard)),
             queued: peer.stream.due(),
-            pressed: peer.pressed,
+            pressed: self.holds_up(node.0 as usize, now),
             given_up: connection.is_none() && peer.fate.is_given_up(peer.boot),
             awaited: self.waits_for().any(|other| other == node.0),
             arbiter: arbiter.is_some_and(|arbiter| arbiter.other() == Some(node.0)),
@@ -1082,7 +1083,7 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                 write!(
                     f,
                     "{by} knows writes of this node that its folder lacks, or a later start of it: this process has ended. See that the node runs \
-                     once, with its last folder, whole; if that is lost, run `anabranch replace`, also for a second time. If its clock was ahead at an earlier \
+                     once, with its last folder, whole (with `storage`: the same logs); if a folder on a disk is lost, run `anabranch replace`, also for a second time. If its clock was ahead at an earlier \
                      start, wait for as long, or restart the other nodes, too, without the file `met` in their folders"
                 )
             }

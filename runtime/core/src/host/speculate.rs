@@ -702,7 +702,7 @@ impl<O: Outside> Host<O> {
             self.wait_for(self.appended, &on);
         }
         let Some(speculation) = &mut self.speculation else { return };
-        let wanted = self.outside.wants_snapshot();
+        let wanted = self.outside.wants_snapshot(self.node.coming_bytes());
         // With `queue_bytes` in the journal the node takes no more.
         let Limits { snapshot_bytes, queue_bytes, .. } = self.config.limits;
         if let Some(next) = speculation.journal.next() {

@@ -92,20 +92,22 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Whether requests are taken. Whoever was not heard of lately does not hold others up.
+    /// Whether a node has this one take no requests. Whoever was not heard of lately does not hold others up.
+    pub(super) fn holds_up(&self, peer: usize, now: Duration) -> bool {
+        let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
+        self.peers[peer].pressed
+            && self.connection(peer as u32).is_some_and(lately)
+            && !self.is_passed_over(peer, now)
+    }
+
+    /// Whether requests are taken.
     pub(super) fn admits(&self, now: Duration) -> bool {
-        let asks = |peer: usize| {
-            let lately = |link: &Link<O::Sock>| now.saturating_sub(link.conn.last_heard) < 2 * PATIENCE;
-            self.peers[peer].pressed
-                && self.connection(peer as u32).is_some_and(lately)
-                && !self.is_passed_over(peer, now)
-        };
         !self.pressed
             && !self.behind
             && !self.stands_still()
             && !self.is_odd_one_out()
             && self.stopping.is_none()
-            && !(0..self.peers.len()).any(asks)
+            && !(0..self.peers.len()).any(|peer| self.holds_up(peer, now))
     }
 
     /// Reads all links that may hold something, once each and up to a bound.

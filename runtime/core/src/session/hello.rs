@@ -121,6 +121,8 @@ pub enum Refusal {
     Forgotten,
     /// No fault: what the greeting says of its seat was taken over, and of the two nodes the higher one dials next.
     Noted,
+    /// The two share fate, and only one of them has given up its state.
+    ReplacedAlone,
 }
 
 impl fmt::Display for Refusal {
@@ -150,6 +152,9 @@ impl fmt::Display for Refusal {
                 "this node fell too far behind and messages to it were dropped: it must be restarted",
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
+            Refusal::ReplacedAlone => f.write_str(
+                "the two share fate, and only one was replaced: stop both, run `anabranch replace` on the machine of each, and only then start them",
+            ),
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping"),
             Refusal::Deployment => {
@@ -327,6 +332,7 @@ impl Refusal {
             Refusal::Forgotten => (15, 0, 0),
             Refusal::Moved => (16, 0, 0),
             Refusal::Noted => (17, 0, 0),
+            Refusal::ReplacedAlone => (18, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -356,6 +362,7 @@ impl Refusal {
             Some([15, ..]) => Refusal::Forgotten,
             Some([16, ..]) => Refusal::Moved,
             Some([17, ..]) => Refusal::Noted,
+            Some([18, ..]) => Refusal::ReplacedAlone,
             Some([11, kind, who]) => Who::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

@@ -125,7 +125,7 @@ impl Outside for Desk {
     fn unstable_bytes(&self) -> usize {
         self.hangs_with
     }
-    fn wants_snapshot(&self) -> bool {
+    fn wants_snapshot(&self, _: u64) -> bool {
         false
     }
     fn snapshot(&mut self, _: &dyn Node, _: u64) {}
