@@ -14,8 +14,14 @@ use std::time::{Duration, Instant};
 
 /// How long a writer waits before it asks again what was not done.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long it waits for an answer at first: the others miss a leader sooner. Each further try waits twice as long.
+const FIRST_TRY: Duration = Duration::from_secs(1);
 /// For how long it asks again.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+fn longer(wait: Duration) -> Duration {
+    (2 * wait).min(PATIENCE / 3)
+}
 
 /// The logs of a deployment.
 #[derive(Clone)]
@@ -91,6 +97,11 @@ impl Logs {
         Logs { of_disks: true, ..self }
     }
 
+    /// Asks the leader that is in charge, as a rule.
+    fn leader(&self) -> Client {
+        Client(self.client.0.clone().at_leader())
+    }
+
     fn may_change(&self, log: &str) -> Result<(), LogError> {
         match log.starts_with(DISKS) && !self.of_disks {
             true => Err(LogError::NotDone(format!(
@@ -106,7 +117,7 @@ impl Logs {
     /// unknown; a [`Writer`] finds out.
     pub async fn append(&self, log: &str, epoch: u64, records: Vec<Bytes>) -> Result<u64, LogError> {
         self.may_change(log)?;
-        match self.client.append(log.to_string(), epoch, None, records).await {
+        match self.leader().append(log.to_string(), epoch, None, records).await {
             Ok(Some(offset)) => Ok(offset),
             Ok(None) => Err(LogError::Unknown("its leader was replaced".into())),
             Err(CallError::Refused(stands)) => Err(LogError::Sealed(stands)),
@@ -142,12 +153,13 @@ impl Logs {
     /// else does the same.
     pub async fn writer(&self, log: &str) -> Result<Writer, LogError> {
         self.may_change(log)?;
-        let (mut epoch, mut end) = (1, 0);
+        let (mut epoch, mut end, mut wait) = (1, 0, FIRST_TRY);
         let until = Instant::now() + PATIENCE;
         let last = || LogError::NotDone("the log is in the last epoch, which none follows".into());
         let after = |epoch: u64| epoch.checked_add(1).ok_or_else(last);
         loop {
-            match self.client.append(log.to_string(), epoch, Some(end), Vec::new()).await {
+            match self.leader().with_timeout(wait).append(log.to_string(), epoch, Some(end), Vec::new()).await
+            {
                 Ok(Some(offset)) => {
                     let (logs, log) = (self.clone(), log.to_string());
                     return Ok(Writer {
@@ -164,8 +176,8 @@ impl Logs {
                     (epoch, end) = (after(epoch.max(stands.epoch))?, stands.end)
                 }
                 Ok(None) => epoch = after(epoch)?,
-                Err(CallError::Unknown(_)) if Instant::now() < until => {
-                    epoch = after(epoch)?;
+                Err(CallError::Unknown(_) | CallError::NotSent(_)) if Instant::now() < until => {
+                    (epoch, wait) = (after(epoch)?, longer(wait));
                     tokio::time::sleep(PAUSE).await;
                 }
                 Err(CallError::Unknown(why)) => return Err(LogError::Unknown(why)),
@@ -275,13 +287,13 @@ impl Writer {
         if records.is_empty() {
             return Err(LogError::NotDone("a batch has at least one record".into()));
         }
-        let until = Instant::now() + PATIENCE;
+        let (until, mut wait) = (Instant::now() + PATIENCE, FIRST_TRY);
         loop {
             let (at, sent) = (self.next, self.in_doubt.contains(&records));
             // Before the wait, which may be dropped.
             self.in_doubt.extend((!sent).then(|| records.clone()));
-            let asked =
-                self.logs.client.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
+            let (leader, began) = (self.logs.leader().with_timeout(wait), Instant::now());
+            let asked = leader.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
             if !sent && matches!(asked, Err(CallError::Refused(_) | CallError::NotSent(_))) {
                 self.in_doubt.pop();
             }
@@ -289,7 +301,12 @@ impl Writer {
                 Ok(Some(offset)) => return Ok(self.pass(offset)),
                 // It can be at this offset only. So to ask for the same once more does no harm.
                 Ok(None) => continue,
-                Err(CallError::Unknown(_)) if Instant::now() < until => {
+                // What is too long to be sent fails at once, and would again.
+                Err(CallError::NotSent(why)) if !sent && began.elapsed() < wait / 2 => {
+                    return Err(LogError::NotDone(why));
+                }
+                Err(CallError::Unknown(_) | CallError::NotSent(_)) if Instant::now() < until => {
+                    wait = longer(wait);
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
@@ -333,7 +350,7 @@ impl Writer {
             if stands.end <= at {
                 if Instant::now() >= until {
                     return Err(failed(format!(
-                        "the leader takes offset {} for the next one, not {at}",
+                        "the leader takes offset {} for the next one, not {at}: the stores have lost entries, or run without their folders",
                         stands.end
                     )));
                 }

@@ -190,6 +190,12 @@ impl Client {
         self
     }
 
+    /// The same client, which stays with the instance that it is redirected to while that answers, and does not ask all in turn.
+    pub fn at_leader(mut self) -> Client {
+        self.to = To::Leader;
+        self
+    }
+
     /// The session's number: `Req::session` of all its requests.
     pub fn session(&self) -> u64 {
         self.session

@@ -97,6 +97,11 @@ impl<S> Remote<S> {
         }
     }
 
+    /// Whether it has missed a sign of life.
+    fn is_overdue(&self, pace: Pace, now: Duration) -> bool {
+        self.conn.as_ref().is_some_and(|conn| now.saturating_sub(conn.last_heard) > pace.beat + 2 * pace.look)
+    }
+
     /// Whether a request can be sent now.
     fn takes(&self) -> bool {
         self.phase == Phase::Up && self.stream.queued() <= QUEUE_BYTES
@@ -128,6 +133,8 @@ struct Pending {
     args: Bytes,
     /// How often it was repeated or redirected.
     tries: u32,
+    /// How often it got no answer in time.
+    repeats: u32,
     /// If it is traced.
     cause: Option<Cause>,
     since: Duration,
@@ -184,6 +191,8 @@ const FOR_EVER: Duration = Duration::from_hours(100 * 365 * 24);
 pub enum To {
     /// The client chooses.
     Any,
+    /// The one that the last redirect has named; the next one if that is not heard, or has left a request unanswered.
+    Leader,
     /// The one that a key belongs to, by the route of the `by` argument.
     Key(u64),
     /// This one. If it is down, the request waits for it.
@@ -545,11 +554,12 @@ impl<S: Sock> Client<S> {
                 );
                 return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
             }
+            To::Leader => self.first_up(role, partition, self.preferred[usize::from(role)], now),
             _ if resend => {
                 let last = self.node(role, self.preferred[usize::from(role)], partition);
-                if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition) }
+                if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition, now) }
             }
-            _ => self.next_up(role, partition),
+            _ => self.next_up(role, partition, now),
         };
         self.open += 1;
         // Later repeats might not be recognised.
@@ -567,6 +577,7 @@ impl<S: Sock> Client<S> {
             watched,
             args,
             tries: 0,
+            repeats: 0,
             cause: traced.then_some(Cause { trace, span: 0 }),
             since: now,
             deadline,
@@ -579,9 +590,9 @@ impl<S: Sock> Client<S> {
         self.send(number);
     }
 
-    /// How long to wait for an answer after so many tries.
-    fn patience(&self, tries: u32) -> Duration {
-        RETRY_AFTER.max(4 * self.usual) * (1 << tries.min(4))
+    /// How long to wait for an answer after so many repeats.
+    fn patience(&self, repeats: u32) -> Duration {
+        RETRY_AFTER.max(4 * self.usual) * (1 << repeats.min(4))
     }
 
     /// The number of the next request.
@@ -608,15 +619,25 @@ impl<S: Sock> Client<S> {
         self.layout.first(role) + instance * self.layout.roles[usize::from(role)].partitions + partition
     }
 
-    /// The next instance that is connected, in turn; if none is, the next in turn.
-    fn next_up(&mut self, role: u16, partition: u32) -> u32 {
-        let instances = self.layout.roles[usize::from(role)].instances;
+    /// The instances in turn, as far as they are there.
+    fn next_up(&mut self, role: u16, partition: u32, now: Duration) -> u32 {
         self.turn = self.turn.wrapping_add(1);
-        let nth = |i: u32| self.node(role, (self.turn.wrapping_add(i)) % instances, partition);
+        self.first_up(role, partition, self.turn, now)
+    }
+
+    /// From an instance on, the first that is heard; or else connected; or else has a seat.
+    fn first_up(&self, role: u16, partition: u32, from: u32, now: Duration) -> u32 {
+        let instances = self.layout.roles[usize::from(role)].instances;
+        if instances == 1 {
+            return self.node(role, 0, partition);
+        }
+        let nth = |i: u32| self.node(role, from.wrapping_add(i) % instances, partition);
         let find = |is: &dyn Fn(&Remote<S>) -> bool| {
             (0..instances).map(nth).find(|&node| self.remotes[node as usize].as_ref().is_some_and(is))
         };
-        find(&|remote| remote.phase == Phase::Up && !remote.absent)
+        let is_up = |remote: &Remote<S>| remote.phase == Phase::Up && !remote.absent;
+        find(&|remote| is_up(remote) && !remote.is_overdue(self.pace, now))
+            .or_else(|| find(&is_up))
             .or_else(|| find(&|remote| !remote.absent))
             .unwrap_or(nth(0))
     }

@@ -83,14 +83,13 @@ impl<S: Sock> Client<S> {
                 self.broken(node, now);
                 continue;
             }
-            let overdue = now.saturating_sub(conn.last_heard) > self.pace.beat + 2 * self.pace.look;
             let idle = now.saturating_sub(conn.last_wrote) > self.pace.beat;
             if remote.phase == Phase::Up && !conn.blocked && (idle || remote.stream.untold() > 0) {
                 let beat = remote.stream.beat(false);
                 conn.push(beat, &[]);
                 remote.dirty = true;
             }
-            if overdue {
+            if remote.is_overdue(self.pace, now) {
                 self.hasten(node as u32, now);
             }
         }
@@ -112,6 +111,11 @@ impl<S: Sock> Client<S> {
         let (tries, node) = (pending.tries, pending.node);
         // Whoever redirects a request that may not be repeated has not done it.
         let perhaps_done = pending.sent || pending.resend && tries > 0;
+        if !pending.resend {
+            let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
+            let role = usize::from(seat.role);
+            self.preferred[role] = (seat.instance + 1) % self.layout.roles[role].instances;
+        }
         // Another node than the one that was asked may have had the answer.
         let away = self.remotes.iter().flatten().filter(|remote| remote.phase != Phase::Up && !remote.absent);
         let away: Vec<&str> = away.map(|remote| &remote.name[..]).collect();
@@ -164,11 +168,12 @@ impl<S: Sock> Client<S> {
             let pending = self.pending_mut(number).expect("seen above");
             pending.node = next;
             pending.tries += u32::from(was_sent);
+            pending.repeats += u32::from(was_sent);
             pending.sent = false;
         }
         self.send(number);
-        let tries = self.pending_mut(number).map_or(0, |pending| pending.tries);
-        self.retry_at(number, now + self.patience(tries));
+        let repeats = self.pending_mut(number).map_or(0, |pending| pending.repeats);
+        self.retry_at(number, now + self.patience(repeats));
     }
 
     /// When [`Client::alarms`] must be called next, or [`Client::dials`].
