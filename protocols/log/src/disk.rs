@@ -29,6 +29,9 @@ const TRIM: u64 = 1000;
 /// How long it waits when no majority of the log's stores is there.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// In the copy, and not in the log: the offset of the last change that the log was seen to have.
+const SEEN: &str = "seen";
+
 /// Lets the nodes of this program keep their folders in logs. Call it before any of them starts.
 pub fn provide() {
     anabranch::storage::provide_logs(|file, node, cache| {
@@ -55,11 +58,13 @@ pub enum Change {
 type Born = BTreeMap<String, u64>;
 
 /// Changes to be appended, and who waits for them.
-type Job = (Vec<Change>, mpsc::Sender<Result<(), LogError>>);
+type Job = (Vec<Change>, mpsc::Sender<Result<u64, LogError>>);
 
 /// A folder in a log.
 pub struct LogDisk {
     cache: Box<dyn Disk>,
+    /// Another handle on it, which keeps [`SEEN`] open.
+    seen: Box<dyn Disk>,
     /// What was done since the last sync of this handle.
     changes: Vec<Change>,
     jobs: UnboundedSender<Job>,
@@ -70,8 +75,8 @@ fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError
 }
 
 impl LogDisk {
-    /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had. If the log is empty, a node's
-    /// state in `cache` stays, and this fails.
+    /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had. If the log is empty, or
+    /// older than `cache`, a node's state there stays, and this fails.
     pub fn open(logs: Deployment, name: &str, cache: FsDisk) -> Result<LogDisk, DiskError> {
         let (jobs, queue) = unbounded_channel();
         let (report, opened) = mpsc::channel();
@@ -96,7 +101,7 @@ impl LogDisk {
         let thread = std::thread::Builder::new().name("log-disk".into()).spawn(live);
         thread.map_err(|error| fault("open", name, &error))?;
         opened.recv().map_err(|_| fault("open", name, &"its thread ended"))??;
-        Ok(LogDisk { cache: Box::new(cache), changes: Vec::new(), jobs })
+        Ok(LogDisk { seen: cache.beside()?, cache: Box::new(cache), changes: Vec::new(), jobs })
     }
 
     fn flush(&mut self, op: &'static str, name: &str) -> Result<(), DiskError> {
@@ -113,10 +118,11 @@ impl LogDisk {
             let ended = |_| fault(op, name, &"the log's client has ended");
             self.jobs.send((group, done)).map_err(|_| ended(()))?;
             let outcome = outcome.recv().map_err(|_| ended(()))?;
-            outcome.map_err(|error| match error {
+            let offset = outcome.map_err(|error| match error {
                 LogError::Sealed(_) => fault(op, name, &"another start of this node has taken over"),
                 other => fault(op, name, &other),
             })?;
+            self.seen.write(SEEN, 0, &offset.to_le_bytes())?;
         }
         Ok(())
     }
@@ -132,7 +138,18 @@ async fn begin(
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
     let writer = logs.writer(log).await.map_err(failed)?;
-    let (mut next, mut born, mut empty) = (0, Born::new(), true);
+    let last = logs.last(log, writer.next()).await.map_err(failed)?.map(|batch| batch.offset);
+    let seen = copy.read(SEEN).ok().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+    if last < Some(seen) && !is_new(&mut copy)? {
+        let why = format!(
+            "that log is {}, and the node's copy in `data_dir` may be all that is left. See that `storage` names the right deployment, \
+             and that its stores have their last folders. If they are lost, take `storage` out to go on from the copy; to give the copy up, remove it",
+            if last.is_some() { "shorter than it was" } else { "empty" }
+        );
+        return Err(fault("open", log, &why));
+    }
+    clear(copy.as_mut())?;
+    let (mut next, mut born) = (0, Born::new());
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
         next = page.next;
@@ -140,22 +157,13 @@ async fn begin(
             for record in batch.records.iter() {
                 let change = Change::decode(&mut Reader::shared(record));
                 let change = change.map_err(|error| fault("read", log, &error))?;
-                if std::mem::take(&mut empty) {
-                    clear(copy.as_mut())?;
-                }
                 carry_out(copy.as_mut(), &change)?;
                 note(&mut born, &change, batch.offset);
             }
         }
     }
-    if empty {
-        if !is_new(&mut copy)? {
-            let why = "that log is empty, and the node's copy in `data_dir` is not: it may be all that is left. See that `storage` names the \
-                       right deployment, and that its stores have their folders. If they are lost, take `storage` out to go on from the copy";
-            return Err(fault("open", log, &why));
-        }
-        clear(copy.as_mut())?;
-    }
+    copy.create(SEEN)?;
+    copy.write(SEEN, 0, &last.unwrap_or(0).to_le_bytes())?;
     Ok((logs, writer, born))
 }
 
@@ -227,7 +235,7 @@ async fn serve(
             changes.iter().for_each(|change| note(&mut born, change, offset));
         }
         // Nobody may wait any more.
-        let _ = done.send(appended.map(drop));
+        let _ = done.send(appended);
         let needed = born.values().min().copied().unwrap_or(writer.next());
         if needed >= kept + TRIM {
             // If it fails, the log is longer than it must be, until the next time.
@@ -274,7 +282,7 @@ impl Disk for LogDisk {
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (cache, jobs) = (self.cache.beside()?, self.jobs.clone());
-        Ok(Box::new(LogDisk { cache, changes: Vec::new(), jobs }))
+        Ok(Box::new(LogDisk { seen: cache.beside()?, cache, changes: Vec::new(), jobs }))
     }
     fn nonce(&mut self) -> u64 {
         self.cache.nonce()

@@ -364,7 +364,7 @@ anabranch::protocol! {
         view losses(0 => collect((s, life))) <= lives(s, life);
         view absent(life) <= lost(life), !back(life);
         view alarm(why: String);
-        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other")) <=
+        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, only their old folders help")) <=
             absent(_);
         timer recall(life: u64) every 100ms..1s while absent(life);
         forgot(me, life) @ s <~ recall(life), store(s), if s != me;

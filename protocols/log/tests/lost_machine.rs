@@ -106,6 +106,27 @@ fn a_copy_stays_whose_log_is_lost() {
 }
 
 #[test]
+fn a_copy_stays_whose_log_has_gone_back() {
+    let folder = folder("back");
+    let cluster = logs(&folder);
+    let open =
+        |log, machine| LogDisk::open(cluster.deployment().clone(), log, FsDisk::open(&folder.join(machine))?);
+    for (log, writes) in [("old", 1), ("new", 2)] {
+        let mut disk = open(log, log).expect("logs are there");
+        disk.create("node").unwrap();
+        (0..writes).try_for_each(|at| disk.write("node", at, b"x").and_then(|()| disk.sync("node"))).unwrap();
+    }
+    for _ in 0..3 {
+        let error = open("old", "new").err().expect("it is refused");
+        assert!(error.to_string().contains("shorter than it was"), "{error}");
+    }
+    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"xx");
+    assert_eq!(open("new", "old").expect("an old copy is made anew").read("node").unwrap(), b"xx");
+    drop(cluster);
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
     let folder = folder("folder");
     let cluster = logs(&folder);
