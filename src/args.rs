@@ -80,7 +80,7 @@ pub enum Command {
     Workflows(Workflows),
     /// Run a replicated key-value store on this machine until Ctrl-C or SIGTERM, for Redis clients
     ///
-    /// `redis-cli` talks to it. Any minority of the nodes may fail; with --dir each is a process of its own, which is started
+    /// `redis-cli` talks to it. Any minority of each role may fail; with --dir each is a process of its own, which is started
     /// again when it ends.
     #[cfg(feature = "protocols")]
     Kv(Kv),

@@ -138,10 +138,11 @@ fn admit(
         };
         if Instant::now() >= until {
             return Err(CommandError::failure(format!(
-                "{} has its seat, and is not made to count, since {} does not run\n  help: start it, after `anabranch replace` if the seat had \
-                 a node before, and run this again",
+                "{} has its seat, and is not made to count, since {} does not run{}\n  help: start it, after `anabranch replace` if the seat had \
+                 a node before, and run this again; `member move` mends a wrong address",
                 deployment.node_name(node),
-                deployment.node_name(*away)
+                deployment.node_name(*away),
+                in_file(survey.deployment(), *away).map_or(String::new(), |at| format!(" at {at}"))
             )));
         }
         std::thread::sleep(Duration::from_millis(100));
@@ -155,7 +156,7 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
         Change::Add(at) | Change::Move(at) if done && survey.runs(node) => format!("is there, at {at}"),
         Change::Add(at) if survey.had_node(node) && on_disk => {
             format!(
-                "may join at {at}, once it runs: the seat had a node before, so it begins with `anabranch replace`"
+                "may join at {at}, once it runs: the seat had a node before, so it needs `anabranch replace`, unless that was done"
             )
         }
         Change::Add(at) => format!("may join at {at}, once it runs"),
@@ -163,7 +164,7 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
             format!("goes on at {at}: start it there, with its folder or after `anabranch replace`")
         }
         Change::Move(at) => format!("goes on at {at}: start it there"),
-        Change::Remove if done => "has left before, or has never joined".into(),
+        Change::Remove if done => "has no seat, and does not count".into(),
         Change::Remove => "has left".into(),
     }
 }
@@ -177,7 +178,7 @@ fn count(
 ) -> Result<Option<usize>> {
     members(protocol, deployment, node, Some(joins)).map(|members| members.map(|all| all.len())).map_err(
         |why| {
-            let how = if joins { "has its seat, and may not count yet" } else { "may count still" };
+            let how = if joins { "has its seat, and may not count yet" } else { "keeps its seat" };
             let help = "run this again when that is mended";
             CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
         },

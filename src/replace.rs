@@ -6,7 +6,7 @@ use crate::deployment::{load, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
-use anabranch::members::{Change, Survey};
+use anabranch::members::Survey;
 use anabranch::replace::{has_disk, has_state, replace};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -58,6 +58,9 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             println!("{name} begins without its state when it is started next");
             if !with.is_empty() {
                 println!("so do those that share its fate: {}", with.join(", "));
+                println!(
+                    "if one of them has its folder on another machine, run this there, too, before any of them starts"
+                );
             }
             if let Some(kept) = kept {
                 println!("what was in its folder: {}", kept.display());
@@ -96,29 +99,12 @@ fn hindrance(
         Ok(members) => members,
         Err(why) => return Some((format!("no leader says who votes ({why})"), "mend what `status` says")),
     };
-    if let Some(why) = down_together(survey, node) {
+    if let Some(why) = survey.down_together(node) {
         return Some((why, "start that"));
     }
     let (others, majority) = survey.lacks_majority(node, members.as_deref())?;
     Some((
         format!("a majority is {majority}, and without it {others} would vote"),
         "have another one count, which takes a majority with this one,",
-    ))
-}
-
-/// The only instance of a role may be alone in knowing which of the others are up to date, and only they can tell it again.
-fn down_together(survey: &Survey, node: NodeIndex) -> Option<String> {
-    let (deployment, own) = (survey.deployment(), survey.instance(node));
-    let layout = deployment.layout();
-    let is_only =
-        |node| layout.seat(node).is_some_and(|seat| layout.roles[usize::from(seat.role)].instances == 1);
-    let is_down = |other: &NodeIndex| {
-        !own.contains(other) && !survey.runs(*other) && !survey.is_done(*other, Change::Remove)
-    };
-    let mut down = (0..layout.nodes()).map(NodeIndex).filter(is_down);
-    let other = down.find(|&other| !survey.is_stopped() && (is_only(node) || is_only(other)))?;
-    Some(format!(
-        "{} does not answer either, and one of the two is the only one of its role: the rest may go on from an older state",
-        deployment.node_name(other)
     ))
 }

@@ -240,6 +240,19 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// The only instance of a role may be alone in knowing which of the others are up to date, and only they can tell it again.
+    pub fn down_together(&self, node: NodeIndex) -> Option<String> {
+        let (layout, own) = (self.deployment.layout(), self.instance(node));
+        let is_only =
+            |node| layout.seat(node).is_some_and(|seat| layout.roles[usize::from(seat.role)].instances == 1);
+        let mut down = self.away(node).into_iter().filter(|other| !own.contains(other));
+        let other = down.find(|&other| !self.is_stopped() && (is_only(node) || is_only(other)))?;
+        Some(format!(
+            "{} does not answer either, and one of the two is the only one of its role: the rest may go on from an older state",
+            self.deployment.node_name(other)
+        ))
+    }
+
     /// Of a node that votes: how many others do, and how many a majority is, if they are too few to give it its state back. `members` are the
     /// instances that the protocol counts, if it does.
     pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {

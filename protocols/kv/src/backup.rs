@@ -53,8 +53,10 @@ impl Store {
         let mut store = Store { socket, next: Requests::default(), later: Requests::default() };
         if let Some(password) = password {
             store.next.push(&[b"AUTH", password]);
-            store.settle()?;
         }
+        // So it says at once if it wants a password.
+        store.next.push(&[b"PING"]);
+        store.settle()?;
         Ok(store)
     }
 
@@ -264,5 +266,6 @@ impl Write for Summed {
 }
 
 fn unexpected(line: &str) -> Error {
-    Error::other(format!("the store says: {}", line.trim_start_matches('-')))
+    let help = if line.starts_with("-NOAUTH") { "\n  help: name its `--password-file`" } else { "" };
+    Error::other(format!("the store says: {}{help}", line.trim_start_matches('-')))
 }

@@ -131,7 +131,11 @@ impl Op {
         } else if self.keys(args).any(|key| key.len() > KEY_BYTES) {
             Err("ERR a key takes at most 64 KiB here")
         } else if all + sum - self.keys(args).next().map_or(0, <[u8]>::len) > REQUEST_BYTES {
-            Err("ERR a request takes at most 8 MiB here")
+            Err(if sum > 0 {
+                "ERR a request takes at most 8 MiB here, and this one 64 KiB less"
+            } else {
+                "ERR a request takes at most 8 MiB here"
+            })
         } else {
             Ok(())
         }

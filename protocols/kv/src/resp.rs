@@ -1,7 +1,8 @@
 //! RESP, the protocol of Redis: requests as clients write them, and replies in both versions.
 //!
-//! Of a codec, a server needs the reading of one kind of frame. Crates for it give each request as a tree of owned frames,
-//! which would cost more than carrying out most commands; here, words are slices of what was received.
+//! Of a codec, a server needs the reading of one kind of frame. The crate `redis-protocol` (6.0) is not safe for that: it begins a
+//! request anew with each packet (ten seconds for one of 2 MB), and 256 KiB of `*1\r\n` overflow its stack. It also takes eight times as
+//! long over a `SET`.
 
 use std::borrow::Cow;
 use std::io::Write;

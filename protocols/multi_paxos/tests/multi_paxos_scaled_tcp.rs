@@ -10,6 +10,7 @@ use anabranch_multi_paxos::kv::{Command, Outcome};
 use anabranch_multi_paxos::multi_paxos_scaled::multi_paxos_scaled::{self, Client};
 use counter::{check_counter, folder, get, increments, number, runtime, stop, submit};
 use std::sync::Arc;
+use std::time::Duration;
 
 const PROPOSERS: u32 = 2;
 const PARTITIONS: u32 = 2;
@@ -80,4 +81,32 @@ fn leaders_and_acceptors_die_with_all_their_parts() {
     });
     stop(cluster);
     let _ = std::fs::remove_dir_all(&folder);
+}
+
+/// Its partitions would vote without their votes, since the sequencer alone hears of a loss.
+#[test]
+fn a_part_that_was_not_replaced_refuses_those_that_were() {
+    let (folder, protocol) = (folder("apart"), protocol());
+    let mut cluster =
+        LocalCluster::start(protocol.clone(), deployment(protocol.as_ref()).durable_in(&folder))
+            .expect("start");
+    let deployment = cluster.deployment().clone();
+    let parts = ["arbiter.0", "acceptor.0.0", "acceptor.0.1"].map(|name| node(&deployment, name));
+    let seat = deployment.layout().seat(parts[0]).expect("a node");
+    let (own, elsewhere) = (deployment.node_dir(seat), folder.join("elsewhere"));
+    let replace = || anabranch::replace::replace(protocol.as_ref(), &deployment, seat).expect("none runs");
+
+    parts.iter().for_each(|part| drop(cluster.stop_node(*part)));
+    std::fs::rename(&own, &elsewhere).unwrap();
+    replace();
+    std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&elsewhere, &own)).unwrap();
+    cluster.restart(parts[0]).expect("restart");
+    assert!(cluster.wait_ready(Duration::from_secs(2)).is_err(), "they never meet");
+
+    parts.iter().for_each(|part| drop(cluster.stop_node(*part)));
+    replace();
+    cluster.restart(parts[0]).expect("restart");
+    cluster.wait_ready(Duration::from_secs(60)).expect("now they do");
+    stop(cluster);
+    std::fs::remove_dir_all(folder).unwrap();
 }

@@ -182,7 +182,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
     let mut next = base + 1;
     if let Some(&first) = segments.first() {
         if first > base + 1 {
-            let what = "the segment before it is missing";
+            let what = "the segment before it is missing, or a snapshot";
             return Err(OpenError::Corrupt { file: segment_name(first), offset: 0, what });
         }
         next = first;
