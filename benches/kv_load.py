@@ -3,6 +3,7 @@
 
     benches/kv_load.py failover --rounds 20     # the leader is killed: for how long is a client not answered?
     benches/kv_load.py large --megabytes 1000   # a replica starts from its disk, and one without it, while the store serves
+    benches/kv_load.py large-redis              # the same of Redis (Debian's package redis-server), on ports 7391 and 7392
     benches/kv_load.py steady --minutes 60      # memory and disk of each role
 
 Wants a release build, redis-benchmark (Debian's package redis-tools) and redis-py (`pip install redis`); Linux. One client counts all the
@@ -174,11 +175,52 @@ def forget(path):
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def large(store, counter, args):
-    client, keys = store.client(), args.megabytes * 1_000_000 // (args.value + 16)
-    began, value, at_once = time.monotonic(), b"x" * args.value, 1 + MIB // args.value
+def fill(client, args):
+    """Writes the data of `large`. Gives the number of keys, and the value of each."""
+    keys, value, at_once = args.megabytes * 1_000_000 // (args.value + 16), b"x" * args.value, 1 + MIB // args.value
     for first in range(0, keys, at_once):
         client.mset({b"big:%012d" % key: value for key in range(first, min(first + at_once, keys))})
+    return keys, value
+
+
+def large_redis(folder, args):
+    """What `large` measures, of Redis without any load. It does not compress, since all values are alike here."""
+    with contextlib.ExitStack() as stack:
+
+        def start(port, keys, options=""):
+            (folder / str(port)).mkdir(exist_ok=True)
+            options = f"--port {port} --bind 127.0.0.1 --appendonly yes --rdbcompression no --repl-diskless-sync-delay 0 {options}"
+            began, client = time.monotonic(), redis.Redis(port=port, retry=Retry(NoBackoff(), 0))
+            command = ["redis-server", "--save", "", "--dir", folder / str(port), *options.split()]
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            stack.callback(process.kill)
+
+            def has_all():
+                with contextlib.suppress(redis.ConnectionError):
+                    return client.dbsize() == keys
+
+            until("Redis", has_all)
+            return process, client, time.monotonic() - began
+
+        def settle(client):
+            until("its files", lambda: not any(client.info("persistence")[f"aof_rewrite_{it}"] for it in ["in_progress", "scheduled"]))
+
+        process, client, _ = start(7391, 0, "--appendfsync always")
+        keys, _ = fill(client, args)
+        settle(client)
+        process.kill()
+        process.wait()
+        for file in folder.glob("7391/*/*"):
+            forget(file)
+        print(f"Redis starts from its disk: {start(7391, keys)[2]:.1f} s")
+        _, client, took = start(7392, keys, "--replicaof 127.0.0.1 7391")
+        print(f"a replica of it without a disk: {took:.1f} s")
+        settle(client)
+
+
+def large(store, counter, args):
+    client, began = store.client(), time.monotonic()
+    keys, value = fill(client, args)
     print(f"{keys} keys of {args.value} bytes written in {time.monotonic() - began:.1f} s; longest wait {counter.waited()} ms")
     written, read = plain_disk(store.data, args.megabytes * 1_000_000 // MIB)
     print(f"the disk writes as much in {written:.1f} s, and reads it in {read:.1f} s")
@@ -248,7 +290,7 @@ def steady(store, counter, args):
 
 def main():
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("what", choices=["failover", "large", "steady"])
+    options.add_argument("what", choices=["failover", "large", "large-redis", "steady"])
     options.add_argument("--rounds", type=int, default=20)
     options.add_argument("--megabytes", type=int, default=1000)
     options.add_argument("--value", type=int, default=VALUE, help="bytes of each value in `large`")
@@ -257,6 +299,9 @@ def main():
     options.add_argument("--scaled", action="store_true")
     options.add_argument("--program", default="target/release/anabranch")
     args = options.parse_args()
+    if args.what == "large-redis":
+        with tempfile.TemporaryDirectory(prefix="kv-load-") as folder:
+            return large_redis(pathlib.Path(folder), args)
     folder = pathlib.Path(tempfile.mkdtemp(prefix="kv-load-"))
     store = Store(args.program, folder, args.scaled)
     try:
