@@ -13,15 +13,16 @@
 //! Omitted: rescaling while nodes run; machines, which no partition has; durable events of a node that crashed and
 //! were not yet handed to the application (stop the nodes in good order).
 
-use crate::deploy::{Deployment, Durability};
+use crate::deploy::{Deployment, Durability, RoleDeployment};
 use crate::start;
 use crate::storage::{FsDisk, LogError};
 use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
-use anabranch_core::log::{Log, LogOptions, RebuildError, Recovered, claim};
+use anabranch_core::log::{Catalog, Log, LogOptions, RebuildError, Recovered, claim};
 use anabranch_core::node::{
     Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, fate_of, partition_of,
 };
+use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::Extent;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
@@ -131,6 +132,7 @@ pub fn rescale(
     let number = check(protocol, deployment, role, partitions)?;
     let io = |error: std::io::Error| RescaleError::Write(role.to_string(), error.to_string());
     let begun = Nodes::of(&deployment.data_dir).map_err(io)?;
+    let in_file = &deployment.roles[usize::from(number)];
     let mut deployment = deployment.clone();
     // The file may have new numbers already, also for roles whose turn is yet to come.
     for role in &mut deployment.roles {
@@ -147,12 +149,23 @@ pub fn rescale(
         return Err(RescaleError::Leftover(staging));
     }
 
+    let (layout, directory) = (deployment.layout(), deployment.directory().map_err(io)?);
+    all_here(protocol, deployment, &begun)?;
+    let reseated = reseat(deployment, &directory, &after, number, in_file)?;
+    // Who has left begins anew if it joins again.
+    let (left, stay): (Vec<u32>, Vec<u32>) =
+        (0..layout.nodes()).partition(|&node| directory.is_absent(node) && directory.version(node) > 0);
+    let seats = |nodes: &[u32]| -> Vec<Seat> {
+        nodes.iter().filter_map(|&node| layout.seat(NodeIndex(node))).collect()
+    };
+
     // Folders are renamed: a link would leave its disk behind, and a mount point would stop the work half way.
     let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
-    for either in [deployment, &after] {
+    for (either, left) in [(deployment, seats(&left)), (&after, Vec::new())] {
         let layout = either.layout();
         let seats = (0..layout.nodes()).filter_map(|i| layout.seat(NodeIndex(i)));
-        let mut folders = seats.filter(|seat| seat.role == number).map(|seat| either.node_dir(seat));
+        let mut folders =
+            seats.filter(|seat| seat.role == number).chain(left).map(|seat| either.node_dir(seat));
         let apart = |folder: &PathBuf| {
             folder.symlink_metadata().is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
         };
@@ -167,9 +180,8 @@ pub fn rescale(
 
     // Everything is read before anything is written; the logs' locks are held meanwhile.
     let mut old = Vec::new();
-    let mut least = 0;
-    let layout = deployment.layout();
-    for seat in (0..layout.nodes()).filter_map(|i| layout.seat(NodeIndex(i))) {
+    let mut least = left.iter().map(|&node| directory.since(node)).max().unwrap_or(0);
+    for seat in seats(&stay) {
         let (recovered, log) = open(protocol, deployment, seat, 0)?;
         least = least.max(recovered.incarnation);
         old.push((seat, recovered, log));
@@ -219,7 +231,12 @@ pub fn rescale(
     let write = |seat: Seat, error: &dyn fmt::Display| {
         RescaleError::Write(deployment.seat_name(seat), error.to_string())
     };
-    for (at, (seat, record)) in plan.records.iter().enumerate() {
+    let mut retired: Vec<Seat> = mine.iter().map(|(seat, ..)| *seat).collect();
+    let stays =
+        |(_, (seat, _)): &(usize, &(Seat, Vec<u8>))| retired.iter().any(|old| old.instance == seat.instance);
+    let records: Vec<_> = plan.records.iter().enumerate().filter(stays).collect();
+    retired.extend(seats(&left).into_iter().filter(|seat| deployment.node_dir(*seat).exists()));
+    for &(at, (seat, record)) in &records {
         let name = after.seat_name(*seat);
         let mut fresh = node(protocol, &after, *seat, None)?;
         fresh
@@ -252,17 +269,16 @@ pub fn rescale(
         let (_, log) = open(protocol, deployment, seat, least)?;
         log.close().map_err(|e| write(seat, &e))?;
     }
-    let seats: Vec<Seat> = mine.iter().map(|(seat, ..)| *seat).collect();
     // Closed, so that what is kept could be used again; and unlocked.
     for (seat, _, log) in mine {
         log.close().map_err(|e| write(seat, &e))?;
     }
     std::fs::create_dir_all(&before).map_err(io)?;
-    for seat in seats {
+    for seat in retired {
         let name = deployment.seat_name(seat);
         std::fs::rename(deployment.data_dir.join(&name), before.join(&name)).map_err(io)?;
     }
-    for (seat, _) in &plan.records {
+    for (_, (seat, _)) in records {
         let name = after.seat_name(*seat);
         // Of a time with as many partitions as there will be.
         let found = deployment.data_dir.join(&name);
@@ -270,6 +286,9 @@ pub fn rescale(
             std::fs::rename(found, before.join(format!("{name}.older"))).map_err(io)?;
         }
         std::fs::rename(staging.join(&name), deployment.data_dir.join(&name)).map_err(io)?;
+        if let Some(file) = after.directory_file(*seat).filter(|_| !reseated.changes().is_empty()) {
+            file.keep(&reseated).map_err(io)?;
+        }
     }
     begun.set_size(&after.roles[usize::from(number)]).map_err(io)?;
     // Until then no node starts.
@@ -278,6 +297,69 @@ pub fn rescale(
         sync(folder).map_err(io)?;
     }
     Ok(rescaled)
+}
+
+/// Fails if only some nodes have their folders in this data folder. Opening the others would make them, empty.
+fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> Result<(), RescaleError> {
+    let layout = deployment.layout();
+    let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
+    let seats = seats.filter(|seat| !Catalog::of(protocol, seat.role).is_empty());
+    let (here, away): (Vec<Seat>, _) = seats.partition(|seat| deployment.node_dir(*seat).exists());
+    // The deployment file cannot say how many partitions there were.
+    let mut roles = here.iter().map(|seat| &deployment.roles[usize::from(seat.role)].name);
+    let lacks = match (roles.find(|role| begun.partitions(role).is_none()), away.first()) {
+        (Some(role), _) => format!("line about `{role}` in its file `nodes`"),
+        (_, Some(seat)) if !here.is_empty() => format!("folder of {}", deployment.seat_name(*seat)),
+        _ => return Ok(()),
+    };
+    Err(RescaleError::Impossible(vec![format!(
+        "{} has no {lacks}\n  help: bring the data folders of all machines together in one, with the lines of all their files `nodes`, \
+         and rescale there; nothing was changed",
+        deployment.data_dir.display(),
+    )]))
+}
+
+/// The directory afterwards: new partitions have joined, or left, if their instance has.
+fn reseat(
+    before: &Deployment,
+    known: &Directory,
+    after: &Deployment,
+    role: u16,
+    in_file: &RoleDeployment,
+) -> Result<Directory, RescaleError> {
+    let impossible = |problem: String| RescaleError::Impossible(vec![problem]);
+    let mut directory = after.directory().map_err(|error| impossible(error.to_string()))?;
+    let [had, has] = [before, after].map(|either| either.roles[usize::from(role)].partitions);
+    let names = before.node_names();
+    for instance in 0..in_file.instances {
+        let seat = |partition| Seat { role, instance, partition };
+        let old: Vec<u32> = (0..had).map(|partition| before.layout().index(seat(partition)).0).collect();
+        let (absent, version) = (known.is_absent(old[0]), known.version(old[0]));
+        if old.iter().any(|&node| known.is_absent(node) != absent) {
+            let name = &in_file.name;
+            return Err(impossible(format!(
+                "only some partitions of {name}.{instance} have a seat: run its `member add` or `remove` again"
+            )));
+        }
+        for partition in (0..has).filter(|_| version > 0) {
+            let (name, node) = (after.seat_name(seat(partition)), after.layout().index(seat(partition)).0);
+            let address = in_file.addresses.get((instance * has + partition) as usize);
+            let address = address.filter(|at| !absent && in_file.partitions == has && at.port() != 0);
+            if !absent && address.is_none() {
+                return Err(impossible(format!(
+                    "the instance of {name} has joined or moved: write the new `partitions` into the deployment file, and an address for each"
+                )));
+            }
+            if !names.contains(&name) {
+                directory.set(node, address.copied(), 0, version);
+            } else if let Some(is) = directory.address(node).filter(|is| Some(is) != address) {
+                return Err(impossible(format!(
+                    "`anabranch member` has put {name} at {is}: give it that address in the deployment file"
+                )));
+            }
+        }
+    }
+    Ok(directory)
 }
 
 /// A `logged` message: its name, the table in which senders keep it, and that in which receivers note what they have taken.

@@ -338,6 +338,37 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
+#[test]
+fn new_partitions_have_joined_or_left_with_their_instance() {
+    use anabranch::rescale::rescale;
+    let folder = std::env::temp_dir().join(format!("anabranch-reseat-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&folder);
+    LocalCluster::start(protocol(), deployment(1, 2).durable_in(&folder)).expect("start").stop();
+    std::fs::write(folder.join("worker.0.0/superseded"), "").unwrap();
+    let mut after = deployment(1, 3).durable_in(&folder);
+    after.roles.iter_mut().filter(|role| role.name == "worker").for_each(|role| role.spare = 1);
+    let addresses: Vec<_> =
+        (0..after.layout().nodes()).map(|node| ([127, 0, 0, 1], 100 + node as u16).into()).collect();
+    after.set_addresses(&addresses);
+    let at = |name| addresses[after.layout().index(after.find_seat(name).expect("a node")).0 as usize];
+    let joined = ["worker.2.0", "worker.2.1"].map(|name| format!("{name} 5 0 {}\n", at(name))).concat();
+    std::fs::write(folder.join("leader.0.directory"), joined + "worker.0.0 5 2 -\nworker.0.1 5 2 -\n")
+        .unwrap();
+
+    let (own, elsewhere) = (folder.join("worker.1.0"), folder.join("elsewhere"));
+    std::fs::rename(&own, &elsewhere).unwrap();
+    let error = rescale(works::protocol(), &after, "worker", 3).expect_err("one is on another machine");
+    assert!(error.to_string().contains("has no folder of worker.1.0") && !own.exists(), "{error}");
+    std::fs::rename(&elsewhere, &own).unwrap();
+
+    rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
+    let present: Vec<String> = after.present_nodes().into_iter().map(|node| after.node_name(node)).collect();
+    let workers: Vec<&str> = present.iter().filter_map(|name| name.strip_prefix("worker.")).collect();
+    assert_eq!(workers, ["1.0", "1.1", "1.2", "2.0", "2.1", "2.2"]);
+    assert!(!folder.join("worker.0.1").exists(), "its rows lie by the old number");
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
 /// The arbiter's name may change with the partitions, and a node leaves an arbiter only when there is nothing left to decide.
 #[test]
 fn rows_move_only_if_none_can_have_been_cut_off() {
