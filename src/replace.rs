@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
 use anabranch::members::Survey;
-use anabranch::replace::{has_disk, has_state, replace};
+use anabranch::replace::{BRIEF_START, has_disk, has_state, replace};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,8 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     has_disk(protocol, &deployment, seat).map_err(|error| CommandError::usage(error.to_string()))?;
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
-    // A launcher that keeps trying a node starts those with it that share its fate, each time for a moment.
     let began = Instant::now();
-    while !survey.runs(index) && survey.survivor(index).is_some() && began.elapsed() < Duration::from_secs(3)
-    {
+    while !survey.runs(index) && survey.survivor(index).is_some() && began.elapsed() < BRIEF_START {
         std::thread::sleep(Duration::from_millis(100));
         survey = Survey::take(protocol, &reached);
     }

@@ -15,6 +15,7 @@ use anabranch_core::node::{Protocol, Seat, fate_of};
 use std::fmt;
 use std::fs::{create_dir, remove_dir, rename};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// Why a node cannot be replaced.
 #[derive(Debug)]
@@ -46,7 +47,7 @@ impl fmt::Display for ReplaceError {
             ReplaceError::InLog { node } => {
                 write!(
                     f,
-                    "the folder of {node} is in a log (`storage`), where any start finds it: it needs no replacement"
+                    "the folder of {node} is in a log (`storage`), where any start finds it: it needs no replacement. If the logs are lost, and all is to begin anew, empty `data_dir` on all machines"
                 )
             }
             ReplaceError::Store(error) => write!(f, "{error}"),
@@ -65,6 +66,9 @@ impl From<DiskError> for ReplaceError {
         ReplaceError::Store(error.into())
     }
 }
+
+/// A launcher that keeps trying a node starts those with it that share its fate, each time for at most so long.
+pub const BRIEF_START: Duration = Duration::from_secs(3);
 
 /// Whether there is something in a node's folder that [`replace`] would give up, and that the node may yet go on with.
 pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
@@ -101,8 +105,16 @@ pub fn replace(
     let mut seats: Vec<Seat> = fellows.into_iter().filter_map(|node| layout.seat(node)).collect();
     seats.retain(|one| !Catalog::of(protocol, one.role).is_empty());
     // Their locks tell whether they run: all are taken before anything is changed.
-    let disks: Vec<_> =
-        seats.iter().map(|one| storage::open_disk(&deployment.node_dir(*one))).collect::<Result<_, _>>()?;
+    let until = Instant::now() + BRIEF_START;
+    let lock = |one: &Seat| loop {
+        match storage::open_disk(&deployment.node_dir(*one)) {
+            Err(error) if error.op == "lock" && seats.len() > 1 && Instant::now() < until => {
+                std::thread::sleep(BRIEF_START / 50)
+            }
+            disk => return disk,
+        }
+    };
+    let disks: Vec<_> = seats.iter().map(lock).collect::<Result<_, _>>()?;
     let mut kept = None;
     for (one, disk) in seats.into_iter().zip(disks) {
         let aside = begin_anew(protocol, deployment, one, disk)?;
