@@ -188,7 +188,7 @@ impl NodeStats {
             let text = match disk.in_log {
                 true => format!(
                     "the log that is its `storage` has not finished a write for {time}, and {bytes} wait: see the `status` of that deployment, \
-                     and whether this machine reaches it"
+                     whether this machine reaches it at the same addresses, and whether its stores have their last folders"
                 ),
                 false => format!(
                     "its disk has not finished a write for {time}, and {bytes} wait: look at the device under its data folder; \

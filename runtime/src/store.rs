@@ -55,6 +55,8 @@ pub enum StoreError {
     Copy(PathBuf),
     /// Its folder is in a log, and `anabranch member` has put the node at this other address.
     Elsewhere(SocketAddr),
+    /// Its logs have folders of another protocol under this name of a deployment.
+    NameTaken(String),
     /// It last ran under this arbiter, which may have cut it off, and is to run without.
     Unsettled(String),
     /// Rows of a role were on their way from folder to folder.
@@ -104,14 +106,19 @@ impl fmt::Display for StoreError {
             StoreError::Copy(folder) => write!(
                 f,
                 "{} is a copy, which may be old: the node ran with `storage`, and its state is in a log\n  help: put `storage` back into the \
-                 deployment file. If the node last ran here and was stopped in good order, remove {} to go on from the copy",
+                 deployment file. If the node last ran here, and this machine has not crashed since, remove {} to go on from the copy",
                 folder.display(),
                 copy_mark(folder).display()
             ),
             StoreError::Elsewhere(address) => write!(
                 f,
                 "the node has moved to {address}, and a start here would take its folder from it\n  help: stop whatever starts it here; if it is \
-                 to run here, `anabranch member move` it first (with `--old-is-gone` if no node runs)"
+                 to run here, `anabranch member move` it first (with `--old-is-gone` if no node runs), or `member add` it if it has left"
+            ),
+            StoreError::NameTaken(name) => write!(
+                f,
+                "in its `storage`, `{name}` is a deployment of another protocol, whose node of this name is fenced now\n  help: start that one again; \
+                 give this deployment another `name`, and an empty `data_dir`"
             ),
             StoreError::Unsettled(arbiter) => write!(
                 f,
@@ -374,7 +381,13 @@ pub(crate) fn check_present(
         true => has_seen && is_empty(&deployment.data_dir),
         false => is_empty(&folder) && (has_seen || is_listed()),
     };
-    if gone { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
+    // Then the deployment file is wrong, and the node says so.
+    let role = &deployment.roles[usize::from(seat.role)];
+    let is_resized = || {
+        Nodes::of(&deployment.data_dir)
+            .is_ok_and(|begun| begun.size(&role.name).is_some_and(|was| was != size(role)))
+    };
+    if gone && !is_resized() { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
 }
 
 /// A node's folder, and the least incarnation that may begin there. Fails if the node has lost its state.
@@ -404,7 +417,10 @@ pub(crate) fn folder(
         Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?,
     };
     let identity = identity(protocol, deployment, seat);
-    check_owner(&mut disk, &identity)?;
+    check_owner(&mut disk, &identity).map_err(|error| match deployment.storage {
+        Some(_) => StoreError::NameTaken(deployment.name.clone()),
+        None => error.into(),
+    })?;
     let (begun_before, new) = (begun.has(&node), is_new(&mut disk)?);
     if !begun_before {
         // In this order: who stands among the nodes has a folder.

@@ -168,7 +168,7 @@ impl Logs {
                         epoch,
                         next: offset + 1,
                         in_doubt: Vec::new(),
-                        fenced: None,
+                        fenced: false,
                     });
                 }
                 // Somebody else may have the same idea, and the same epoch: the next one is surely new.
@@ -261,8 +261,8 @@ pub struct Writer {
     next: u64,
     /// Batches that were sent for the next offset, and may be there.
     in_doubt: Vec<Vec<Bytes>>,
-    /// Where the log stood when it heard of a later epoch.
-    pub(crate) fenced: Option<Stands>,
+    /// Whether it has heard of a later epoch.
+    pub(crate) fenced: bool,
 }
 
 impl Writer {
@@ -314,9 +314,7 @@ impl Writer {
                 Err(CallError::NotSent(why)) if !sent => return Err(LogError::NotDone(why)),
                 Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(LogError::Unknown(why)),
             };
-            if stands.epoch > self.epoch {
-                self.fenced = Some(stands);
-            }
+            self.fenced |= stands.epoch > self.epoch;
             let failed = if sent { LogError::Unknown } else { LogError::NotDone };
             if stands.end > at {
                 // Taken: by an earlier attempt, or by nothing.

@@ -9,6 +9,7 @@
 
 use crate::client::{LogError, Logs, Writer};
 use crate::log;
+use anabranch::core::data::StableHasher;
 use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch::core::log::is_new;
 use anabranch::core::wire::Reader;
@@ -29,8 +30,19 @@ const TRIM: u64 = 1000;
 /// How long it waits when no majority of the log's stores is there.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// In the copy, and not in the log: the offset of the last change that the log was seen to have.
+/// In the copy, and not in the log: the last entry that the log was seen to have.
 const SEEN: &str = "seen";
+
+/// An entry's offset, and a hash of how its records begin. Most have a random number there.
+type Seen = [[u8; 8]; 2];
+
+fn seen(offset: u64, records: &[Bytes]) -> Seen {
+    let mut hasher = StableHasher::new(0);
+    records.iter().for_each(|record| hasher.bytes(&record[..record.len().min(128)]));
+    [offset, hasher.finish()].map(u64::to_le_bytes)
+}
+
+const FENCED: &str = "another start of this node has taken over";
 
 /// Lets the nodes of this program keep their folders in logs. Call it before any of them starts.
 pub fn provide() {
@@ -58,7 +70,7 @@ pub enum Change {
 type Born = BTreeMap<String, u64>;
 
 /// Changes to be appended, and who waits for them.
-type Job = (Vec<Change>, mpsc::Sender<Result<u64, LogError>>);
+type Job = (Vec<Change>, mpsc::Sender<Seen>);
 
 /// A folder in a log.
 pub struct LogDisk {
@@ -76,7 +88,7 @@ fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError
 
 impl LogDisk {
     /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had. If the log is empty, or
-    /// older than `cache`, a node's state there stays, and this fails.
+    /// lacks what `cache` has seen in it, a node's state there stays, and this fails.
     pub fn open(logs: Deployment, name: &str, cache: FsDisk) -> Result<LogDisk, DiskError> {
         let (jobs, queue) = unbounded_channel();
         let (report, opened) = mpsc::channel();
@@ -115,14 +127,9 @@ impl LogDisk {
                 group.push(change);
             }
             let (done, outcome) = mpsc::channel();
-            let ended = |_| fault(op, name, &"the log's client has ended");
-            self.jobs.send((group, done)).map_err(|_| ended(()))?;
-            let outcome = outcome.recv().map_err(|_| ended(()))?;
-            let offset = outcome.map_err(|error| match error {
-                LogError::Sealed(_) => fault(op, name, &"another start of this node has taken over"),
-                other => fault(op, name, &other),
-            })?;
-            self.seen.write(SEEN, 0, &offset.to_le_bytes())?;
+            self.jobs.send((group, done)).map_err(|_| fault(op, name, &FENCED))?;
+            let seen = outcome.recv().map_err(|_| fault(op, name, &FENCED))?;
+            self.seen.write(SEEN, 0, seen.as_flattened())?;
         }
         Ok(())
     }
@@ -138,18 +145,31 @@ async fn begin(
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
     let writer = logs.writer(log).await.map_err(failed)?;
-    let last = logs.last(log, writer.next()).await.map_err(failed)?.map(|batch| batch.offset);
-    let seen = copy.read(SEEN).ok().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
-    if last < Some(seen) && !is_new(&mut copy)? {
+    let last = logs.last(log, writer.next()).await.map_err(failed)?;
+    let noted: Option<Seen> = copy.read(SEEN).ok().and_then(|bytes| bytes.as_chunks().0.try_into().ok());
+    let amiss = match (&last, noted.map(|noted| u64::from_le_bytes(noted[0]))) {
+        (None, _) => Some("empty"),
+        (Some(last), Some(offset)) if last.offset < offset => Some("shorter than it was"),
+        (_, Some(offset)) => {
+            // Of one that is trimmed nothing can be said.
+            let there = logs.last(log, offset + 1).await.map_err(failed)?;
+            there
+                .filter(|there| Some(seen(there.offset, &there.records)) != noted)
+                .map(|_| "another one than it was")
+        }
+        (_, None) => None,
+    };
+    if let Some(amiss) = amiss
+        && !is_new(&mut copy)?
+    {
         let why = format!(
-            "that log is {}, and the node's copy in `data_dir` may be all that is left. See that `storage` names the right deployment, \
-             and that its stores have their last folders. If they are lost, take `storage` out to go on from the copy; to give the copy up, remove it",
-            if last.is_some() { "shorter than it was" } else { "empty" }
+            "that log is {amiss}, and the node's copy in `data_dir` may be all that is left. See that `storage` names the right deployment, \
+             and that its stores have their last folders. If they are lost, take `storage` out and remove the files `*.copy` to go on from the copies; \
+             to give them up, empty `data_dir`"
         );
         return Err(fault("open", log, &why));
     }
-    clear(copy.as_mut())?;
-    let (mut next, mut born) = (0, Born::new());
+    let (mut next, mut born, mut changes) = (0, Born::new(), Vec::new());
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
         next = page.next;
@@ -157,13 +177,18 @@ async fn begin(
             for record in batch.records.iter() {
                 let change = Change::decode(&mut Reader::shared(record));
                 let change = change.map_err(|error| fault("read", log, &error))?;
-                carry_out(copy.as_mut(), &change)?;
                 note(&mut born, &change, batch.offset);
+                changes.push(change);
             }
         }
     }
+    // Only now: the stores may fail for good while they are read.
+    clear(copy.as_mut())?;
+    changes.into_iter().try_for_each(|change| carry_out(copy.as_mut(), &change))?;
     copy.create(SEEN)?;
-    copy.write(SEEN, 0, &last.unwrap_or(0).to_le_bytes())?;
+    if let Some(last) = last {
+        copy.write(SEEN, 0, seen(last.offset, &last.records).as_flattened())?;
+    }
     Ok((logs, writer, born))
 }
 
@@ -202,6 +227,7 @@ fn note(born: &mut Born, change: &Change, offset: u64) {
     }
 }
 
+/// Appends until it is fenced.
 async fn serve(
     logs: &Logs,
     log: &str,
@@ -217,25 +243,19 @@ async fn serve(
             Bytes::from(record)
         };
         let records: Vec<Bytes> = changes.iter().map(record).collect();
-        let appended = loop {
+        let offset = loop {
             match writer.append(records.clone()).await {
+                Ok(offset) => break offset,
+                // Also if the outcome is unknown: its successor may have trimmed the offset. To end now is an ordinary crash.
+                Err(_) if writer.fenced => return,
                 // As with a disk that hangs, the node waits, and others go on without it.
-                Err(error @ (LogError::NotDone(_) | LogError::Unknown(_))) => {
-                    // Its successor may have trimmed the offset, and nobody will ever know. To end now is an ordinary crash.
-                    if let Some(stands) = writer.fenced {
-                        break Err(LogError::Sealed(stands));
-                    }
-                    tracing::warn!("{log} cannot be written, trying on: {error}");
-                    tokio::time::sleep(PAUSE).await;
-                }
-                appended => break appended,
+                Err(error) => tracing::warn!("{log} cannot be written, trying on: {error}"),
             }
+            tokio::time::sleep(PAUSE).await;
         };
-        if let Ok(offset) = appended {
-            changes.iter().for_each(|change| note(&mut born, change, offset));
-        }
+        changes.iter().for_each(|change| note(&mut born, change, offset));
         // Nobody may wait any more.
-        let _ = done.send(appended);
+        let _ = done.send(seen(offset, &records));
         let needed = born.values().min().copied().unwrap_or(writer.next());
         if needed >= kept + TRIM {
             // If it fails, the log is longer than it must be, until the next time.
@@ -279,6 +299,10 @@ impl Disk for LogDisk {
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         self.flush("sync", "the folder")
+    }
+    /// Another handle may have heard of the fence.
+    fn check(&mut self) -> Result<(), DiskError> {
+        if self.jobs.is_closed() { Err(fault("use", "the folder", &FENCED)) } else { Ok(()) }
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (cache, jobs) = (self.cache.beside()?, self.jobs.clone());

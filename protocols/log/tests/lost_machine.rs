@@ -114,14 +114,17 @@ fn a_copy_stays_whose_log_has_gone_back() {
     for (log, writes) in [("old", 1), ("new", 2)] {
         let mut disk = open(log, log).expect("logs are there");
         disk.create("node").unwrap();
-        (0..writes).try_for_each(|at| disk.write("node", at, b"x").and_then(|()| disk.sync("node"))).unwrap();
+        (0..writes)
+            .try_for_each(|at| disk.write("node", at, &log.as_bytes()[..1]).and_then(|()| disk.sync("node")))
+            .unwrap();
     }
     for _ in 0..3 {
         let error = open("old", "new").err().expect("it is refused");
         assert!(error.to_string().contains("shorter than it was"), "{error}");
     }
-    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"xx");
-    assert_eq!(open("new", "old").expect("an old copy is made anew").read("node").unwrap(), b"xx");
+    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"nn");
+    let error = open("new", "old").err().expect("so is one that is longer");
+    assert!(error.to_string().contains("another one than it was"), "{error}");
     drop(cluster);
     std::fs::remove_dir_all(folder).unwrap();
 }
@@ -150,6 +153,9 @@ fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
     assert!(there.read("b").is_err());
     let fenced = here.sync("a").expect_err("another one has the folder");
     assert!(fenced.to_string().contains("taken over"), "{fenced}");
+    while here.beside().unwrap().check().is_ok() {
+        std::thread::yield_now();
+    }
     there.write("a", 0, b"Hello").unwrap();
     there.sync("a").unwrap();
     drop((here, there));

@@ -326,7 +326,9 @@ impl<O: Outside> Host<O> {
             // Each start is a later one to the folder in which it begins. So one with the same number began in another folder.
             let earlier =
                 incarnation < last.incarnation || incarnation == last.incarnation && !self.outside.forgets();
-            if extent.lacks(last.stable) || earlier && !last.stable.lacks(extent) {
+            // One that is fenced may have appended more than its successor, and none of it counts.
+            let has_more = last.stable.lacks(extent) && !self.outside.contested();
+            if extent.lacks(last.stable) || earlier && !has_more {
                 return Err(Refusal::Superseded);
             }
             // Points name incarnations, so its next start has to do.
