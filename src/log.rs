@@ -43,7 +43,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
             let logs = connect(name, protocols).await?;
             let mut next = *from;
             loop {
-                let page = logs.read(&name.log, next, false).await.map_err(failed)?;
+                let page = logs.read_on(&name.log, next).await.map_err(failed)?;
                 page.batches.iter().try_for_each(|batch| print(batch, *format))?;
                 if page.next == page.first {
                     break;

@@ -27,6 +27,7 @@ fn longer(wait: Duration) -> Duration {
 #[derive(Clone)]
 pub struct Logs {
     client: Client,
+    stores: u32,
     /// Whether it may change logs that are folders of nodes.
     of_disks: bool,
 }
@@ -90,7 +91,9 @@ pub struct Page {
 impl Logs {
     /// Connects to a running deployment of the protocol `log`.
     pub async fn connect(deployment: &Deployment) -> Result<Logs, ConnectError> {
-        Ok(Logs { client: Client::connect(deployment).await?, of_disks: false })
+        let stores =
+            deployment.roles.iter().find(|role| role.name == "store").map_or(0, |role| role.instances);
+        Ok(Logs { client: Client::connect(deployment).await?, stores, of_disks: false })
     }
 
     pub(crate) fn of_disks(self) -> Logs {
@@ -135,6 +138,21 @@ impl Logs {
         let batch =
             |(offset, entry): (u64, Entry)| Batch { offset, epoch: entry.epoch, records: entry.records };
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
+    }
+
+    /// The same without waiting. Where it finds nothing, a majority of the stores has said so, or all that answer: one may be cut off from the others.
+    pub async fn read_on(&self, log: &str, from: u64) -> Result<Page, LogError> {
+        let (mut page, mut asked) = (self.read(log, from, false).await?, 0);
+        for store in 0..self.stores {
+            if page.next > page.first || 2 * asked > self.stores {
+                break;
+            }
+            let one = Logs { client: self.client.at(store).with_timeout(FIRST_TRY), ..*self };
+            if let Ok(found) = one.read(log, page.next, false).await {
+                (page, asked) = (found, asked + 1);
+            }
+        }
+        Ok(page)
     }
 
     /// Follows a log, whoever leads it.

@@ -28,6 +28,7 @@ anabranch::protocol! {
     role leader;
     role store;
     param silence: Duration = 600ms;                // after that a leader that is not heard is taken for dead
+    param absence: Duration = 2s;                   // the same for a store, which may wait for its disk
     param patience: Duration = 1s;                  // how long a read waits for something new
     param page: u64 = 256;                          // entries that one answer brings at most
     type Ballot = (u64, leader);                    // round 0 is nobody's
@@ -46,6 +47,8 @@ anabranch::protocol! {
     request trim(log: String, below: u64) -> (first: u64) at store, resend;
 
     message alive(by: leader, beat: u64, round: u64) to leader;
+    message ping(by: leader, beat: u64) to store;
+    message pong(by: store, beat: u64) to leader;
     message prepare(ballot: Ballot, log: String) to store, once;    // whoever answers twice may have voted in between
     message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
             lives: Lives, floor: u64) to leader;
@@ -74,7 +77,8 @@ anabranch::protocol! {
         var beats(n: u64) = 1;
         timer pulse every 100ms;
         on pulse(), beats(n), round(r) {
-            alive(me, n, r) @ l <~ leader(l);
+            alive(me, n, r) @ l <~ able(_), leader(l);
+            ping(me, n) @ s <~ if n % 4 == 0, store(s);
             beats(n + 1) <+;
         }
         table heard(by: leader => beat: u64);
@@ -83,12 +87,26 @@ anabranch::protocol! {
         timer silent(by: leader, beat: u64) after silence while heard(by, beat);
         heard(l, _) <- silent(l, _);
         view live(l) <= heard(l, _);
-        live(l) <= leader(l), if l == me;
+        live(me) <= able(_);
         view first(min(l)) <= live(l);
+
+        // One that reaches no majority of the stores falls silent, and sends clients on.
+        table reached(by: store => beat: u64);
+        reached(s, 0) <= start(_), store(s);
+        reached(s, max(n)) <+ pong(s, n);
+        timer unreached(by: store, beat: u64) after absence while reached(by, beat);
+        reached(s, _) <- unreached(s, _);
+        view reaches(count(s)) <= reached(s, _);
+        view able(n) <= reaches(n), if n >= store.majority();
+        view other(l) <= first(l), if l != me;
+        other(leader.after(me)) <= leader(l), if l == me, !first(_);
+        view alarm(why: String);
+        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend their disks or its links to them")) <=
+            leader(l), if l == me, !able(_);
 
         table waiting(req: Req => log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);
         waiting(req, log, e, at, rs) <= append(req, log, e, at, rs);
-        on new (waiting(req, ..), first(l), if l != me) {
+        on new (waiting(req, ..), other(l)) {
             redirect append(req, l) <~;
             waiting(req, ..) <-;
         }
@@ -261,6 +279,7 @@ anabranch::protocol! {
         view newest(log => max(o)) <= entry(log, o, _, _);
         view oldest(log => min(o)) <= entry(log, o, _, _);
 
+        pong(me, n) @ l <~ ping(l, n);
         promised(log, b) <= prepare(b, log), !absent(_);
         promised(log, b) <= write(b, log, _, _, _), !absent(_);
         event late(log: String, ballot: Ballot);

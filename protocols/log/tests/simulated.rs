@@ -234,6 +234,23 @@ fn under(faults: &[(u64, FaultKind)], protocol: &'static dyn Protocol, seed: u64
     tester.run(&plan)
 }
 
+/// Whether the other leader hears it or not. Clients reach all.
+#[test]
+fn a_leader_that_reaches_no_majority_gives_way() {
+    let shipped = anabranch_log::log::protocol();
+    let append = shipped.requests().iter().find(|request| request.name == "append").expect("a request").tag;
+    for to in [vec![3, 4], vec![1, 3, 4]] {
+        let cut = FaultKind::Partition { from: vec![0], to, both: true, broken: true, for_us: 7_000_000 };
+        let outcome = under(&[(0, cut)], shipped, 1);
+        assert_eq!(outcome.violation, None);
+        let served = outcome
+            .calls
+            .iter()
+            .filter(|call| call.tag == append && (4_000_000..6_000_000).contains(&call.ended_us));
+        assert!(served.count() > 30);
+    }
+}
+
 /// A leader's majority is lost with a disk, and whole again with a promise that comes late.
 #[test]
 fn a_leader_takes_over_once() {
