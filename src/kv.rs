@@ -298,7 +298,7 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
     let node = folder.file_name().filter(|_| deployment.is_file());
     let node = node.ok_or_else(|| {
         CommandError::usage(format!(
-            "{} is no node's folder of a store: there is no {DEPLOYMENT} beside it\n  help: if that was removed, a start of the store writes it again",
+            "{} is no node's folder of a store: there is no {DEPLOYMENT} beside it\n  help: with `--shards` the group comes first, as in data/0/replica.1. If the file was removed, a start of the store writes it again",
             folder.display()
         ))
     })?;

@@ -348,6 +348,9 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
     }
 }
 
+/// For so long the input of a client is thrown away that was told its last error.
+const LINGER: Duration = Duration::from_secs(1);
+
 /// Serves one client until it goes, or until nobody knows whether what it asked for was done.
 async fn converse(
     mut socket: TcpStream,
@@ -397,7 +400,14 @@ async fn converse(
                 }
             }
             Next::Send => send(&mut socket, &mut session, &mut input, &mut share).await?,
-            Next::Close => return send(&mut socket, &mut session, &mut input, &mut share).await,
+            Next::Close => {
+                send(&mut socket, &mut session, &mut input, &mut share).await?;
+                // With input unread the connection would be reset, and a client that still sends would not learn why.
+                socket.shutdown().await?;
+                let _ =
+                    tokio::time::timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await;
+                return Ok(());
+            }
         }
     }
 }
