@@ -140,13 +140,14 @@ impl Logs {
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
     }
 
-    /// The same without waiting. Where it finds nothing, a majority of the stores has said so, or all that answer: one may be cut off from the others.
+    /// The same without waiting. Where it finds nothing, a majority of the stores has said so: one may be cut off from the others.
     pub async fn read_on(&self, log: &str, from: u64) -> Result<Page, LogError> {
         let (mut page, mut asked) = (self.read(log, from, false).await?, 0);
-        for store in 0..self.stores {
-            if page.next > page.first || 2 * asked > self.stores {
-                break;
-            }
+        let mut stores = 0..self.stores;
+        while page.next == page.first && 2 * asked <= self.stores {
+            let few =
+                || format!("the log may go on at offset {}: no majority of the stores answers", page.next);
+            let store = stores.next().ok_or_else(|| LogError::NotDone(few()))?;
             let one = Logs { client: self.client.at(store).with_timeout(FIRST_TRY), ..*self };
             if let Ok(found) = one.read(log, page.next, false).await {
                 (page, asked) = (found, asked + 1);

@@ -101,7 +101,7 @@ anabranch::protocol! {
         view other(l) <= first(l), if l != me;
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
         view alarm(why: String);
-        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend their disks or its links to them")) <=
+        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there")) <=
             leader(l), if l == me, !able(_);
 
         table waiting(req: Req => log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);
