@@ -120,7 +120,7 @@ impl Decoupling {
         );
         assumptions.extend(shown.assumptions);
         let exprs = shown.pure.iter().flat_map(|id| walk::exprs(s.rule(*id)));
-        let functions: BTreeSet<String> = exprs.flat_map(obligations::functions).collect();
+        let functions: BTreeSet<String> = exprs.flat_map(crate::analysis::rust::functions).collect();
         assumptions.extend(functions.into_iter().map(|function| Assumption::Pure { function }));
         Ok((established, assumptions))
     }

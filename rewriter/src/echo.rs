@@ -20,10 +20,11 @@
 //! in its first state, its timers at rest. So the part's step for the fact may be pulled up to the tick that sent it.
 //! From then on both do the same, and different keys never meet.
 
+use crate::analysis::rust::may_panic;
 use crate::analysis::{Against, Cone, Sides, Way, cone, echo as echoing};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
-use crate::obligations::{may_panic, prompt};
+use crate::obligations::prompt;
 use crate::verdict::{Assumption, Outcome};
 use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;

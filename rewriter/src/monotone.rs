@@ -36,12 +36,12 @@
 
 use crate::analysis::accumulate::{Growing, Growth};
 use crate::analysis::forget::{Forgetting, Spent, forgetting};
+use crate::analysis::rust::may_panic;
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::functional;
-use crate::obligations::may_panic;
 use crate::verdict::Outcome;
 use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
 use anabranch_dsl::keys::{Keys, Span};

@@ -25,8 +25,9 @@
 //! **Argument.** The event holds in the same tick, exactly for the values under which the body held; what the head needs
 //! of the body is in its columns.
 
+use crate::analysis::rust::may_panic;
 use crate::analysis::{Against, sides, walk};
-use crate::obligations::{Deeds, commute, may_panic};
+use crate::obligations::{Deeds, commute};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_dsl::fresh::Names;
@@ -96,7 +97,9 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             )
             .help("rules are counted from 0"));
         };
-        rules.push(*id);
+        if !rules.contains(id) {
+            rules.push(*id);
+        }
     }
     if rules.is_empty() {
         return Err(Against::new(

@@ -1,5 +1,6 @@
 //! Which partition holds what: routings of a role's relations, and keys as a plan writes them.
 
+use crate::analysis::rust;
 use anabranch_dsl::ir::{
     Expr, LeafId, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Tokens,
 };
@@ -55,7 +56,7 @@ pub fn plain(e: &Expr) -> String {
     spaced(&e.tokens.0.to_string())
 }
 
-fn spaced(text: &str) -> String {
+pub(crate) fn spaced(text: &str) -> String {
     let text = text.replace(" . ", ".").replace(" :: ", "::").replace(" (", "(").replace("( ", "(");
     text.replace(" )", ")").replace(" ,", ",").replace("& ", "&")
 }
@@ -87,11 +88,17 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     let tokens: TokenStream = text.parse().ok()?;
     let parsed = syn::parse2::<syn::Expr>(tokens.clone()).ok()?;
     let mut found: Vec<String> = Vec::new();
-    for free in vars::free(&parsed) {
+    let mut names = vars::free(&parsed);
+    rust::parts(&parsed, &mut |part| {
+        if let syn::Expr::Macro(m) = part {
+            names.extend(rust::arguments(&m.mac).iter().flat_map(vars::free));
+        }
+    });
+    for free in names {
         let name = free.ident.to_string();
         if !relation.columns.iter().any(|c| c.name == name) {
             // Functions and constants are Rust's affair.
-            if !free.lenient && !vars::is_constant(&free.ident) {
+            if (!free.lenient || free.captured) && !vars::is_constant(&free.ident) {
                 return None;
             }
         } else if !found.contains(&name) {
@@ -103,48 +110,6 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     }
     let var = found.first().filter(|v| *v == text.trim()).cloned();
     Some(made(tokens, found, var))
-}
-
-/// What of an expression has no value for some operands, in a build that checks for overflow: `100 / k`, `k - 1`.
-/// Functions are taken to have one: they are pure.
-pub fn fails(e: &Expr) -> Option<String> {
-    /// Methods of the standard library, and of `Bytes`.
-    const PARTIAL: &str = "abs chunks chunks_exact clamp div_ceil div_euclid expect expect_err ilog ilog10 ilog2 isqrt next_multiple_of \
-        next_power_of_two pow product rem_euclid remove repeat saturating_div slice split_at split_off step_by sum swap_remove to_digit \
-        unwrap unwrap_err windows wrapping_div wrapping_rem";
-    struct Find(Option<String>);
-    impl Find {
-        fn hit(&mut self, what: &impl quote::ToTokens) {
-            self.0.get_or_insert_with(|| spaced(&what.to_token_stream().to_string()));
-        }
-    }
-    impl<'a> syn::visit::Visit<'a> for Find {
-        fn visit_expr(&mut self, e: &'a syn::Expr) {
-            use syn::BinOp::{Add, Div, Mul, Rem, Shl, Shr, Sub};
-            let zero = |e: &syn::Expr| match e {
-                syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.base10_digits() == "0",
-                _ => true,
-            };
-            match e {
-                syn::Expr::Binary(b) => match b.op {
-                    Div(_) | Rem(_) if zero(&b.right) => self.hit(b),
-                    Add(_) | Sub(_) | Mul(_) | Shl(_) | Shr(_) => self.hit(b),
-                    _ => {}
-                },
-                syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Neg(_)) => self.hit(u),
-                syn::Expr::Index(i) => self.hit(i),
-                syn::Expr::Path(p) if crate::obligations::is_partial(&p.path) => self.hit(p),
-                syn::Expr::MethodCall(m) if PARTIAL.split(' ').any(|name| m.method == name) => self.hit(m),
-                _ => {}
-            }
-            syn::visit::visit_expr(self, e);
-        }
-    }
-    let mut find = Find(None);
-    if let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-        syn::visit::Visit::visit_expr(&mut find, &parsed);
-    }
-    find.0
 }
 
 /// A number as an expression.

@@ -63,7 +63,7 @@ pub enum Assumption {
         /// Their names.
         properties: Vec<String>,
     },
-    /// A function named in rules has no effects and depends on its arguments alone.
+    /// A function named in rules has no effects, depends on its arguments alone, and has a value for all of them.
     Pure {
         /// The function's path as written.
         function: String,
@@ -116,7 +116,7 @@ impl fmt::Display for Assumption {
                 "the base was verified: `{state}` spans keys, so the properties over it are left out ({})",
                 properties.join(", ")
             ),
-            Assumption::Pure { function } => write!(f, "`{function}` is pure"),
+            Assumption::Pure { function } => write!(f, "`{function}` is pure, and does not panic"),
             Assumption::Key { relation, columns, because, .. } => {
                 write!(f, "`{relation}` has one row for each ({}), ever: {because}", columns.join(", "))
             }

@@ -20,7 +20,7 @@ use crate::ir::{
 use crate::resolve::vars::may_fail;
 use crate::syntax::cursor::is_member;
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The same protocol in plain rules. Places are those of the generated text.
 ///
@@ -233,24 +233,6 @@ fn unknown(p: &Protocol) -> Vec<Diagnostic> {
         {
             let help = "after a crash it would leave without what it was held for: let the part send it";
             refuse("logged, and sent by a role that is held", rule.place, &p.relation(*rel).name, help);
-        }
-    }
-    for rule in &p.rules {
-        let Head::Send { rel, to, .. } = &rule.head else { continue };
-        let (delivery, mut words) = (p.relation(*rel).delivery, BTreeSet::new());
-        crate::check::walk::idents(&to.tokens.0, &mut words);
-        // The receiver gets into a head, where that name means the aggregate.
-        let imported = p.uses.iter().flat_map(|import| crate::resolve::imported(&import.0));
-        let mut both = imported
-            .filter(|name| words.contains(name) && crate::resolve::AGGREGATES.contains(&name.as_str()));
-        if let Some(name) = both.next().filter(|_| delivery.logged || p.role(rule.role).held) {
-            let help = "bind the receiver in the body: `let to = ..`";
-            refuse(
-                "named like an aggregate, in the receiver of a message that is logged or held",
-                to.place,
-                &name,
-                help,
-            );
         }
     }
     for relation in &p.relations {

@@ -11,7 +11,7 @@ use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::ToTokens;
 
 /// What heads may add up.
-pub(crate) const AGGREGATES: [&str; 8] =
+pub(super) const AGGREGATES: [&str; 8] =
     ["count", "sum", "min", "max", "collect", "choose", "index", "first_gap"];
 
 /// An aggregate in a rule's body.

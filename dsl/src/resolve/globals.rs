@@ -236,18 +236,7 @@ impl Resolver {
             }
             Ok(ty) => {
                 if let Some(word) = unportable(&ty) {
-                    let error = if word.to_string().starts_with('f') {
-                        Diagnostic::error(
-                            "type",
-                            word.span(),
-                            format!("`{word}` has no total order, which rows need"),
-                        )
-                        .help("use an integer in a smaller unit")
-                    } else {
-                        Diagnostic::error("type", word.span(), format!("`{word}` differs between machines"))
-                            .help(format!("use `{}`", if word == "usize" { "u64" } else { "i64" }))
-                    };
-                    errors.push(error);
+                    errors.push(no_column_type(&word, word.span()));
                     return None;
                 }
                 Some((self.types.parse(&ty), Tokens(ty.to_token_stream())))
@@ -319,8 +308,19 @@ fn mentions(ty: &syn::Type, name: &str) -> bool {
     any(ty.to_token_stream(), name)
 }
 
+/// What is said of a type that is [`unportable`].
+pub(super) fn no_column_type(word: &Ident, at: proc_macro2::Span) -> Diagnostic {
+    if word.to_string().starts_with('f') {
+        Diagnostic::error("type", at, format!("`{word}` has no total order, which rows need"))
+            .help("use an integer in a smaller unit")
+    } else {
+        Diagnostic::error("type", at, format!("`{word}` differs between machines"))
+            .help(format!("use `{}`", if word == "usize" { "u64" } else { "i64" }))
+    }
+}
+
 /// `usize`, `isize`, `f32` and `f64` anywhere in a type.
-fn unportable(ty: &syn::Type) -> Option<Ident> {
+pub(super) fn unportable(ty: &syn::Type) -> Option<Ident> {
     struct Find(Option<Ident>);
     impl<'a> syn::visit::Visit<'a> for Find {
         fn visit_path(&mut self, p: &'a syn::Path) {

@@ -1,5 +1,6 @@
 //! Heads of rules.
 
+use super::cut::AGGREGATES;
 use super::leaf::Site;
 use super::rules::{Rules, arity_error};
 use crate::diag::Diagnostic;
@@ -41,6 +42,7 @@ impl Rules<'_> {
             }
         };
         let to = head.to.as_ref().map(|to| leaves.expr(to, Site::Body));
+        self.errors.extend(to.iter().flatten().filter_map(like_an_aggregate));
         let (rel, (args, rest)) = (rel?, args?);
         let relation = &self.relations[rel.index()];
         super::operators::suits(relation, head, self.role_names, role)
@@ -97,4 +99,17 @@ impl Rules<'_> {
             _ => Head::Now { rel, args },
         })
     }
+}
+
+/// Rewrites, `logged` and `held` put a receiver into the head of an event, where `min(a, b)` would mean the aggregate.
+fn like_an_aggregate(to: &Expr) -> Option<Diagnostic> {
+    let free = super::vars::free(&syn::parse2(to.tokens.0.clone()).ok()?);
+    let mut called = free.iter().filter(|free| free.lenient).map(|free| free.ident.to_string());
+    let name = called.find(|name| AGGREGATES.contains(&name.as_str()) && !to.vars.contains(name))?;
+    let error = Diagnostic::error(
+        "aggregate",
+        to.place.0,
+        format!("in a head, `{name}` is an aggregate, which no receiver can be"),
+    );
+    Some(error.help("for your function, bind the receiver in the body: `let to = ..`"))
 }

@@ -30,7 +30,6 @@ pub mod typed;
 pub mod types;
 pub mod vars;
 
-pub(crate) use cut::AGGREGATES;
 pub(crate) use globals::imported;
 pub(crate) use names::WORDS;
 pub use number::number_leaves;

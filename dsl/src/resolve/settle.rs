@@ -1,6 +1,7 @@
 //! Writes down what inference found, and asks for what it did not find.
 
 use super::Resolver;
+use super::globals::{no_column_type, unportable};
 use super::infer::{self, Inference};
 use super::types::{self, Ty, Types};
 use crate::diag::Diagnostic;
@@ -45,9 +46,16 @@ impl Resolver {
         let clean = errors.len() == before;
         for (i, row) in columns.iter().enumerate() {
             for (j, ty) in row.iter().enumerate() {
-                let column = &mut self.protocol.relations[i].columns[j];
+                let Relation { columns, place, .. } = &mut self.protocol.relations[i];
+                let column = &mut columns[j];
                 if self.written[i][j].is_none() {
                     column.ty = Tokens(types.tokens(ty));
+                    if let Some(word) = syn::parse2(column.ty.0.clone()).ok().and_then(|ty| unportable(&ty)) {
+                        errors.push(
+                            no_column_type(&word, place.0)
+                                .here(format!("its rules give `{}` that type", column.name)),
+                        );
+                    }
                 }
             }
             let relation = &self.protocol.relations[i];

@@ -123,7 +123,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                 let mut growth = Growth::Rows;
                 for id in writers {
                     if let Some(count) = counts(self.s.rule(id))? {
-                        if !keeps_key(self.s.p, rel) {
+                        if !keeps_key(self.s.p, rel) || !shows_groups(self.s.p, self.s.rule(id)) {
                             let message = format!(
                                 "`{}` may have two rows for a key while its counts grow",
                                 relation.name
@@ -349,6 +349,14 @@ pub fn keeps_key(p: &anabranch_dsl::ir::Protocol, view: RelId) -> bool {
     let width = p.relation(view).columns.len();
     let fixed = |id: RuleId| Keys::of(p).rule(&p.rules[id.index()]).head(&Vec::from_iter(0..key), Span::Tick);
     key == width || matches!(walk::writers(p, view)[..], [id] if fixed(id).len() == width)
+}
+
+/// Whether the columns beside a rule's counts tell its groups apart. Otherwise two groups are one row for as long as their counts are equal.
+fn shows_groups(p: &anabranch_dsl::ir::Protocol, rule: &Rule) -> bool {
+    let head = anabranch_dsl::strata::head_exprs(&rule.head);
+    let plain = |column: &usize| !head[*column].holes.iter().any(|hole| matches!(hole, Hole::Aggregate(_)));
+    Keys::of(p).rule(rule).head(&Vec::from_iter((0..head.len()).filter(plain)), Span::Tick).len()
+        == head.len()
 }
 
 /// The columns of an atom that hold counts, with the counts.

@@ -11,8 +11,8 @@ use super::against::Against;
 use super::sides::{Crossing, Side, Sides, Way};
 use super::walk;
 use anabranch_dsl::ir::{
-    Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule,
-    RuleId, Schedule, Timer, Version,
+    AggregateFn, Atom, Call, Column, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
+    RelationKind, RoleId, Rule, RuleId, Schedule, Timer, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,9 +180,67 @@ fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
             && args.iter().enumerate().all(|(i, e)| e.as_ref().is_none_or(|e| same(i, e)))
             && !rule.on.is_some_and(|(block, _)| crate::obligations::all_or_nothing(p, block))
     };
-    let keeps = |rule: &&Rule| matches!(rule.head, Head::Next { .. }) || !walk::is_driven(p, rule);
     let writers: Vec<&Rule> = p.rules.iter().filter(|rule| rule.head.relation() == Some(rows.rel)).collect();
-    !rows.negated && writers.iter().any(deletes) && !writers.iter().any(keeps)
+    !rows.negated && writers.iter().any(deletes) && !writers.iter().any(|rule| keeps(p, rule))
+}
+
+/// Whether a table is empty at the end of each macro-step, as that of the module `turns` is: while it has rows, some of them are new in a view, and a
+/// rule deletes these, which causes another tick.
+pub fn drains(p: &Protocol, table: RelId) -> bool {
+    let writers = |rel: RelId| p.rules.iter().filter(move |rule| rule.head.relation() == Some(rel));
+    let deletes = |rule: &Rule| {
+        let (mut rule, mut edge) = (rule, false);
+        for _ in &p.rules {
+            let Some(from) = selects(p, rule) else { return false };
+            edge |= from.version == Version::New;
+            if from.rel == table {
+                return edge;
+            }
+            let [only] = writers(from.rel).collect::<Vec<_>>()[..] else { return false };
+            // What is new once must be deleted then, so only views may leave rows out.
+            let all = p.relation(from.rel).kind == RelationKind::Event && !walk::aggregates(only);
+            if !matches!(only.head, Head::Now { .. })
+                || !all && p.relation(from.rel).kind != RelationKind::View
+            {
+                return false;
+            }
+            rule = only;
+        }
+        false
+    };
+    p.relation(table).kind == RelationKind::Table
+        && !writers(table).any(|rule| keeps(p, rule))
+        && writers(table).filter(|rule| matches!(rule.head, Head::Delete { forget: false, .. })).any(deletes)
+}
+
+/// The atom of a rule that gives all its rows as they are, or of each group the one with the least or greatest value.
+fn selects<'p>(p: &Protocol, rule: &'p Rule) -> Option<&'p Atom> {
+    let [Literal::Atom(from), rest @ ..] = &rule.body[..] else { return None };
+    let is_empty =
+        |rel: RelId| p.relation(rel).kind == RelationKind::View && walk::writers(p, rel).is_empty();
+    let always = |literal: &Literal| matches!(literal, Literal::Atom(a) if a.negated && is_empty(a.rel));
+    let (head, mut seen) = (anabranch_dsl::strata::head_exprs(&rule.head), BTreeSet::new());
+    let same = |(pattern, e): (&'p Pattern, &&Expr)| {
+        let e = match &e.holes[..] {
+            [Hole::Aggregate(a)]
+                if matches!(a.function, AggregateFn::Min | AggregateFn::Max)
+                    && e.tokens.0.to_string() == "__hole0" =>
+            {
+                &a.args[0]
+            }
+            _ => e,
+        };
+        matches!(pattern, Pattern::Var(v) if e.var.as_ref() == Some(&v.name) && seen.insert(&v.name))
+    };
+    let plain = !from.negated && from.version != Version::Old && rule.on.is_none() && rest.iter().all(always);
+    let merges = p.relation(from.rel).columns.iter().any(|column| column.lattice.is_some());
+    let whole = head.len() == from.args.len() && head.iter().filter(|e| e.var.is_none()).count() <= 1;
+    (plain && !merges && whole && from.args.iter().zip(&head).all(same)).then_some(from)
+}
+
+/// Whether a rule keeps a row that is deleted, or puts it back by itself.
+fn keeps(p: &Protocol, rule: &Rule) -> bool {
+    matches!(rule.head, Head::Next { .. }) || !walk::is_driven(p, rule)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

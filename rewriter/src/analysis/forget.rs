@@ -10,6 +10,7 @@
 
 use super::accumulate::{Growing, grows, keeps_key};
 use super::against::Against;
+use super::rust;
 use super::sides::Sides;
 use super::walk::{self, Form};
 use crate::verdict::Assumption;
@@ -237,7 +238,7 @@ fn spent(
     }
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
-    let (mut todo, mut picky) = (vec![rel], false);
+    let mut todo = vec![rel];
     let mut growing = Growing::new(s);
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
@@ -268,10 +269,19 @@ fn spent(
                     ));
                 }
             };
-            let panics = walk::exprs(rule).into_iter().find(|e| crate::obligations::may_panic(e));
-            picky |= panics.is_some();
-            if let Some(e) = panics.filter(|_| s.reads(reader).len() > 1 || walk::aggregates(rule)) {
-                return Err(not(e.place, "this may panic for rows that the deletion kept apart".into()));
+            // Rows meet here that the deletion kept apart, and some that the tombstone kept out.
+            let risky = |e: &&anabranch_dsl::ir::Expr| rust::may_panic(e) || rust::loops(e);
+            if let Some(e) = walk::exprs(rule).into_iter().find(risky) {
+                return Err(not(
+                    e.place,
+                    "this may panic, or not end, for rows that the deletion kept apart".into(),
+                ));
+            }
+            if to != by && leads_to(s, to, read) {
+                return Err(not(
+                    rule.place,
+                    "this recursion may not end for rows that the deletion kept apart".into(),
+                ));
             }
             let places = carried(rule, read, &at[&read]).ok_or_else(|| {
                 not(rule.place, format!("this rule does not carry the key of `{}`", s.name(rel)))
@@ -303,7 +313,17 @@ fn spent(
     if at.get(&by).is_some_and(|places| *places != by_key) {
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
-    Ok((Spent { by, key, by_key, picky }, Vec::new(), Vec::new()))
+    Ok((Spent { by, key, by_key, picky: false }, Vec::new(), Vec::new()))
+}
+
+/// Whether a relation is another one, or is derived from it by views.
+fn leads_to(s: &Sides<'_>, from: RelId, to: RelId) -> bool {
+    let (mut seen, mut todo) = (BTreeSet::from([from]), vec![from]);
+    while let Some(rel) = todo.pop() {
+        let heads = walk::readers(s.p, rel).into_iter().filter_map(|id| s.rule(id).head.relation());
+        todo.extend(heads.filter(|head| s.relation(*head).kind == RelationKind::View && seen.insert(*head)));
+    }
+    seen.contains(&to)
 }
 
 /// Where the columns of a read relation stand unchanged in the head.

@@ -13,6 +13,7 @@ pub mod echo;
 pub mod fate;
 pub mod forget;
 pub mod maps;
+pub(crate) mod rust;
 pub mod sides;
 pub mod units;
 pub mod walk;

@@ -1,7 +1,7 @@
 //! The precondition, item by item, for given routings.
 
 use super::uses::{Scope, Uses};
-use crate::analysis::Against;
+use crate::analysis::{Against, rust};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_request};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
@@ -158,7 +158,8 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
             has_place && !uses.same.contains(&read.rel)
         });
         let Some(absent) = reads.iter().find(|read| adds(read)) else { continue };
-        let help = "what follows may panic: before it, read a row with the key, and compare the keys";
+        let help =
+            "what follows may panic, or not end: before it, read a row with the key, and compare the keys";
         if reads.iter().all(adds) {
             let message = format!(
                 "`{}` would be asked for in partitions that do not hold it",
@@ -331,7 +332,7 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
 
 /// A routing is computed for every message. So it has a value for each, or the original computes it for each as well.
 fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
-    let Some(fails) = crate::routing::fails(e) else { return Ok(()) };
+    let Some(fails) = rust::fails(e) else { return Ok(()) };
     let relation = uses.p.relation(rel);
     let mut guarded = None;
     for (_, rule) in uses.p.rules_of(uses.role) {
@@ -347,11 +348,9 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         if !closure.computes(e, &named) {
             continue;
         }
-        // A branch may skip it, and so may something else that has no value, which spares the original a panic.
-        let mut failing = crate::analysis::walk::exprs(rule);
-        failing.retain(|e| crate::routing::fails(e).is_some());
-        let skipped =
-            failing.iter().any(|e| branches(&e.tokens.0)) || failing.len() > 1 && obligations::may_panic(e);
+        // A branch may skip it. And whatever has no value, in the rule or its block, may spare the original a panic.
+        let branching = |e: &Expr| rust::fails(e).is_some() && branches(&e.tokens.0);
+        let skipped = rust::may_panic(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
         if always(rule, rel) && !skipped {
             return Ok(());
         }
@@ -364,9 +363,7 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         format!("`{fails}` may have no value, and every `{name}` would be routed by it"),
     );
     let refusing = match guarded {
-        Some(_) => {
-            refusing.here("computed here under a condition").note(relation.place, "senders know of none")
-        }
+        Some(_) => refusing.here("this rule may skip it").note(relation.place, "senders know of none"),
         None => refusing,
     };
     Err(refusing.help("write what has a value for every row: `checked_div`, `saturating_sub`, or a divisor that is no column"))
@@ -791,8 +788,8 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     let mut assumptions = grounds.assumptions;
     for routing in routings.0.values() {
         if let Routing::By(e) = routing {
-            assumptions
-                .extend(obligations::functions(e).into_iter().map(|function| Assumption::Pure { function }));
+            let called = rust::functions(e).into_iter().chain(rust::unknown_methods(e));
+            assumptions.extend(called.map(|function| Assumption::Pure { function }));
         }
     }
     // What goes to all partitions reaches some of them late.
@@ -819,11 +816,14 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     }
 }
 
-/// What a crash of one partition takes, and the others remember. What is alike everywhere, or read by nobody, is no loss.
+/// What a crash of one partition takes, and the others remember. What is alike everywhere, read by nobody, or empty between
+/// macro-steps is no loss.
 pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
     crate::analysis::fate::lost(uses.p, uses.role, |rel| {
         let read = uses.scopes.iter().any(|s| s.closure.reads.iter().any(|x| x.rel == rel));
-        uses.same.contains(&rel) || !read && uses.p.relation(rel).key.is_none()
+        uses.same.contains(&rel)
+            || !read && uses.p.relation(rel).key.is_none()
+            || crate::analysis::fate::drains(uses.p, rel)
     })
 }
 

@@ -44,3 +44,17 @@ pub(crate) fn without(p: &Protocol, ghost: RelId) -> Option<Shed> {
     let properties = protocol.invariants.extract_if(.., reads).map(|property| property.name).collect();
     Some(Shed { protocol, said: Assumption::Unchecked { state: p.relation(ghost).name.clone(), properties } })
 }
+
+/// Leaves out the properties over state that will exist several times: copies, and what rests on an absence.
+pub(crate) fn unchecked(p: &mut Protocol, state: &BTreeSet<RelId>) -> Vec<Assumption> {
+    let mut said = Vec::new();
+    for rel in state {
+        let over_it =
+            p.invariants.extract_if(.., |property| anabranch_dsl::print::read_by(property).contains(rel));
+        let properties: Vec<String> = over_it.map(|property| property.name).collect();
+        if !properties.is_empty() {
+            said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), properties });
+        }
+    }
+    said
+}

@@ -149,8 +149,9 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
         }
     }
     let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
-    let protocol = apply(p, uses.role, &routings, shares_fate);
-    Ok(Rewritten { protocol, justification: found.expect("the verdict was favourable") })
+    let (mut p, mut justification) = (p.clone(), found.expect("the verdict was favourable"));
+    justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
+    Ok(Rewritten { protocol: apply(&p, uses.role, &routings, shares_fate), justification })
 }
 
 /// All routings that follow from some, unchecked: of a role that is partitioned already, from those of its inputs.

@@ -41,6 +41,10 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     loop {
         let found = check::owed(&Uses::of(&bare, role)).err();
         let Some(refusal) = found else { break };
+        if let Some(shed) = super::ghosts::shed(&bare, &refusal) {
+            bare = shed.protocol;
+            continue;
+        }
         if refusal.item.name != "clock" {
             leave_out(&mut rest, role, refusal.diagnostic.primary.0);
         }

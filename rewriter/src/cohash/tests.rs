@@ -820,3 +820,41 @@ fn a_name_may_be_that_of_another_key() {
     let inputs = Routings::written(&done, role(&p, "shard")).inputs(&done);
     assert!(inputs.iter().any(|(name, by)| name == "deliver_confirm" && by == "by other"), "{inputs:?}");
 }
+
+#[test]
+fn a_line_that_is_empty_between_macro_steps_ties_no_fates() {
+    let shares_fate = |more: &str| {
+        let p = parse(&format!(
+            "protocol p; role n; request add(k: u64) -> () at n;
+            at n {{
+                use module turns((k: u64), Req, jobs, turn, busy);
+                durable table done(k: u64);
+                jobs(k, req) <= add(req, k);
+                on turn(k, req) {{ done(k) <+; reply add(req) <~; }}
+                {more}
+            }}"
+        ));
+        cohash_by(&p, RoleId(0), "k").unwrap().protocol.roles[0].shares_fate
+    };
+    assert!(!shares_fate(""));
+    assert!(shares_fate("busy(k) <= done(k);"));
+    assert!(shares_fate("jobs(k, req) <+ turn(k, req);"));
+}
+
+#[test]
+fn a_property_over_what_every_partition_misses_is_left_out() {
+    let p = parse(
+        "protocol p; role n; request put(k: u64) -> () at n;
+        at n {
+            table t(k: u64);
+            t(k) <= put(_, k);
+            view missing(k: u64);
+            missing(k) <= n(_), for k in 0..2u64, !t(k);
+            reply put(r) <~ put(r, k), !missing(k);
+        }
+        never both(k) <= t(k) at x, missing(k) at x;",
+    );
+    let done = cohash_by(&p, RoleId(0), "k").unwrap();
+    assert!(done.protocol.invariants.is_empty());
+    assert!(matches!(done.justification.assumptions[..], [Assumption::Unchecked { .. }]));
+}

@@ -1,8 +1,8 @@
 //! What a role's relations are used for: which are the same in every partition, and which must know their place.
 
+use crate::analysis::rust::{loops, may_panic};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
-use crate::obligations::may_panic;
 use crate::routing::is_input;
 use anabranch_dsl::ir::{
     Call, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
@@ -232,7 +232,7 @@ impl<'p> Uses<'p> {
     }
 }
 
-/// The beginnings of a scope that end with what may panic. That is evaluated for all that matches up to there, so what it looks up, and the
+/// The beginnings of a scope that end with what may panic, or not end. That is evaluated for all that matches up to there, so what it looks up, and the
 /// absences that guard it, must be right without what follows.
 fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependencies) -> Vec<Scope<'p>> {
     fn beginnings(body: &[Literal], then: Vec<&Expr>) -> Vec<Vec<Literal>> {
@@ -248,7 +248,7 @@ fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependen
         let beginning = |(i, e): (usize, &Expr)| {
             [&body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat()
         };
-        all.extend(exprs.into_iter().filter(|(_, e)| may_panic(e)).map(beginning));
+        all.extend(exprs.into_iter().filter(|(_, e)| may_panic(e) || loops(e)).map(beginning));
         all
     }
     let Scope { rule, place, .. } = *scope;

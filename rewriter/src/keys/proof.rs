@@ -204,6 +204,9 @@ impl Closure<'_> {
                 shape.map_or_else(|| text.clone(), |(before, behind)| format!("{before}{text}{behind}")),
             );
         }
+        if matches!(kind, "field" | "method") && args[0].starts_with(['&', '*']) {
+            args[0] = format!("({})", args[0]);
+        }
         Some(match (kind, &args[..]) {
             ("tuple", [one]) => format!("({one},)"),
             ("tuple", [_, ..]) => format!("({})", args.join(", ")),

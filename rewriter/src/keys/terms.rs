@@ -1,10 +1,11 @@
 //! From expressions and patterns to nodes of the e-graph.
 //!
-//! References, dereferences of variables, parentheses and `.clone()` do not change a value and are dropped; how they stood around
+//! References, parentheses and `.clone()` do not change a value and are dropped; how they stood around
 //! an argument is remembered, to be written again. What has no structure that matters (closures, macros, blocks) is
 //! an opaque function, named by its text, of the variables in it.
 
 use super::{Closure, Mode, Read, Term};
+use crate::analysis::rust;
 use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
@@ -71,13 +72,8 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
             let (core, before, behind) = bare(&r.expr);
             (core, format!("&{before}"), behind)
         }
-        // A variable may be a reference to its value. Any other `*` may be a `Deref` of the user's.
-        syn::Expr::Unary(u)
-            if matches!(
-                (u.op, &*u.expr),
-                (syn::UnOp::Deref(_), syn::Expr::Path(_) | syn::Expr::Reference(_))
-            ) =>
-        {
+        // Any other `*` may be a `Deref` of the user's.
+        syn::Expr::Unary(u) if matches!((u.op, &*u.expr), (syn::UnOp::Deref(_), syn::Expr::Reference(_))) => {
             let (core, before, behind) = bare(&u.expr);
             (core, format!("*{before}"), behind)
         }
@@ -116,29 +112,33 @@ pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
             _ => false,
         }
     }
-    struct Find(bool);
-    impl<'a> syn::visit::Visit<'a> for Find {
-        fn visit_expr(&mut self, e: &'a syn::Expr) {
-            const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
-            const TRAITS: [&str; 7] =
-                ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
-            self.0 |= match e {
-                syn::Expr::Path(p) if p.qself.is_none() => {
-                    p.path.segments.iter().any(|part| TRAITS.iter().any(|name| part.ident == name))
-                }
-                syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
-                syn::Expr::MethodCall(m) => m.turbofish.is_none() && OPEN.iter().any(|name| m.method == name),
-                syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),
-                syn::Expr::Unary(u) => matches!(u.op, syn::UnOp::Not(_)) && untyped(&u.expr),
-                syn::Expr::Cast(c) => matches!(*c.ty, syn::Type::Infer(_)),
-                _ => false,
-            };
-            syn::visit::visit_expr(self, e);
+    const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
+    const TRAITS: [&str; 7] = ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
+    let is_open = |name: &syn::Ident, types: TokenStream| {
+        let types = types.to_string();
+        OPEN.iter().any(|open| name == open)
+            && (types.is_empty() || types.contains(" _ ") && name != "collect")
+    };
+    let mut found = false;
+    rust::parts(e, &mut |e| {
+        found |= match e {
+            syn::Expr::Path(p) if p.qself.is_none() => {
+                p.path.segments.iter().any(|part| TRAITS.iter().any(|name| part.ident == name))
+                    || p.path
+                        .segments
+                        .iter()
+                        .skip(1)
+                        .any(|part| is_open(&part.ident, part.arguments.to_token_stream()))
+            }
+            syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
+            syn::Expr::MethodCall(m) => is_open(&m.method, m.turbofish.to_token_stream()),
+            syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),
+            syn::Expr::Unary(u) => matches!(u.op, syn::UnOp::Not(_)) && untyped(&u.expr),
+            syn::Expr::Cast(c) => matches!(*c.ty, syn::Type::Infer(_)),
+            _ => false,
         }
-    }
-    let mut find = Find(false);
-    syn::visit::Visit::visit_expr(&mut find, e);
-    find.0
+    });
+    found
 }
 
 impl Closure<'_> {
@@ -398,9 +398,7 @@ impl Closure<'_> {
                 self.apply(op, c.args.iter(), names)
             }
             syn::Expr::MethodCall(m) => {
-                let passed = m.args.last().map(text).filter(|last| !names.contains_key(last));
-                self.functions
-                    .extend(passed.filter(|last| crate::obligations::functions_in(e).contains(last)));
+                self.functions.extend(rust::called(e).filter(|passed| !names.contains_key(passed)));
                 let turbofish = m.turbofish.as_ref().map(text).unwrap_or_default();
                 let op = format!("method {}{turbofish}", m.method);
                 self.apply(op, std::iter::once(&*m.receiver).chain(&m.args), names)
@@ -432,7 +430,7 @@ impl Closure<'_> {
     fn opaque(&mut self, e: &syn::Expr, names: &Names) -> Term {
         let free = anabranch_dsl::resolve::vars::free(e);
         let found: Vec<Term> = free.iter().filter_map(|f| names.get(&f.ident.to_string()).copied()).collect();
-        self.functions.extend(crate::obligations::functions_in(e));
+        rust::parts(e, &mut |part| self.functions.extend(rust::called(part)));
         self.node(&format!("opaque {}", text(e)), &found)
     }
 

@@ -1,5 +1,6 @@
 //! What a rule does, as far as that matters when it runs elsewhere: the one table that all obligations read.
 
+use crate::analysis::rust::each;
 use crate::analysis::{sides, walk};
 use anabranch_dsl::ir::{
     AggregateFn, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
@@ -9,7 +10,7 @@ use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
 use anabranch_dsl::resolve::vars;
 use anabranch_dsl::strata::{guarding, head_exprs};
 use anabranch_dsl::syntax::cursor::{is_member, is_punct};
-use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::ext::IdentExt as _;
 
@@ -231,152 +232,35 @@ pub(crate) fn counts_partitions(p: &Protocol, role: anabranch_dsl::ir::RoleId) -
     rules.chain(rows).chain(rest).find_map(|(e, own)| asks(e, own))
 }
 
-/// An expression and those inside of its look-ups and aggregates.
-fn each<'e>(e: &'e Expr, see: &mut dyn FnMut(&'e Expr)) {
-    see(e);
-    for hole in &e.holes {
-        match hole {
-            Hole::Lookup { args, .. } => args.iter().for_each(|e| each(e, see)),
-            Hole::Aggregate(a) => a.args.iter().for_each(|e| each(e, see)),
-            Hole::Unique | Hole::NowMs | Hole::Random => {}
-        }
-    }
-}
-
 fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
     const HARMLESS: [&str; 8] = ["len", "is_empty", "majority", "at", "of", "after", "iter", "contains"];
-    let free = vars::free(&syn::parse2(tokens.clone()).ok()?);
-    let uses = |name: &str| free.iter().filter(|f| f.ident.unraw() == name).count();
-    if own && uses("partition") > 0 {
+    // Whoever is handed the role may ask it, so every other use counts.
+    let free = vars::free(&syn::parse2(without_calls(tokens.clone(), role, &HARMLESS)).ok()?);
+    let is_used = |name: &str| free.iter().any(|f| f.ident.unraw() == name);
+    if own && is_used("partition") {
         return Some("partition".into());
     }
-    let called = methods(tokens, role);
-    match called.iter().find(|method| !HARMLESS.contains(&method.as_str())) {
-        Some(method) => Some(format!("{role}.{method}")),
-        // Whoever is handed the role may ask it.
-        None => (uses(role) > called.len()).then(|| role.into()),
-    }
+    let text = crate::routing::spaced(&tokens.to_string());
+    let asked = ["partitions", "partition_of"].map(|method| format!("{role}.{method}"));
+    is_used(role).then(|| asked.into_iter().find(|call| text.contains(call)).unwrap_or_else(|| role.into()))
 }
 
-/// The methods that are called on a name.
-fn methods(tokens: TokenStream, name: &str) -> Vec<String> {
+/// An expression with `()` for a name, wherever one of these methods is called on it.
+fn without_calls(tokens: TokenStream, name: &str, methods: &[&str]) -> TokenStream {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let at = |i: usize| match &tokens[i..] {
-        [TokenTree::Group(inner), ..] => methods(inner.stream(), name),
-        [TokenTree::Ident(of), _, TokenTree::Ident(method), ..]
-            if of == name && !is_member(&tokens, i) && is_punct(tokens.get(i + 1), '.') =>
+        [TokenTree::Group(g), ..] => {
+            Group::new(g.delimiter(), without_calls(g.stream(), name, methods)).into()
+        }
+        [TokenTree::Ident(of), dot, TokenTree::Ident(method), ..]
+            if of == name
+                && !is_member(&tokens, i)
+                && is_punct(Some(dot), '.')
+                && methods.iter().any(|m| method == m) =>
         {
-            vec![method.to_string()]
+            Group::new(Delimiter::Parenthesis, TokenStream::new()).into()
         }
-        _ => Vec::new(),
+        _ => tokens[i].clone(),
     };
-    (0..tokens.len()).flat_map(at).collect()
-}
-
-/// The functions of the user that an expression calls: they must be pure, which only their author knows.
-pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
-    each(e, &mut |e| all.extend(syn::parse2(e.tokens.0.clone()).iter().flat_map(functions_in)));
-    all
-}
-
-/// Whether an expression calls a function of the user, or a method that is not known to take all values; or has an index that nobody looks after.
-pub(crate) fn may_panic(e: &Expr) -> bool {
-    /// Arithmetic among them has no value where Rust's would panic.
-    const HARMLESS: &str = "abs abs_diff after all and_then any as_bytes as_deref as_millis as_ref as_secs as_slice as_str at chain clone cloned \
-        collect contains copied count div_ceil div_euclid ends_with enumerate filter filter_map find first flat_map flatten get into into_iter \
-        is_empty is_err is_none is_none_or is_ok is_ok_and is_some is_some_and iter last len majority map map_or map_or_else max min \
-        next_multiple_of of ok ok_or or or_else position pow rem_euclid rev saturating_add saturating_mul saturating_sub skip starts_with \
-        take then then_some to_owned to_string to_vec unwrap_or unwrap_or_default unwrap_or_else wrapping_add wrapping_mul wrapping_sub zip";
-    fn within(tokens: TokenStream, mut unwatched: bool) -> bool {
-        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-        (0..tokens.len()).any(|i| match &tokens[i] {
-            TokenTree::Ident(name) if i > 0 && is_punct(tokens.get(i - 1), '.') => {
-                let round = matches!(tokens.get(i + 1), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
-                let name = name.to_string();
-                (round || is_punct(tokens.get(i + 1), ':'))
-                    && !name.starts_with("checked_")
-                    && !HARMLESS.split(' ').any(|known| known == name)
-            }
-            TokenTree::Group(g) => {
-                let index = g.delimiter() == Delimiter::Bracket && i > 0 && !matches!(tokens[i - 1], TokenTree::Punct(_));
-                index && unwatched || within(g.stream(), unwatched || g.delimiter() == Delimiter::Brace)
-            }
-            // A closure begins, or an `||`, or an `if let`.
-            token => {
-                unwatched |= is_punct(Some(token), '|') || matches!(token, TokenTree::Ident(word) if word == "let");
-                false
-            }
-        })
-    }
-    let mut found = false;
-    each(e, &mut |e| found |= within(e.tokens.0.clone(), false));
-    found || !functions(e).is_empty()
-}
-
-/// Whether a function of the standard types panics for some arguments.
-pub(crate) fn is_partial(function: &syn::Path) -> bool {
-    let names: Vec<String> = function.segments.iter().rev().map(|s| s.ident.to_string()).collect();
-    match &names[..] {
-        [name, of, ..] if of == "Duration" => {
-            matches!(
-                name.as_str(),
-                "new" | "from_mins" | "from_hours" | "from_nanos_u128" | "from_secs_f32" | "from_secs_f64"
-            )
-        }
-        [name, _, ..] => name == "with_capacity",
-        _ => false,
-    }
-}
-
-/// The same as [`functions`], of plain Rust.
-pub(crate) fn functions_in(e: &syn::Expr) -> BTreeSet<String> {
-    struct Calls(BTreeSet<String>);
-    /// Methods whose last argument is a function, as in `and_then(draw)`.
-    const TAKE_ONE: &str = "all and_then any filter filter_map flat_map fold is_none_or is_ok_and is_some_and map map_err map_or \
-        map_or_else max_by_key min_by_key ok_or_else or_else position reduce sort_by_key then unwrap_or_else";
-    impl Calls {
-        fn note(&mut self, function: &syn::Expr) {
-            let syn::Expr::Path(p) = function else { return };
-            let names: Vec<String> = p.path.segments.iter().map(|s| s.ident.to_string()).collect();
-            // Constructors, and what the types of every protocol offer.
-            let known = names.last().is_some_and(|last| last.starts_with(char::is_uppercase))
-                || matches!(names.first().map(String::as_str), Some("Bytes" | "String" | "Duration" | "Vec"));
-            if !known || is_partial(&p.path) {
-                self.0.insert(names.join("::"));
-            }
-        }
-    }
-    impl<'a> syn::visit::Visit<'a> for Calls {
-        fn visit_expr_call(&mut self, call: &'a syn::ExprCall) {
-            self.note(&call.func);
-            syn::visit::visit_expr_call(self, call);
-        }
-        fn visit_expr_method_call(&mut self, call: &'a syn::ExprMethodCall) {
-            if let Some(last) =
-                call.args.last().filter(|_| TAKE_ONE.split(' ').any(|name| call.method == name))
-            {
-                self.note(last);
-            }
-            syn::visit::visit_expr_method_call(self, call);
-        }
-        fn visit_expr_macro(&mut self, m: &'a syn::ExprMacro) {
-            let name = m.mac.path.segments.last().map(|s| s.ident.to_string()).unwrap_or_default();
-            if !matches!(name.as_str(), "matches" | "format" | "vec") {
-                self.0.insert(format!("{name}!"));
-                return;
-            }
-            // What is no expression there (a pattern of `matches!`) calls nothing.
-            let tokens: Vec<_> = m.mac.tokens.clone().into_iter().collect();
-            let comma = |t: &proc_macro2::TokenTree| matches!(t, proc_macro2::TokenTree::Punct(p) if p.as_char() == ',');
-            for part in tokens.split(comma) {
-                if let Ok(parsed) = syn::parse2::<syn::Expr>(part.iter().cloned().collect()) {
-                    syn::visit::Visit::visit_expr(self, &parsed);
-                }
-            }
-        }
-    }
-    let mut calls = Calls(BTreeSet::new());
-    syn::visit::Visit::visit_expr(&mut calls, e);
-    calls.0
+    (0..tokens.len()).map(at).collect()
 }

@@ -40,7 +40,7 @@ mod answers;
 mod deeds;
 
 pub(crate) use answers::commute;
-pub(crate) use deeds::{Deeds, all_or_nothing, functions, functions_in, is_partial, may_panic};
+pub(crate) use deeds::{Deeds, all_or_nothing};
 
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::cohash::Assume;

@@ -8,9 +8,9 @@
 //! so that all begin frozen, until the sequencer has brought what it remembers).
 
 use super::divide::{Division, Kind};
+use crate::analysis::rust::may_panic;
 use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
 use crate::keys::aggregates_of;
-use crate::obligations::may_panic;
 use crate::routing::is_input;
 use anabranch_dsl::fresh;
 use anabranch_dsl::ir::{

@@ -2,6 +2,7 @@
 
 use super::build::fires;
 use super::divide::{Division, Kind, driven, edge, local_head};
+use crate::analysis::rust;
 use crate::analysis::{Against, walk};
 use crate::cohash::uses::Uses;
 use crate::keys::{Closure, Mode, Term, aggregates_of};
@@ -445,21 +446,24 @@ fn applied(
                 ));
             }
         }
-        // Whether a step has brought the edge must be asked before all that may panic, and behind the prefix that would break the block up.
-        if let (Some((_, prefix)), Kind::Applied | Kind::Part) = (rule.on, d.kinds[&id])
-            && let Some(edge) =
-                rule.body.iter().position(|l| fires(l, &d.copied)).filter(|edge| *edge >= prefix)
-            && let Some(e) =
-                walk::body_exprs(&rule.body[..edge]).into_iter().find(|e| obligations::may_panic(e))
+        // These bodies are built anew, and their atoms are then read in another order.
+        let rebuilt = match d.kinds[&id] {
+            Kind::Applied | Kind::Part => rule.body.iter().any(|l| fires(l, &d.copied)),
+            kind => kind == Kind::Sealed,
+        };
+        let reads =
+            |l: &Literal| matches!(l, Literal::NewJoin(..)) || matches!(l, Literal::Atom(a) if !a.negated);
+        if let Some(last) = rule.body.iter().rposition(reads).filter(|_| rebuilt)
+            && let Some(e) = walk::body_exprs(&rule.body[..last]).into_iter().find(|e| rust::may_panic(e))
         {
             return Err(refuse(
                 "partial",
                 "view",
                 e.place,
-                "this may panic when a copy is brought anew after a crash",
-                "it is evaluated before the rule knows of a step",
+                "this may panic, and would be evaluated where an atom to its right has no rows",
+                "only what stands to the left guards it",
                 &[],
-                "write the rule outside of its `on` block",
+                "write it behind all atoms of the rule, and not in the prefix of an `on` block",
             ));
         }
         // Whichever half comes last makes it new: a step does, or the partition's own tick.

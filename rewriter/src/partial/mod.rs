@@ -41,12 +41,12 @@ mod divide;
 mod tests;
 
 use crate::cohash::ghosts;
+use crate::cohash::uses::Uses;
 use crate::routing::Key;
-use crate::verdict::{Assumption, Item, Outcome, Refusal, Rewritten};
+use crate::verdict::{Item, Outcome, Refusal, Rewritten};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::fresh::Names;
 use anabranch_dsl::ir::{Protocol, RelId, RoleId};
-use anabranch_dsl::print::read_by;
 use divide::Division;
 
 /// The rewrite's name in items.
@@ -64,25 +64,13 @@ pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcom
         return Ok(done);
     }
     let mut p = p.clone();
-    let unchecked = shed(&mut p, &d);
+    let strays = &Uses::of(&p, role).everywhere() - &d.shared;
+    let unchecked = ghosts::unchecked(&mut p, &(&d.copied | &strays));
     let p = &p;
     let mut justification = check::check(p, role, &d)?;
     justification.assumptions.extend(unchecked);
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))?;
     Ok(Rewritten { protocol, justification })
-}
-
-/// Leaves out the properties over state that will exist several times, at the sequencer and as copies. No client sees them.
-fn shed(p: &mut Protocol, d: &Division) -> Vec<Assumption> {
-    let mut said = Vec::new();
-    for rel in &d.copied {
-        let over_it = p.invariants.extract_if(.., |property| read_by(property).contains(rel));
-        let properties: Vec<String> = over_it.map(|property| property.name).collect();
-        if !properties.is_empty() {
-            said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), properties });
-        }
-    }
-    said
 }
 
 /// The same without asking whether it is right, for tests that must find out that it is not.

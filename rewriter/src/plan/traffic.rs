@@ -173,7 +173,7 @@ pub fn broadcasts(p: &Protocol, rule: &Rule) -> bool {
 
 /// Calls of functions that the user wrote: constructors and associated functions cost next to nothing.
 fn calls(e: &Expr) -> i64 {
-    crate::obligations::functions(e)
+    crate::analysis::rust::functions(e)
         .iter()
         .filter(|name| !name.contains("::") && !name.starts_with(char::is_uppercase))
         .count() as i64
