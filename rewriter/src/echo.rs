@@ -20,7 +20,7 @@
 //! in its first state, its timers at rest. So the part's step for the fact may be pulled up to the tick that sent it.
 //! From then on both do the same, and different keys never meet.
 
-use crate::analysis::rust::may_panic;
+use crate::analysis::rust::may_stop;
 use crate::analysis::{Against, Cone, Sides, Way, cone, echo as echoing};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
@@ -101,7 +101,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     for timer in &cone.relations {
         let RelationKind::Timer(Timer { rows, .. }) = &s.relation(*timer).kind else { continue };
         if let Some(m) = s.timer_reads(*timer).into_iter().find(|m| !cone.relations.contains(&m.rel))
-            && crate::analysis::walk::body_exprs(rows).into_iter().any(may_panic)
+            && crate::analysis::walk::body_exprs(rows).into_iter().any(may_stop)
         {
             return Err(Against::new(
                 "echo",

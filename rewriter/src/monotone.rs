@@ -36,7 +36,7 @@
 
 use crate::analysis::accumulate::{Growing, Growth};
 use crate::analysis::forget::{Forgetting, Spent, forgetting};
-use crate::analysis::rust::may_panic;
+use crate::analysis::rust::may_stop;
 use crate::analysis::walk::Form;
 use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
 use crate::cut::Cut;
@@ -203,7 +203,7 @@ fn stored(
         }
         _ => false,
     };
-    if rule.body.iter().any(spent) && !walk::exprs(rule).into_iter().any(may_panic) {
+    if rule.body.iter().any(spent) && !walk::exprs(rule).into_iter().any(may_stop) {
         let mut bare = s.p.clone();
         bare.rules[id.index()].body.retain(|l| !spent(l));
         // What it leaves out may overtake the rest, and must do no harm then.

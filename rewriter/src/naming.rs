@@ -25,7 +25,7 @@
 //! **Argument.** The event holds in the same tick, exactly for the values under which the body held; what the head needs
 //! of the body is in its columns.
 
-use crate::analysis::rust::may_panic;
+use crate::analysis::rust::may_stop;
 use crate::analysis::{Against, sides, walk};
 use crate::obligations::{Deeds, commute};
 use crate::split::{self, plain};
@@ -406,7 +406,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
         let from = body.iter().position(|l| thins && parts.spread.contains(l)).unwrap_or(body.len());
         let mut moved =
             walk::body_exprs(&body[from..]).into_iter().chain(args.iter().filter(|_| thins || fails));
-        if let Some(e) = moved.find(|e| may_panic(e)) {
+        if let Some(e) = moved.find(|e| may_stop(e)) {
             return Err(Against::new(
                 "sends",
                 e.place,

@@ -115,6 +115,26 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     Ok(out)
 }
 
+/// All parts of a role that share fate lose their disks together. So where a disk may be lost, none may join others that share fate already.
+pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
+    let all = || before.roles.iter().zip((0..).map(RoleId));
+    let shares = |name: &str| after.roles.iter().any(|role| role.name == name && role.shares_fate);
+    for (role, id) in all().filter(|(role, _)| !role.shares_fate && shares(&role.name)) {
+        let mut fellows =
+            all().filter(|(other, of)| other.shares_fate && before.family(*of) == before.family(id));
+        if let Some((other, _)) = fellows.find(|(other, _)| role.replaced.or(other.replaced).is_some()) {
+            let message = format!(
+                "`{}` would come to share fate with `{}`, and lose its disk with it",
+                role.name, other.name
+            );
+            return Err(Against::new("durable", role.place, message)
+                .label(other.place, "shares fate already")
+                .help("say `shares fate` of both, and verify that with `--faults all,replace`"));
+        }
+    }
+    Ok(())
+}
+
 /// Something that a crash of one node of a role takes, and that the other nodes would remember: what is in volatile tables
 /// and machines, calls and clients that wait, and which rows of `after` timers have fired.
 pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Option<String> {

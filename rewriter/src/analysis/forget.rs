@@ -270,8 +270,7 @@ fn spent(
                 }
             };
             // Rows meet here that the deletion kept apart, and some that the tombstone kept out.
-            let risky = |e: &&anabranch_dsl::ir::Expr| rust::may_panic(e) || rust::loops(e);
-            if let Some(e) = walk::exprs(rule).into_iter().find(risky) {
+            if let Some(e) = walk::exprs(rule).into_iter().find(|e| rust::may_stop(e)) {
                 return Err(not(
                     e.place,
                     "this may panic, or not end, for rows that the deletion kept apart".into(),

@@ -92,7 +92,12 @@ pub(crate) fn parts(e: &syn::Expr, see: &mut dyn FnMut(&syn::Expr)) {
 fn find<T>(e: &Expr, pick: impl Fn(&syn::Expr) -> Option<T>) -> Vec<T> {
     let mut found = Vec::new();
     each(e, &mut |e| {
-        syn::parse2(e.tokens.0.clone()).iter().for_each(|e| parts(e, &mut |e| found.extend(pick(e))))
+        // Most are variables, and parsing is what takes the time.
+        if e.var.is_none()
+            && let Ok(parsed) = syn::parse2(e.tokens.0.clone())
+        {
+            parts(&parsed, &mut |part| found.extend(pick(part)));
+        }
     });
     found
 }
@@ -129,10 +134,11 @@ pub(crate) fn unknown_methods(e: &Expr) -> Vec<String> {
     })
 }
 
-/// Whether it has a range or a loop: with other operands than the original's it may take for ever.
-pub(crate) fn loops(e: &Expr) -> bool {
+/// Whether it may panic or, with other operands than the original's, take for ever.
+pub(crate) fn may_stop(e: &Expr) -> bool {
     use syn::Expr::{Loop, Range, While};
-    !find(e, |e| matches!(e, Range(_) | Loop(_) | While(_)).then_some(())).is_empty()
+    let loops = || !find(e, |e| matches!(e, Range(_) | Loop(_) | While(_)).then_some(())).is_empty();
+    may_panic(e) || !(e.vars.is_empty() && e.holes.is_empty()) && loops()
 }
 
 /// What of an expression is known to have no value for some operands, or to panic: `100 / k`, `k - 1`, `o.unwrap()`.

@@ -638,7 +638,7 @@ fn group(
         )
         .here("each partition would aggregate its own rows")
         .note(meeting.place, meeting.text.clone())
-        .help("let the head carry the key, so that a group lies in one partition; for an answer, aggregate into an event that has the request and the key, or, over all keys, the request alone"));
+        .help("if a result for each key will do, let the head carry the key; for an answer, aggregate into an event that has the request and the key, or, over all keys, the request alone"));
     }
     if let Some((id, _)) = scope.rule {
         grounds.rules.entry("group").or_default().insert(id);

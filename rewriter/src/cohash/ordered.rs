@@ -24,7 +24,7 @@ use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::{Assumption, Refusal};
 use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
-/// Gives what is taken on trust: a receiver's timer may fire for a key whose unit has been overtaken.
+/// Gives what is taken on trust: a timer at either end may fire for a key whose unit has been overtaken.
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assumption>, Box<Refusal>> {
     taken(uses, routings)?;
     sent(uses, routings)?;
@@ -32,9 +32,9 @@ pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assu
     let p = uses.p;
     let all = (0..p.roles.len() as u32)
         .map(RoleId)
-        .flat_map(|from| streams(p, from).map(move |(.., to)| (from, to)));
-    let overtaken = all.filter(|&(from, to)| [from, to].contains(&uses.role) && !is_prompt(p, from));
-    let rules: Vec<RuleId> = overtaken.flat_map(|(_, to)| p.rules_of(to).map(|(id, _)| id)).collect();
+        .flat_map(|from| streams(p, from).map(move |(.., to)| [from, to]));
+    let ends = all.filter(|ends| ends.contains(&uses.role)).flatten();
+    let rules: Vec<RuleId> = ends.flat_map(|end| p.rules_of(end).map(|(id, _)| id)).collect();
     Ok(crate::obligations::prompt(p, &rules))
 }
 

@@ -1,6 +1,6 @@
 //! What a role's relations are used for: which are the same in every partition, and which must know their place.
 
-use crate::analysis::rust::{loops, may_panic};
+use crate::analysis::rust::may_stop;
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
 use crate::routing::is_input;
@@ -248,7 +248,7 @@ fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependen
         let beginning = |(i, e): (usize, &Expr)| {
             [&body[..i], &[Literal::Let(Pattern::Wild(e.place), e.clone())]].concat()
         };
-        all.extend(exprs.into_iter().filter(|(_, e)| may_panic(e) || loops(e)).map(beginning));
+        all.extend(exprs.into_iter().filter(|(_, e)| may_stop(e)).map(beginning));
         all
     }
     let Scope { rule, place, .. } = *scope;

@@ -181,6 +181,9 @@ impl Closure<'_> {
     }
 
     fn expr_in(&mut self, e: &Expr, mut names: Names) -> Term {
+        if let Some(term) = e.var.as_ref().and_then(|var| names.get(var)) {
+            return *term;
+        }
         for (i, hole) in e.holes.iter().enumerate() {
             let term = self.hole(e, i, hole);
             names.insert(format!("__hole{i}"), term);

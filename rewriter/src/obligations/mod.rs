@@ -432,7 +432,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         });
         let (message, there) = if let Some(lasting) = &lasting {
             (lasting.as_str(), "this lasts")
-        } else if deeds.clock.is_some() && !c.assume.clocks {
+        } else if deeds.clock.is_some() && c.runs[&id].node != Node::Partition {
             (
                 "another node of the role may have answered before this one starts",
                 "this tells when it started",

@@ -54,7 +54,6 @@ pub const NAME: &str = "partial";
 
 /// Partitions a role by a key, with a sequencer of the given name for what has no key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
-    crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let d = divide(p, role, key)?;
     // The rules that copy state are no ghosts, and may not read one.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
@@ -64,11 +63,12 @@ pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcom
         return Ok(done);
     }
     let mut p = p.clone();
-    let strays = &Uses::of(&p, role).everywhere() - &d.shared;
-    let unchecked = ghosts::unchecked(&mut p, &(&d.copied | &strays));
+    let unchecked = ghosts::unchecked(&mut p, &d.copied);
+    let mut justification = check::check(&p, role, &d)?;
+    let strays = Uses::of_part(&d.partitions(&p, role), role, &d.known).everywhere();
+    justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &strays)].concat());
     let p = &p;
-    let mut justification = check::check(p, role, &d)?;
-    justification.assumptions.extend(unchecked);
+    crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))?;
     Ok(Rewritten { protocol, justification })
 }

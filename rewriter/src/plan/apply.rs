@@ -1,6 +1,7 @@
 //! Carrying out a plan.
 
 use super::{Plan, Rewrite};
+use crate::analysis::fate;
 use crate::{Justification, Outcome, Refusal, cohash, cuts, naming, partial};
 use anabranch_dsl::diag::Diagnostic;
 use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
@@ -103,6 +104,7 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         }
         Rewrite::Cohash { role, key, assume } => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
     }?;
+    fate::keeps_disks(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
     declare_keys(p, &mut done.protocol);
     if !matches!(rewrite, Rewrite::Naming(_)) {
         answer_later(p, rewrite.role(), &mut done.protocol);
