@@ -88,17 +88,22 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     let tokens: TokenStream = text.parse().ok()?;
     let parsed = syn::parse2::<syn::Expr>(tokens.clone()).ok()?;
     let mut found: Vec<String> = Vec::new();
-    let mut names = vars::free(&parsed);
+    // Of the names in macros, those that are values.
+    let mut values = Vec::new();
     rust::parts(&parsed, &mut |part| {
         if let syn::Expr::Macro(m) = part {
-            names.extend(rust::arguments(&m.mac).iter().flat_map(vars::free));
+            let most = if m.mac.path.is_ident("matches") { 1 } else { usize::MAX };
+            let names = rust::arguments(&m.mac).into_iter().take(most).flat_map(|e| vars::free(&e));
+            values.extend(names.filter(|name| !name.lenient).map(|name| name.ident));
         }
     });
-    for free in names {
+    for free in vars::free(&parsed) {
         let name = free.ident.to_string();
         if !relation.columns.iter().any(|c| c.name == name) {
             // Functions and constants are Rust's affair.
-            if (!free.lenient || free.captured) && !vars::is_constant(&free.ident) {
+            if (!free.lenient || free.captured || values.contains(&free.ident))
+                && !vars::is_constant(&free.ident)
+            {
                 return None;
             }
         } else if !found.contains(&name) {

@@ -15,9 +15,9 @@
 //!
 //! Taken on trust:
 //!
-//! - `digest` is pure
-//! - `open` is pure
-//! - `seal` is pure
+//! - `digest` is pure, and does not panic
+//! - `open` is pure, and does not panic
+//! - `seal` is pure, and does not panic
 
 anabranch::protocol! {
     /// A leader has a replica keep each value once; who sends a value again hears who was first.

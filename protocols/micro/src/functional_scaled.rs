@@ -12,7 +12,7 @@
 //!
 //! Taken on trust:
 //!
-//! - `seal` is pure
+//! - `seal` is pure, and does not panic
 
 anabranch::protocol! {
     /// A leader stores payloads and answers each with the highest ballot that it has heard of.

@@ -14,7 +14,7 @@
 //!
 //! Taken on trust:
 //!
-//! - `seal` is pure
+//! - `seal` is pure, and does not panic
 
 anabranch::protocol! {
     /// A leader writes to all replicas and answers with the ballot that held when the request came.

@@ -14,8 +14,8 @@
 //!
 //! Taken on trust:
 //!
-//! - `chain` is pure
-//! - `seal` is pure
+//! - `chain` is pure, and does not panic
+//! - `seal` is pure, and does not panic
 
 anabranch::protocol! {
     /// A leader takes one payload per tick and answers with it and a hash over all payloads so far.

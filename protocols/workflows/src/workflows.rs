@@ -22,20 +22,20 @@
 //!
 //! Taken on trust:
 //!
-//! - `Arc::unwrap_or_clone` is pure
-//! - `Run::of` is pure
-//! - `State::of` is pure
-//! - `State::over` is pure
-//! - `State::stops` is pure
-//! - `Text::default` is pure
-//! - `Text::from` is pure
-//! - `arrived` is pure
-//! - `begins_run` is pure
-//! - `child` is pure
-//! - `differs` is pure
-//! - `is_child` is pure
-//! - `parent` is pure
-//! - `which` is pure
+//! - `Arc::unwrap_or_clone` is pure, and does not panic
+//! - `Run::of` is pure, and does not panic
+//! - `State::of` is pure, and does not panic
+//! - `State::over` is pure, and does not panic
+//! - `State::stops` is pure, and does not panic
+//! - `Text::default` is pure, and does not panic
+//! - `Text::from` is pure, and does not panic
+//! - `arrived` is pure, and does not panic
+//! - `begins_run` is pure, and does not panic
+//! - `child` is pure, and does not panic
+//! - `differs` is pure, and does not panic
+//! - `is_child` is pure, and does not panic
+//! - `parent` is pure, and does not panic
+//! - `which` is pure, and does not panic
 //! - nothing rests on an order of times that `shard` has read for inputs that are routed by different values:
 //!   each partition has its own clock
 //! - a crash of `shard` may take what is volatile of some keys, and `start` come for these, while the others go

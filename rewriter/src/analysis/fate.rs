@@ -11,8 +11,8 @@ use super::against::Against;
 use super::sides::{Crossing, Side, Sides, Way};
 use super::walk;
 use anabranch_dsl::ir::{
-    AggregateFn, Atom, Call, Column, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
-    RelationKind, RoleId, Rule, RuleId, Schedule, Timer, Version,
+    AggregateFn, Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind,
+    RoleId, Rule, RuleId, Schedule, Timer, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -241,15 +241,9 @@ fn selects<'p>(p: &Protocol, rule: &'p Rule) -> Option<&'p Atom> {
     let always = |literal: &Literal| matches!(literal, Literal::Atom(a) if a.negated && is_empty(a.rel));
     let (head, mut seen) = (anabranch_dsl::strata::head_exprs(&rule.head), BTreeSet::new());
     let same = |(pattern, e): (&'p Pattern, &&Expr)| {
-        let e = match &e.holes[..] {
-            [Hole::Aggregate(a)]
-                if matches!(a.function, AggregateFn::Min | AggregateFn::Max)
-                    && e.tokens.0.to_string() == "__hole0" =>
-            {
-                &a.args[0]
-            }
-            _ => e,
-        };
+        let extreme =
+            walk::aggregate(e).filter(|a| matches!(a.function, AggregateFn::Min | AggregateFn::Max));
+        let e = extreme.map_or(*e, |a| &a.args[0]);
         matches!(pattern, Pattern::Var(v) if e.var.as_ref() == Some(&v.name) && seen.insert(&v.name))
     };
     let plain = !from.negated && from.version != Version::Old && rule.on.is_none() && rest.iter().all(always);

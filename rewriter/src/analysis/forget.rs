@@ -27,7 +27,7 @@ pub struct Spent {
     pub key: Vec<usize>,
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
-    /// It matters which row of a key comes first: that one is answered, or another may lead to a panic.
+    /// It matters which row of a key comes first: that one is answered.
     pub picky: bool,
 }
 
@@ -239,6 +239,9 @@ fn spent(
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
     let mut todo = vec![rel];
+    let components = anabranch_dsl::strata::Dependencies::of(s.p, s.role).strata().components;
+    let recursive: Vec<RelId> =
+        components.into_iter().filter(|c| c.recursive).flat_map(|c| c.relations).collect();
     let mut growing = Growing::new(s);
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
@@ -276,7 +279,7 @@ fn spent(
                     "this may panic, or not end, for rows that the deletion kept apart".into(),
                 ));
             }
-            if to != by && leads_to(s, to, read) {
+            if recursive.contains(&to) {
                 return Err(not(
                     rule.place,
                     "this recursion may not end for rows that the deletion kept apart".into(),
@@ -313,16 +316,6 @@ fn spent(
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
     Ok((Spent { by, key, by_key, picky: false }, Vec::new(), Vec::new()))
-}
-
-/// Whether a relation is another one, or is derived from it by views.
-fn leads_to(s: &Sides<'_>, from: RelId, to: RelId) -> bool {
-    let (mut seen, mut todo) = (BTreeSet::from([from]), vec![from]);
-    while let Some(rel) = todo.pop() {
-        let heads = walk::readers(s.p, rel).into_iter().filter_map(|id| s.rule(id).head.relation());
-        todo.extend(heads.filter(|head| s.relation(*head).kind == RelationKind::View && seen.insert(*head)));
-    }
-    seen.contains(&to)
 }
 
 /// Where the columns of a read relation stand unchanged in the head.

@@ -136,9 +136,12 @@ pub(crate) fn unknown_methods(e: &Expr) -> Vec<String> {
 
 /// Whether it may panic or, with other operands than the original's, take for ever.
 pub(crate) fn may_stop(e: &Expr) -> bool {
-    use syn::Expr::{Loop, Range, While};
-    let loops = || !find(e, |e| matches!(e, Range(_) | Loop(_) | While(_)).then_some(())).is_empty();
-    may_panic(e) || !(e.vars.is_empty() && e.holes.is_empty()) && loops()
+    use syn::Expr::{Lit, Loop, Range, While};
+    let loops = |e: &syn::Expr| match e {
+        Range(range) => !matches!(range.end.as_deref(), Some(Lit(_))),
+        e => matches!(e, Loop(_) | While(_)),
+    };
+    may_panic(e) || !find(e, |e| loops(e).then_some(())).is_empty()
 }
 
 /// What of an expression is known to have no value for some operands, or to panic: `100 / k`, `k - 1`, `o.unwrap()`.
@@ -160,8 +163,13 @@ pub(crate) fn fails(e: &Expr) -> Option<String> {
     find(e, |e| fails(e).then(|| spaced(&e.to_token_stream().to_string()))).into_iter().next()
 }
 
-/// Whether an expression calls a function of the user, or a method that is not known to take all values; or has an index that nobody looks after.
+/// Whether an expression calls a function of the user, or [may panic by itself](may_panic_itself).
 pub(crate) fn may_panic(e: &Expr) -> bool {
+    may_panic_itself(e) || !functions(e).is_empty()
+}
+
+/// Whether it calls a method that is not known to take all values, or has an index that nobody looks after.
+pub(crate) fn may_panic_itself(e: &Expr) -> bool {
     fn within(tokens: TokenStream, mut unwatched: bool) -> bool {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         (0..tokens.len()).any(|i| match &tokens[i] {
@@ -182,5 +190,5 @@ pub(crate) fn may_panic(e: &Expr) -> bool {
     }
     let mut found = false;
     each(e, &mut |e| found |= within(e.tokens.0.clone(), false));
-    found || !functions(e).is_empty()
+    found || !find(e, |e| matches!(e, syn::Expr::Path(p) if is_partial(&p.path)).then_some(())).is_empty()
 }

@@ -350,7 +350,8 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         }
         // A branch may skip it. And whatever has no value, in the rule or its block, may spare the original a panic.
         let branching = |e: &Expr| rust::fails(e).is_some() && branches(&e.tokens.0);
-        let skipped = rust::may_panic(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
+        let skipped =
+            rust::may_panic_itself(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
         if always(rule, rel) && !skipped {
             return Ok(());
         }

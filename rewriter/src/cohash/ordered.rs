@@ -230,7 +230,8 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let other = other.map(|(_, rule)| {
         (rule.place, "two partitions may take the units of two senders in different orders")
     });
-    let whole = set_off(p, uses.role).find(|id| deeds[id.index()].is_of_tick(p));
+    // Also a rule that a timer drives may tell the tick of a unit, by what is not old yet.
+    let whole = p.rules_of(uses.role).map(|(id, _)| id).find(|id| deeds[id.index()].is_of_tick(p));
     let whole =
         whole.map(|id| (p.rules[id.index()].place, "this draws, numbers or sends `once` for the whole unit"));
     let lasts = lasting(p, uses.role)

@@ -33,6 +33,8 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
     let p = c.p;
     let mut out = Vec::new();
     let answering = |id: &RuleId| c.deeds[id.index()].answers;
+    // A partition may take its share of a unit after another one has taken a later unit.
+    let streamed = p.relations.iter().any(|r| r.role == Some(c.role) && r.delivery.ordered);
     // Late ones first: they are what the report is about.
     let mut mine: Vec<(RuleId, Run)> = c.runs.iter().map(|(id, run)| (*id, *run)).collect();
     mine.sort_by_key(|(id, run)| (run.ticks == Ticks::Own, run.node != Node::Moves, *id));
@@ -45,7 +47,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             let rival = &p.rules[other.index()];
             let keeps = match c.runs.get(&other) {
                 Some(there) => ordered(c, (id, run), (other, *there)),
-                None => run.ticks == Ticks::Own,
+                None => run.ticks == Ticks::Own && !(run.node == Node::Partition && streamed),
             };
             if keeps || equal(p, rule, rival) {
                 continue;
@@ -397,7 +399,10 @@ impl Search<'_> {
             return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, 0));
         }
         let sent = p.relation(rel).kind == RelationKind::Message;
-        let event = sent && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
+        // The first answer to another request is a trace of when it came.
+        let mut columns = p.relation(rel).columns.iter().enumerate();
+        let alone = columns.all(|(i, other)| i == column || holds(p, other.ty.0.clone()) != Holds::Req);
+        let event = sent && alone && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
             || p.relation(rel).kind == RelationKind::Event;
         if !event || !self.seen.insert((rel, column)) {
             return None;

@@ -1,6 +1,7 @@
 //! Partial partitioning and sealing, accepted and refused.
 
 use super::*;
+use crate::Assumption;
 use anabranch_dsl::parse_str;
 
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
