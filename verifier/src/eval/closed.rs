@@ -31,6 +31,8 @@ pub struct Closed {
     reading: Arc<Reading>,
     /// Whether expressions without a value are symbols, too.
     total: bool,
+    /// A pattern that is not understood. It cannot be a symbol, so its rule does not run.
+    pub(crate) unsupported: Option<String>,
     /// See [`Items::panics`].
     panics: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -87,7 +89,12 @@ impl Closed {
     /// of this number takes it.
     pub fn with_symbols(protocol: &Protocol, items: &Items, reading: u64) -> Closed {
         let about = About::new(protocol, Some(items), false);
-        let reading = Arc::new(Reading { number: reading, shapes: about.shapes.clone(), parting: PARTING });
+        let reading = Arc::new(Reading {
+            number: reading,
+            shapes: about.shapes.clone(),
+            parting: PARTING,
+            guessed: items.guessed.clone(),
+        });
         let (mut out, _) = take(&about);
         out.reading = reading;
         (out.total, out.panics) = (true, items.panics.clone());
@@ -246,11 +253,14 @@ impl Leaves for Closed {
             },
             Err(Stop::Nothing) => None,
             // Compiled, it would panic. Equal values do so alike.
-            Err(stop) if self.total => {
-                if let (Stop::Panic, Ok(mut panics)) = (stop, self.panics.lock()) {
+            Err(Stop::Panic) if self.total => {
+                if let Ok(mut panics) = self.panics.lock() {
                     panics.insert(leaf.text.clone());
                 }
                 Some(self.reading.draw(&leaf.want, &self.reading.symbol(&leaf.text, values.to_vec())))
+            }
+            Err(Stop::Fault) if self.total => {
+                Some(self.reading.guess(&leaf.want, &leaf.text, values.to_vec()))
             }
             Err(_) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
         }
@@ -396,7 +406,10 @@ impl Walk<'_> {
                 .map_err(|e| e.to_string())
                 .and_then(|p| Pat::parse(&p, ty, Some(&known), &mut names, self.about));
                 match parsed {
-                    Err(what) => self.error(what, nested.place),
+                    Err(what) => {
+                        self.out.unsupported = Some(what.clone());
+                        self.error(what, nested.place);
+                    }
                     Ok(parsed) => {
                         let order =
                             known.iter().filter_map(|v| names.iter().position(|(n, _)| n == v)).collect();

@@ -39,6 +39,8 @@ pub struct Items {
     pub(super) mentioned: RefCell<BTreeMap<String, Shape>>,
     /// Expressions that would have panicked in some run so far.
     pub(crate) panics: Arc<Mutex<BTreeSet<String>>>,
+    /// Expressions and functions that could be run for some arguments only.
+    pub(crate) guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The parts of a type.

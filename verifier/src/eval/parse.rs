@@ -219,7 +219,8 @@ impl Parser<'_> {
             let part = |e: &syn::Expr| self.expr(e, &Ty::Unknown, frame).map(|parsed| parsed.0);
             (name, parts.into_iter().filter_map(|e| part(e).ok()).collect())
         };
-        let last = name.rsplit("::").next().unwrap_or(&name).to_string();
+        let is_path = name.chars().all(|c| c.is_alphanumeric() || "_: ".contains(c));
+        let last = name.rsplit("::").next().filter(|_| is_path).unwrap_or(&name).to_string();
         let items = self.about.items.expect("symbols are for programs with their surroundings");
         let written = items.functions.get(&last).or_else(|| items.functions.get(&name));
         let ty = match written {
@@ -239,7 +240,7 @@ impl Parser<'_> {
         match e {
             Paren(e) => self.expr(&e.expr, want, frame),
             Group(e) => self.expr(&e.expr, want, frame),
-            Reference(e) => self.expr(&e.expr, want, frame),
+            Reference(e) if e.mutability.is_none() => self.expr(&e.expr, want, frame),
             Block(e) => self.block(&e.block.stmts, want, frame),
             Lit(e) => literal(&e.lit, want).map(|(value, ty)| (Tree::Const(value), ty)),
             Path(e) => self.path(&e.path, want, frame),
@@ -383,7 +384,8 @@ impl Parser<'_> {
         match first {
             syn::Stmt::Expr(e, None) if rest.is_empty() => self.expr(e, want, frame),
             syn::Stmt::Expr(e, _) => {
-                let (effect, _) = self.expr(e, &Ty::Unknown, frame)?;
+                // A symbol would have no effect.
+                let (effect, _) = Parser { exact: true, ..*self }.expr(e, &Ty::Unknown, frame)?;
                 let (value, ty) = self.block(rest, want, frame)?;
                 Ok((Tree::Seq(vec![effect, value]), ty))
             }
@@ -574,15 +576,14 @@ impl Parser<'_> {
                 let (tree, ty) = self.expr(&e.args[0], &want.item(), frame)?;
                 return Ok((Tree::Some(Box::new(tree)), Ty::Option(Box::new(ty))));
             }
-            ([name, "from"], 1) if Width::named(name).is_some() => {
+            ([name, "from"], 1) if let Some(width) = Width::named(name) => {
                 let (tree, _) = self.expr(&e.args[0], &Ty::Unknown, frame)?;
-                return Ok((tree, Ty::Int(Width::named(name).expect("just checked"))));
+                return Ok((Tree::Cast(Box::new(tree), width), Ty::Int(width)));
             }
-            ([name, "try_from"], 1) if Width::named(name).is_some() => {
-                // Numbers that do not fit are beyond what is tried here.
+            ([name, "try_from"], 1) if let Some(width) = Width::named(name) => {
                 let (tree, _) = self.expr(&e.args[0], &Ty::Unknown, frame)?;
-                let ty = Ty::Int(Width::named(name).expect("just checked"));
-                return Ok((Tree::Make(0, "Ok".into(), vec![tree]), Ty::Option(Box::new(ty))));
+                let tree = Tree::Method(Method::Fits, Box::new(tree), vec![], Some(width));
+                return Ok((tree, Ty::Option(Box::new(Ty::Int(width)))));
             }
             (["Duration", unit @ ("from_millis" | "from_secs")], 1) => {
                 let (tree, _) = self.expr(&e.args[0], &Ty::Int(Width::U64), frame)?;
@@ -698,7 +699,7 @@ impl Parser<'_> {
                 let mut rest = pattern.as_str();
                 while let Some((before, after)) = rest.split_once('{') {
                     let (name, after) = after.split_once('}').ok_or_else(|| format!("`{pattern}`"))?;
-                    if name.contains([':', '{']) || before.contains('}') {
+                    if name.contains([':', '{']) || name.parse::<u32>().is_ok() || before.contains('}') {
                         return Err(format!("the format `{pattern}`"));
                     }
                     let value = match name {
@@ -787,8 +788,8 @@ impl Parser<'_> {
         let number = Ty::Int(Width::U64);
         match method {
             Min | Max if e.args.is_empty() => unary(receiver, option(ty.item())),
-            WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | AbsDiff | DivCeil
-            | Min | Max => {
+            WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | SaturatingMul
+            | RemEuclid | AbsDiff | DivCeil | Min | Max => {
                 let (a, _) = argument(0, &own)?;
                 Ok((Tree::Method(method, receiver, vec![a], width), own))
             }
@@ -797,7 +798,7 @@ impl Parser<'_> {
                 let arguments = vec![argument(0, &own)?.0, argument(1, &own)?.0];
                 Ok((Tree::Method(method, receiver, arguments, width), own))
             }
-            CheckedAdd | CheckedSub | CheckedMul => {
+            CheckedAdd | CheckedSub | CheckedMul | CheckedDiv => {
                 let (a, _) = argument(0, &own)?;
                 Ok((Tree::Method(method, receiver, vec![a], width), option(own)))
             }
@@ -822,6 +823,12 @@ impl Parser<'_> {
                 let (f, item) = closure(0, &want.item())?;
                 let ty = if let Ty::List(_) = ty { Ty::List(Box::new(item)) } else { option(item) };
                 Ok((Tree::Method(method, receiver, vec![f], None), ty))
+            }
+            FlatMap if !matches!(ty, Ty::List(_)) => Err(unknown()),
+            FlatMap => {
+                let (f, items) = closure(0, &Ty::Unknown)?;
+                let mapped = Box::new(Tree::Method(Map, receiver, vec![f], None));
+                Ok((Tree::Method(Flatten, mapped, vec![], None), Ty::List(Box::new(items.item()))))
             }
             MapOr => {
                 let (a, other) = argument(0, want)?;
@@ -849,7 +856,7 @@ impl Parser<'_> {
                 let span = vec![argument(0, &number)?.0, argument(1, &number)?.0];
                 Ok((Tree::Method(method, receiver, span, None), ty))
             }
-            Read | ToBytes => Err(unknown()),
+            Read | ToBytes | Fits => Err(unknown()),
             First | Last => unary(receiver, option(ty.item())),
             Get => {
                 Ok((Tree::Method(method, receiver, vec![argument(0, &number)?.0], None), option(ty.item())))
@@ -878,6 +885,19 @@ impl Parser<'_> {
             Rev => unary(receiver, ty),
             Same if name == "into" && *want == Ty::Bytes => {
                 Ok((Tree::Method(ToBytes, receiver, vec![], None), Ty::Bytes))
+            }
+            Same if name == "into"
+                && let Some(to) = want.width() =>
+            {
+                Ok((Tree::Cast(receiver, to), want.clone()))
+            }
+            Same if name == "into" && !want.vague() && *want != ty => Err(unknown()),
+            Same if name == "collect"
+                && !e.turbofish.as_ref().map_or(matches!(want, Ty::List(_) | Ty::Unknown), |into| {
+                    text(&into.args).starts_with("Vec")
+                }) =>
+            {
+                Err(unknown())
             }
             Same => Ok((*receiver, ty)),
             ToString if ty == Ty::Str => Ok((*receiver, ty)),
@@ -975,6 +995,11 @@ fn shape_of(tokens: TokenStream, frame: &Frame, used: &mut Vec<usize>) -> String
             TokenTree::Punct(sign) if sign.spacing() == proc_macro2::Spacing::Joint => {
                 out.push(sign.as_char());
                 continue;
+            }
+            TokenTree::Literal(text) => {
+                let captured =
+                    anabranch_dsl::resolve::vars::captured(&text).into_iter().map(TokenTree::Ident);
+                out += &format!("{text}{}", shape_of(captured.collect(), frame, used));
             }
             other => out.push_str(&other.to_string()),
         }

@@ -51,11 +51,22 @@ impl Pat {
             syn::Pat::Wild(_) => Ok(Pat::Wild),
             syn::Pat::Paren(p) => Pat::parse(&p.pat, ty, known, names, about),
             syn::Pat::Reference(p) => Pat::parse(&p.pat, ty, known, names, about),
-            syn::Pat::Type(p) => Pat::parse(&p.pat, ty, known, names, about),
+            syn::Pat::Type(p) => {
+                Pat::parse(&p.pat, &ty.clone().or(Ty::of(&p.ty, about.protocol)), known, names, about)
+            }
             syn::Pat::Ident(p) => {
                 let name = p.ident.to_string();
                 if name == "None" {
                     return Ok(Pat::Const(Value::Option(None)));
+                }
+                if anabranch_dsl::resolve::vars::is_constant(&p.ident) && p.subpat.is_none() {
+                    let constant = about.items.and_then(|items| items.functions.get(&name));
+                    return match constant.map(|constant| &constant.body.stmts[..]) {
+                        Some([syn::Stmt::Expr(syn::Expr::Lit(e), None)]) => {
+                            super::parse::literal(&e.lit, ty).map(|(value, _)| Pat::Const(value))
+                        }
+                        _ => unknown(),
+                    };
                 }
                 if known.is_some_and(|known| !known.contains(&name)) {
                     if name == "me" {

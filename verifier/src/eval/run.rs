@@ -65,7 +65,12 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
                     let index = usize::try_from(int(&index, scene)?).map_err(|_| Stop::Fault)?;
                     items.get(index).ok_or(Stop::Nothing)?.clone()
                 }
-                list => scene.reading.symbol("[]", vec![list, index]),
+                Value::Bytes(bytes) => {
+                    let index = usize::try_from(int(&index, scene)?).map_err(|_| Stop::Fault)?;
+                    Value::Int((*bytes.get(index).ok_or(Stop::Nothing)?).into())
+                }
+                list if is_symbol(&list) => scene.reading.symbol("[]", vec![list, index]),
+                _ => return Err(Stop::Fault),
             }
         }
         Tree::Not(t, width) => match eval(t, frame, scene)? {
@@ -151,10 +156,13 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             Value::Unit
         }
         Tree::Return(t) => return Err(Stop::Return(eval(t, frame, scene)?)),
-        Tree::Try(t) => match plain(eval(t, frame, scene)?) {
-            Value::Option(Some(value)) => *value,
-            other => return Err(Stop::Return(other)),
-        },
+        Tree::Try(t) => {
+            let value = eval(t, frame, scene)?;
+            match plain(value.clone()) {
+                Value::Option(inner) => *inner.ok_or(Stop::Return(value))?,
+                _ => return Err(Stop::Fault),
+            }
+        }
         Tree::Range(a, b, closed) => {
             let (from, to) = (int(&eval(a, frame, scene)?, scene)?, int(&eval(b, frame, scene)?, scene)?);
             let to = if *closed { to.checked_add(1).ok_or(Stop::Fault)? } else { to };
@@ -205,7 +213,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
                 Ok(value) | Err(Stop::Return(value)) => value,
                 // It panics, or goes beyond what is known here: on equal arguments always.
                 Err(Stop::Fault | Stop::Panic | Stop::Nothing) => {
-                    scene.reading.draw(&function.output, &scene.reading.symbol(&function.name, arguments))
+                    scene.reading.guess(&function.output, &function.name, arguments)
                 }
             }
         }
@@ -268,6 +276,10 @@ fn list(value: &Value, scene: &Scene<'_>) -> Done<Vec<Value>> {
     }
 }
 
+fn ok(value: Value) -> Value {
+    Value::Variant(0, "Ok".into(), [value].into())
+}
+
 /// A `Result` as the option of its value.
 fn plain(value: Value) -> Value {
     match &value {
@@ -325,6 +337,8 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>)
             let by = u8::try_from(by).ok().filter(|by| *by < most).ok_or(Stop::Nothing)?;
             Ok(Value::Int(wrapped(if op == Op::Shl { n << by } else { n >> by }, width)))
         }
+        (_, Value::Bytes(_), Value::Str(_) | Value::List(_))
+        | (_, Value::Str(_) | Value::List(_), Value::Bytes(_)) => Err(Stop::Fault),
         (Op::Eq, ..) => Ok(Value::Bool(a == b)),
         (Op::Ne, ..) => Ok(Value::Bool(a != b)),
         (Op::Lt, ..) => Ok(Value::Bool(order()?.is_lt())),
@@ -368,7 +382,9 @@ fn method(
             ToString => of(Ty::Str),
             Read | ToBytes => of(Ty::Bytes),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | CheckedAdd
-            | CheckedSub | CheckedMul | AbsDiff | DivCeil => of(Ty::Int(Width::U64)),
+            | CheckedSub | CheckedMul | CheckedDiv | SaturatingMul | RemEuclid | Fits | AbsDiff | DivCeil => {
+                of(Ty::Int(Width::U64))
+            }
             IsZero | Millis | Secs => of(Ty::Duration),
             Min | Max | Clamp if !arguments.is_empty() => receiver.clone(),
             _ => of(Ty::List(Box::new(Ty::Unknown))),
@@ -377,7 +393,9 @@ fn method(
             return self::method(method, seen, arguments, width, frame, scene);
         }
     }
-    let receiver = plain(receiver);
+    // Only what makes no `Result` of it may take a `Result` for an option.
+    let receiver =
+        if matches!(method, Map | AndThen | OrElse | Min | Max) { receiver } else { plain(receiver) };
     let first = |frame: &mut Vec<Value>| eval(arguments.first().ok_or(Stop::Fault)?, frame, scene);
     let holds = |closure: &Tree, item: Value, frame: &mut Vec<Value>| {
         apply(closure, item, frame, scene).and_then(|v| truth(&v, scene))
@@ -389,6 +407,13 @@ fn method(
     }
     // Methods that do not evaluate all their arguments, or evaluate closures.
     match (method, receiver) {
+        (Map | AndThen | OrElse, result @ Value::Variant(..)) => match (method, plain(result.clone())) {
+            (Map, Value::Option(Some(v))) => Ok(ok(apply(&arguments[0], *v, frame, scene)?)),
+            (AndThen, Value::Option(Some(v))) => apply(&arguments[0], *v, frame, scene),
+            (OrElse, Value::Option(None)) => first(frame),
+            (_, Value::Option(_)) => Ok(result),
+            _ => Err(Stop::Fault),
+        },
         (UnwrapOr, Value::Option(None)) => first(frame),
         (UnwrapOrElse, Value::Option(None)) => apply(&arguments[0], Value::Unit, frame, scene),
         (UnwrapOr | UnwrapOrElse | Unwrap | Flatten, Value::Option(Some(v))) => Ok(*v),
@@ -451,13 +476,23 @@ fn method(
                 _ => receiver.max(first).min(eval(&arguments[1], frame, scene)?),
             })
         }
+        (Fits, Value::Int(n)) if width.is_some_and(|width| width.holds(n)) => Ok(ok(Value::Int(n))),
+        (Fits, Value::Int(_)) => Ok(Value::Variant(1, "Err".into(), [Value::Unit].into())),
         (_, Value::Int(a)) => {
             let b = int(&first(frame)?, scene)?;
+            if width.is_none() && a < b && matches!(method, WrappingSub | SaturatingSub | CheckedSub) {
+                // That depends on whether the type has a sign.
+                return Err(Stop::Fault);
+            }
             let width = width.unwrap_or(Width { signed: true, bits: 128 });
             let exact = match method {
                 WrappingAdd | SaturatingAdd | CheckedAdd => a.checked_add(b),
                 WrappingSub | SaturatingSub | CheckedSub => a.checked_sub(b),
-                WrappingMul | CheckedMul => a.checked_mul(b),
+                WrappingMul => Some(a.wrapping_mul(b)),
+                SaturatingMul | CheckedMul => Some(a.saturating_mul(b)),
+                CheckedDiv if b == 0 => return Ok(Value::Option(None)),
+                CheckedDiv => a.checked_div(b),
+                RemEuclid => a.checked_rem_euclid(b),
                 AbsDiff => a.checked_sub(b).map(i128::abs),
                 DivCeil => a.checked_div(b).map(|n| n + i128::from(a % b != 0)),
                 Pow => u32::try_from(b).ok().and_then(|b| a.checked_pow(b)).filter(|n| width.holds(*n)),
@@ -465,9 +500,13 @@ fn method(
             };
             let exact = exact.ok_or(Stop::Nothing)?;
             Ok(match method {
-                SaturatingAdd | SaturatingSub => Value::Int(exact.clamp(width.min(), width.max())),
-                CheckedAdd | CheckedSub | CheckedMul if width.holds(exact) => some(Value::Int(exact)),
-                CheckedAdd | CheckedSub | CheckedMul => Value::Option(None),
+                SaturatingAdd | SaturatingSub | SaturatingMul => {
+                    Value::Int(exact.clamp(width.min(), width.max()))
+                }
+                CheckedAdd | CheckedSub | CheckedMul | CheckedDiv if width.holds(exact) => {
+                    some(Value::Int(exact))
+                }
+                CheckedAdd | CheckedSub | CheckedMul | CheckedDiv => Value::Option(None),
                 _ => Value::Int(width.wrap(exact)),
             })
         }

@@ -21,7 +21,8 @@ use super::ty::{Ty, Width};
 use anabranch_core::data::Bytes;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::value::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 /// The variant number of symbols, less the number of the reading that they are from; no enum has so many.
 const SYMBOL: u32 = u32::MAX;
@@ -65,6 +66,8 @@ pub struct Reading {
     pub shapes: BTreeMap<String, Shape>,
     /// How many bits of a route do not count for the partition: see [`PARTING`].
     pub parting: u32,
+    /// What [`Reading::guess`] was asked for.
+    pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Any function of a key may choose its partition. Compiled code takes the last bits of the route, by which 0, 1, 2 and 3 lie
@@ -76,6 +79,12 @@ impl Reading {
     pub fn symbol(&self, name: &str, args: Vec<Value>) -> Value {
         assert!(self.number < READINGS, "no more readings than that");
         Value::Variant(SYMBOL - self.number as u32, name.into(), args.into())
+    }
+
+    /// A value for what could not be run on these arguments. Verdicts say so.
+    pub(super) fn guess(&self, ty: &Ty, name: &str, args: Vec<Value>) -> Value {
+        self.guessed.lock().expect("nothing panics with it").insert(name.into());
+        self.draw(ty, &self.symbol(name, args))
     }
 
     /// Two programs draw different ids for the same thing, so no function is taken to go by an id's name.

@@ -28,6 +28,7 @@ const AROUND: &str = r#"
         if n == 0 { return Some(0); }
         (n <= free).then_some(n)
     }
+    const LIMIT: u64 = 3;
     pub fn elsewhere(n: u64) -> u64 { some_crate::hash(n) }
 "#;
 
@@ -75,10 +76,44 @@ fn functions_beside_a_program_are_run() {
     gives("vec![x, 1].iter().filter(|n| **n > 1).count() as u64", 3, 1);
 }
 
+/// Each expression is compiled, too.
+#[test]
+fn it_calculates_as_rust_does() {
+    const LIMIT: u64 = 3;
+    macro_rules! alike {
+        ($x:ident: $($e:expr;)*) => {
+            for $x in [0u64, 3, 300, u64::MAX] {
+                $(gives(stringify!($e), $x, i128::from($e));)*
+            }
+        };
+    }
+    alike! { x:
+        1 + u64::from(x > 2);
+        u8::try_from(x).map_or(7, |n| n as u64);
+        u64::from(matches!(x, LIMIT));
+        u64::from(u8::try_from(x).map(|n| n / 2).unwrap_or(9));
+        x.wrapping_mul(x);
+        x.saturating_mul(x);
+        x.checked_mul(x).unwrap_or(1);
+        9u64.checked_div(x).unwrap_or(1);
+        x.rem_euclid(7);
+        (if x > 3 { None } else { Some(x) }).and_then(|n| n.checked_sub(1)).unwrap_or(9);
+        [x, 1].iter().filter_map(|n| n.checked_sub(2)).count() as u64;
+        u64::from(b"ab"[1]);
+    }
+}
+
 /// Equal arguments give equal results, and a question is answered both ways.
 #[test]
 fn what_is_not_known_is_a_function() {
-    for e in ["elsewhere(x)", "unknown::hash(x)", "x.rotate_left(3)", "{ unsafe { f(x) } }"] {
+    for e in [
+        "elsewhere(x)",
+        "unknown::hash(x)",
+        "x.rotate_left(3)",
+        "{ unsafe { f(x) } }",
+        "unknown(format!(\"{x:04}\"))",
+        "{ let mut n = 0u64; add(&mut n, x); n }",
+    ] {
         let all: Vec<Value> = (0..8).map(|r| value(e, 1, r)).collect();
         assert_eq!(all, (0..8).map(|r| value(e, 1, r)).collect::<Vec<_>>(), "{e}");
         assert!(all.iter().any(|v| *v != all[0]), "{e} is one function only");

@@ -193,13 +193,13 @@ macro_rules! methods {
 }
 methods! {
     WrappingAdd "wrapping_add"; WrappingSub "wrapping_sub"; WrappingMul "wrapping_mul";
-    SaturatingAdd "saturating_add"; SaturatingSub "saturating_sub";
-    CheckedAdd "checked_add"; CheckedSub "checked_sub"; CheckedMul "checked_mul";
-    AbsDiff "abs_diff"; DivCeil "div_ceil"; Pow "pow"; Min "min"; Max "max"; Clamp "clamp";
+    SaturatingAdd "saturating_add"; SaturatingSub "saturating_sub"; SaturatingMul "saturating_mul";
+    CheckedAdd "checked_add"; CheckedSub "checked_sub"; CheckedMul "checked_mul"; CheckedDiv "checked_div"; Fits "try_from";
+    AbsDiff "abs_diff"; DivCeil "div_ceil"; RemEuclid "rem_euclid"; Pow "pow"; Min "min"; Max "max"; Clamp "clamp";
     IsZero "is_zero"; Millis "as_millis"; Secs "as_secs";
     UnwrapOr "unwrap_or"; UnwrapOrDefault "unwrap_or_default"; UnwrapOrElse "unwrap_or_else"; Unwrap "unwrap" "expect";
     IsSome "is_some"; IsNone "is_none"; IsSomeAnd "is_some_and"; IsNoneOr "is_none_or";
-    Map "map"; MapOr "map_or"; AndThen "and_then"; Filter "filter"; Flatten "flatten"; OrElse "or"; Then "then";
+    Map "map"; FlatMap "flat_map" "filter_map"; MapOr "map_or"; AndThen "and_then"; Filter "filter"; Flatten "flatten"; OrElse "or"; Then "then";
     ThenSome "then_some"; ToOption "ok"; IsOk "is_ok"; IsErr "is_err";
     Index "index"; Len "len" "count"; IsEmpty "is_empty"; First "first"; Last "last"; Get "get"; Contains "contains";
     StartsWith "starts_with"; EndsWith "ends_with"; Sum "sum"; Any "any"; All "all"; Find "find"; Position "position";

@@ -116,7 +116,15 @@ impl Ty {
 
     /// The more telling of two types of one value.
     pub fn or(self, other: Ty) -> Ty {
-        if self == Ty::Unknown { other } else { self }
+        match (self, other) {
+            (Ty::Unknown, other) => other,
+            (Ty::Option(a), Ty::Option(b)) => Ty::Option(Box::new(a.or(*b))),
+            (Ty::List(a), Ty::List(b)) => Ty::List(Box::new(a.or(*b))),
+            (Ty::Tuple(a), Ty::Tuple(b)) if a.len() == b.len() => {
+                Ty::Tuple(a.into_iter().zip(b).map(|(a, b)| a.or(b)).collect())
+            }
+            (own, _) => own,
+        }
     }
 
     /// Whether a part of it is not known.
