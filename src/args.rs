@@ -871,33 +871,34 @@ pub struct Verify {
     #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["exhaustive", "against"])]
     pub arg: Vec<String>,
     /// Search every order of events of a small scope, instead of many seeds of a large one
-    #[arg(long)]
+    #[arg(long, group = "search")]
     pub exhaustive: bool,
     /// Exhaustive, or with --against: a request, such as 'put("a", 1)' or 'ack(id1)', with the id of the first answer, or 'get("a") at store.1'; repeat it for several. One client asks them in this order; more --clients take turns
     #[arg(long, value_name = "REQUEST", conflicts_with = "requests")]
     pub ask: Vec<String>,
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show
-    #[arg(long, value_name = "BASE")]
+    #[arg(long, value_name = "BASE", group = "search")]
     pub against: Option<String>,
     /// Exhaustive: at most so many crashes; none if absent. With --against: without it, none in some cases and one in others
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "search")]
     pub crashes: Option<u32>,
     /// Exhaustive, or with --against: at most so many timer rows that fire while anything else is under way; none if absent
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "search")]
     pub timers: Option<u32>,
     /// Exhaustive, or with --against: at most so many rows of a timer fire in all; without it a timer whose firings are counted, such as one
     /// that draws ballots, makes the search endless. `_` stands for all other timers
-    #[arg(long, value_name = "TIMER=N,…", value_delimiter = ',')]
+    #[arg(long, value_name = "TIMER=N,…", value_delimiter = ',', requires = "search")]
     pub firings: Vec<String>,
-    /// Exhaustive, or with --against: how often a client repeats a request declared `resend` that waits while nothing is under way
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    /// Exhaustive, or with --against: how often a client repeats a request declared `resend` that waits while nothing is under way. In a search, all
+    /// repeats but one may also come at any other time
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     pub repeats: u32,
     /// Exhaustive, or with --against: a tick takes at most so many messages, requests and timer rows
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     pub together: usize,
     /// Exhaustive: stop after so many states, ten million if absent, which makes the search incomplete. With --against: look
     /// at about so many in all; three million if absent, which takes less than a minute
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "search")]
     pub max_states: Option<usize>,
     /// Where to save a run that fails. What a search or a comparison finds is printed
     #[arg(long, value_name = "DIR", default_value = "counterexamples", conflicts_with_all = ["exhaustive", "against"])]

@@ -36,7 +36,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     }
     if let Some(path) = &args.test {
         let protocol = format!("{}::protocol()", protocol.module());
-        write(path, &file.as_test(&protocol, &args.file.display().to_string()))?;
+        write(path, &file.as_test(&tester, &protocol, &args.file.display().to_string()))?;
         eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
     }
     match args.format {
@@ -50,6 +50,10 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         Some(violation) => {
             eprintln!("\nviolated: {violation}");
             Ok(Exit::Violation)
+        }
+        None if let Err(unchecked) = file.is_checked_by(&tester) => {
+            eprintln!("\nno verdict: {unchecked}");
+            Ok(Exit::Vacuous)
         }
         None => {
             eprintln!("\nnothing goes wrong in this run any more");

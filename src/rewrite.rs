@@ -140,6 +140,7 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
     base.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
     let files = modules.iter().map(|module| args.file.with_file_name(format!("{module}.rs")));
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.learn_types(&text));
+    let _comparing = crate::verify::after_a_while(format!("still comparing the result with `{}`", base.name));
     keys(derivation, &items, &wanted)?;
     let checked = of_sources(base, derived, &items, &wanted).map_err(|what| CommandError {
         exit: Exit::Vacuous,
@@ -267,30 +268,34 @@ impl Key<'_> {
         let (row, values) = (row.join(", "), values.join(", "));
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
         let wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
-        let search = |more: String, wanted: Wanted, hint: &str| {
+        let mut had_rows = false;
+        let mut search = |more: String, wanted: Wanted, hint: &str| {
             let p = parse(&format!("{text} {more}"))?;
             let checked = of_sources(&p, &p, items, &wanted)?;
-            let why = checked.breaks.iter().find(|why| why.contains(&table));
+            let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
+            had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
             Ok(why.map(|why| (why.replace(&table, relation) + hint, checked.symbols.is_empty())))
         };
         // The search at one node, without crashes, gets further.
         let hint = if once { " (the last column tells the two times apart)" } else { "" };
-        let alone = search(
-            format!("at {role} {{ {keeps} {body}; }}"),
-            Wanted { crashes: Some(0), ..wanted.clone() },
-            hint,
-        );
-        if !once || alone != Ok(None) {
+        let own = format!("at {role} {{ {keeps} {body}; }}");
+        let alone = search(own.clone(), Wanted { crashes: Some(0), ..wanted.clone() }, hint);
+        if alone != Ok(None) {
             return alone;
         }
-        search(
+        let found = if !once {
+            search(own, wanted, hint)?
+        } else {
+            search(
             format!(
                 "role {witness}; message {told}({first}, {values}) to {witness};
                  at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
             ),
             Wanted { instances: [(witness.clone(), 1)].into(), ..wanted },
             " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)",
-        )
+        )?
+        };
+        if had_rows { Ok(found) } else { Err(format!("no run had a row of `{relation}`")) }
     }
 }
 
@@ -330,7 +335,7 @@ fn write(
     let params = params.map_or(String::new(), |params| format!("\n[params]\n{params}"));
     put(&deployment, &(plan::emit::deployment(derivation, plan) + &params))?;
     println!(
-        "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`",
+        "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`; clients in Rust use that module, too",
         rules.display()
     );
     let data = match *name == derivation.base {

@@ -4,7 +4,6 @@ use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::core::data::Schema;
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
@@ -18,6 +17,7 @@ use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, camp
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::kv::{self, Linearizable};
+use anabranch_verifier::sim::pace::longest_timer;
 use anabranch_verifier::sim::{CheckMaker, Faults, Shape, Tester, Workload};
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -30,13 +30,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// What is said of a campaign that takes long.
-fn slow(protocol: &dyn Protocol) -> String {
-    let timers = match protocol.params().iter().any(|param| param.schema == Schema::Duration) {
-        true => {
-            ". A run may last as long as its longest timer, and its shortest fires all the while: bring durations closer together by `--param NAME=VALUE`"
-        }
-        false => "",
-    };
+fn slow(tester: &Tester) -> String {
+    let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
+        format!(". A run may last as long as a property's `within`, or the longest timer (`{name}`, {time:?}), and the shortest fires all the while: bring durations closer together, by `--param NAME=VALUE` if they are params")
+    });
     format!(
         "still running; fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without{timers}"
     )
@@ -45,6 +42,16 @@ fn slow(protocol: &dyn Protocol) -> String {
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     let protocol = named(protocols, &args.protocol)?;
+    let unfit = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
+    unfit.iter().for_each(|problem| eprintln!("warning: its nodes would not start: {problem}"));
+    let (partitions, infos) = (numbers(protocol, &args.partitions)?, protocol.role_infos());
+    let mut roles = protocol.roles().iter().zip(&infos);
+    if let Some((role, _)) = roles.find(|(role, info)| !info.partitioned && partitions.get(**role) > Some(&1))
+    {
+        return Err(CommandError::usage(format!(
+            "`{role}` is not partitioned\n  help: `--nodes` gives it more instances"
+        )));
+    }
     if let Some(base) = &args.against {
         return against(args, protocol, named(protocols, base)?);
     }
@@ -132,11 +139,16 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
                 )
             });
         }
+        if let (Progress::Smaller(run), Some(path)) = (progress, first_saved.get())
+            && let Ok(tester) = tester()
+        {
+            let _ = std::fs::write(path, Counterexample::new(&tester, &run.plan, &run.violation).text());
+        }
         show(&bar, progress);
     };
     // Without a terminal there is no bar.
     *running.lock().expect("nobody has it") =
-        (bar.is_hidden() && !args.json).then(|| after_a_while(slow(protocol)));
+        (bar.is_hidden() && !args.json).then(|| after_a_while(slow(&first)));
     let mut report = campaign(&tester, &workload, &options, &tell_now)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     drop(running);
@@ -357,6 +369,11 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         true => println!("{}", told.json),
         false => print!("{}", told.text),
     }
+    if !args.json && !usual_checks(protocol).is_empty() {
+        println!(
+            "left out: the checks of what clients were told, which random runs have beside the properties"
+        );
+    }
     Ok(match told.code {
         0 => Exit::Ok,
         1 => Exit::Violation,
@@ -461,7 +478,12 @@ fn tell(report: &Report, saved: Option<&Path>) {
     if mostly_refused {
         println!("not tried: much of what answers lead to, since most requests were refused or not done");
     }
-    if mostly_refused || report.untried.iter().any(|what| !what.starts_with("nothing ever went from ")) {
+    if mostly_refused
+        || report
+            .untried
+            .iter()
+            .any(|what| !what.starts_with("nothing ever went from ") && !what.ends_with("`--param`"))
+    {
         println!(
             "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`"
         );

@@ -711,7 +711,10 @@ fn a_file_that_shows_nothing_any_more_and_one_that_does_not_fit() {
     let kept = std::fs::read_to_string("tests/counterexamples/leaky.json").unwrap();
     let fixed = kept.replace("\"leaky\"", "\"sound\"");
     let path = dir.join("fixed.json");
-    std::fs::write(&path, fixed).unwrap();
+    std::fs::write(&path, &fixed).unwrap();
+    let said = check(&["replay", path.to_str().unwrap()], 4);
+    assert!(said.contains("violated `again`, which nothing checks here"), "{said}");
+    std::fs::write(&path, fixed.replace("\"again\"", "\"answered\"")).unwrap();
     let said = check(&["replay", path.to_str().unwrap()], 0);
     assert!(said.contains("nothing goes wrong in this run any more"), "{said}");
     assert!(said.contains("has changed since this run was found"), "{said}");
@@ -801,4 +804,18 @@ fn comparisons_match_or_do_not() {
         json(&["verify", "sound", "--against", "sound", "--seeds", "20", "--json"], 0)["verdict"],
         "matched"
     );
+}
+
+#[test]
+fn no_option_is_ignored() {
+    for option in [
+        ["--crashes", "1"],
+        ["--together", "2"],
+        ["--partitions", "server=2"],
+        ["--exhaustive", "--against=sound"],
+    ] {
+        check(&[&["verify", "sound"], &option[..]].concat(), 2);
+    }
+    let said = check(&["verify", "sound", "--seeds", "2", "--faults", "none", "--speculative"], 0);
+    assert!(said.contains("(0 compared with the interpreter)"), "{said}");
 }

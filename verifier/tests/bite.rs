@@ -78,9 +78,9 @@ impl Case {
         let (outcome, trace) = tester.replay(&read);
         assert_eq!(outcome.violation.as_ref(), Some(violation), "what is replayed is what was found");
         assert_eq!(trace.problems(), [""; 0]);
-        // Checks are not in the file: only what the protocol itself says fails for everybody.
-        let alone = rerun(self.protocol, &file.text()).unwrap();
-        assert_eq!(alone.violation.is_some(), self.checks.is_empty());
+        // Checks are not in the file. Without them it has no verdict.
+        assert!(rerun(self.protocol, &self.checks, &file.text()).unwrap().violation.is_some());
+        assert_eq!(rerun(self.protocol, &[], &file.text()).is_ok(), self.checks.is_empty());
 
         let Runtime { releases_early, takes_twice, loses_a_record, .. } = self.runtime;
         let with = [
@@ -269,7 +269,7 @@ fn a_failing_test_prints_the_command_that_replays_it() {
     let said = *failed.expect_err("it fails").downcast::<String>().expect("a message");
     let file = said.split_once("look at it with: cargo anabranch replay ").expect("the command").1;
     let text = std::fs::read_to_string(file).expect("the run is saved");
-    assert!(rerun(case.protocol, &text).unwrap().violation.is_some());
+    assert!(rerun(case.protocol, &[], &text).unwrap().violation.is_some());
     std::fs::remove_file(file).unwrap();
 }
 

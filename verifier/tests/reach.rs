@@ -529,3 +529,57 @@ fn a_clock_goes_back_only_at_a_restart() {
     assert!(with("skew").failure.is_none());
     fails(&with("skew,crash"), "backwards");
 }
+
+mod forgetful {
+    anabranch::protocol! {
+        /// With a `mistake`, a crash loses a request for good (1), or a number is used again (2).
+        protocol forgetful;
+        role desk;
+        param mistake: u64 = 0;
+        request ask() -> () at desk, resend;
+        message note(number: u64 => req: Req) to desk;
+        at desk {
+            durable table seen(req: Req);
+            table open(req: Req);
+            timer done(req: Req) after 100ms while open(req);
+            seen(req) <= ask(req);
+            open(req) <= ask(req), !old seen(req);
+            open(req) <= ask(req), if mistake != 1;
+            on done(req) {
+                reply ask(req) <~;
+                open(req) <-;
+            }
+            var next(n: u64) = 0;
+            next(n + 1) <+ done(_), next(n);
+            note(n, min(req)) @ me <~ done(req), next(n), if mistake == 2;
+            on note(..) {}
+        }
+    }
+}
+
+fn forgets(mistake: i128, compare: u64) -> Report {
+    let protocol = forgetful::forgetful::protocol();
+    let params = || [("mistake".to_string(), anabranch_core::value::Value::Int(mistake))].into();
+    let make = || Tester::new(protocol, Layout::of(&[1]), params());
+    let shape = Shape { speculates: false, ..shape(Faults::none().with(Kind::Crash, 1.0)) };
+    let options = Options { seeds: 30, compare, shrink: 0, shape, ..Options::default() };
+    campaign(&make, &Workload::random(protocol, make().unwrap().layout), &options, &|_| {}).unwrap()
+}
+
+/// All that is asked after the faults is answered.
+#[test]
+fn a_request_that_is_repeated_is_owed_an_answer_across_a_crash() {
+    fails(&forgets(1, 0), "answered");
+    let right = forgets(0, 10);
+    passes(&right);
+    assert!(
+        matches!(&right.untried[..], [off] if off.ends_with("takes another `--param`")),
+        "{:?}",
+        right.untried
+    );
+}
+
+#[test]
+fn the_key_of_a_message_is_checked_without_the_interpreter() {
+    assert!(fails(&forgets(2, 0), "broken").starts_with("`note` came with two values"));
+}

@@ -103,7 +103,7 @@ fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
         found.smallest().1,
     )
     .text();
-    let renamed = rerun(rules::craq::protocol(), &text.replace("\"found\"", "\"other\"")).map(drop);
+    let renamed = rerun(rules::craq::protocol(), &[], &text.replace("\"found\"", "\"other\"")).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
     let shipped = storms(anabranch_craq::craq::protocol(), Options { first: found.seed, ..options(5) });
     assert!(shipped.failure.is_none(), "{shipped}");

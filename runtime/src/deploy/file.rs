@@ -116,6 +116,17 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
     for error in syntax {
         parser.error(error.span().unwrap_or(0..0), error.message(), None);
     }
+    // All else that could be said of it would be about the wrong protocol.
+    if let Some(name) = document.get_ref().get("protocol")
+        && let Some(other) = name.get_ref().as_str().filter(|name| *name != protocol.name())
+    {
+        let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
+        parser.error(
+            name.span(),
+            message,
+            Some(format!("a program that uses it needs the module `{other}`")),
+        );
+    }
     let mut deployment = None;
     if parser.errors.is_empty() {
         deployment = Some(parser.deployment(document.get_ref(), path, protocol));
@@ -164,15 +175,7 @@ impl Parser<'_> {
     fn deployment(&mut self, top: Table<'_, '_>, path: &Path, protocol: &dyn Protocol) -> Deployment {
         self.known(top, "this file", KEYS);
         match top.get("protocol") {
-            Some(name) => {
-                if let Some(text) = self.string(name)
-                    && text != protocol.name()
-                {
-                    let message =
-                        format!("this deployment is of protocol `{text}`, not of `{}`", protocol.name());
-                    self.error(name.span(), message, None);
-                }
-            }
+            Some(name) => drop(self.string(name)),
             None => {
                 let help = format!("add `protocol = \"{}\"`", protocol.name());
                 self.error(0..0, "the protocol is not named", Some(help));

@@ -155,7 +155,7 @@ fn mistakes_with_their_places() {
     check(
         "protocol = \"mock\"",
         "protocol = \"paxos\"",
-        "dir/two.toml:1:12: this deployment is of protocol `paxos`, not of `mock`",
+        "dir/two.toml:1:12: this deployment is of protocol `paxos`, not of `mock`\n  help: a program that uses it needs the module `paxos`",
     );
     check(
         "instances = 1",

@@ -143,6 +143,8 @@ pub struct Checked {
     pub limited: bool,
     /// Long runs that were compared beside these.
     pub long: usize,
+    /// Random runs, long or short, that could be shown neither to be like one of the base, nor to differ.
+    pub undecided: usize,
     /// [Long lists](super::lockstep) that were run once.
     pub lockstep: usize,
     /// Params that had other values than their own where it was found.
@@ -179,6 +181,8 @@ pub struct Checked {
     pub looked: usize,
     /// All that stops a node of the base in some run.
     pub breaks: BTreeSet<String>,
+    /// The same of the derived protocol.
+    pub derived_breaks: BTreeSet<String>,
 }
 
 /// What was seen of the base, where it never showed what the derived protocol did.
@@ -189,8 +193,8 @@ pub enum Evidence {
     AllOrders,
     /// All in which the client lets the nodes come to rest before each request.
     AtRest,
-    /// A sample of long runs.
-    Sample,
+    /// So many long runs.
+    Sample(usize),
 }
 
 /// The judgement.
@@ -212,7 +216,7 @@ impl Checked {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
         match () {
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
-            () if !self.new_panics.is_empty() => Judgement::Different,
+            () if !self.new_panics.is_empty() || self.stops_alone().is_some() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
             () if self.named && self.open.is_some() => Judgement::Incomplete,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
@@ -223,6 +227,11 @@ impl Checked {
     /// Whether the base does something for ever, as far as one can see. That stops all of its rules, and the part that a rewrite makes goes on.
     fn endless(&self) -> bool {
         self.breaks.contains(&endless())
+    }
+
+    /// What stops a node of the derived protocol, if nothing has stopped one of the base.
+    fn stops_alone(&self) -> Option<&String> {
+        self.derived_breaks.first().filter(|_| self.breaks.is_empty())
     }
 
     /// The reason that is told if the base stops.
@@ -267,6 +276,9 @@ impl Checked {
             out += &format!(", and {} long runs", self.long + self.lockstep);
             out += if self.limited { " in which timers fire freely" } else { "" };
         }
+        if self.undecided > 0 {
+            out += &format!("; of the random runs {} stayed undecided", self.undecided);
+        }
         if let Some(why) = self.stops() {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
             out += if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
@@ -294,6 +306,7 @@ impl Checked {
             "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
             "longest_script": self.longest,
             "long_runs": self.long + self.lockstep,
+            "undecided_runs": self.undecided,
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
@@ -305,6 +318,7 @@ impl Checked {
             "symbols": self.symbols,
             "panics": self.panics,
             "base_stops": self.stops(),
+            "derived_stops": self.derived_breaks.first().or(self.new_panics.first()),
             "params": BTreeMap::from_iter(self.params.iter().map(|(name, value)| (name, format!("{value:?}")))),
             "difference": self.different.as_ref().map(|found| found.talk.clone()),
         })
@@ -352,16 +366,20 @@ impl Checked {
         spare: &[u64],
         dice: &mut Dice,
     ) -> Result<(), String> {
-        let asked: Vec<String> = calls.iter().map(|call| call.request.clone()).collect();
         let outcome = long::compare(pair, (calls, pause), trouble, spare, dice)?;
-        self.count(asked, &outcome.answered);
+        self.add_long(pair, outcome);
+        Ok(())
+    }
+
+    fn add_long(&mut self, pair: &Worlds, outcome: long::Outcome) {
+        self.count(pair.derived.scope.clients[0].iter().map(|call| call.request.clone()), &outcome.answered);
         self.saw(pair);
         self.long += 1;
+        self.undecided += usize::from(outcome.undecided);
         self.looked += outcome.looked + FIXED;
-        if outcome.different.is_some() {
-            (self.evidence, self.different) = (Evidence::Sample, outcome.different);
+        if let Some((found, runs)) = outcome.different {
+            (self.evidence, self.different) = (Evidence::Sample(runs), Some(found));
         }
-        Ok(())
     }
 
     /// Long runs of some lists, in turn, each with a crash, until so much more was looked at. Where timers are held to a few firings the base
@@ -419,7 +437,7 @@ impl Checked {
         self.histories.1 += compared.histories.1;
         self.contradicts = self.contradicts.take().or(compared.contradicts.clone());
         self.answerable.extend(compared.answerable);
-        self.breaks.extend(compared.breaks);
+        self.undecided += compared.undecided;
         self.count(script.iter().flatten().map(|call| call.request.clone()), &compared.answered);
         match compared.verdict {
             Verdict::Matched => self.scripts.0 += 1,
@@ -439,9 +457,8 @@ impl fmt::Display for Checked {
             Judgement::Different => match &self.different {
                 Some(found) => {
                     let base = match self.evidence {
-                        Evidence::Sample => format!(
-                            "showed in none of {} runs with the same pauses of the client, in which timers fire, and the same faults",
-                            long::SAMPLE
+                        Evidence::Sample(runs) => format!(
+                            "showed in none of {runs} runs with the same pauses of the client, in which timers fire, and the same faults"
                         ),
                         Evidence::AtRest => {
                             "never shows, if all messages arrive before the client asks again".into()
@@ -456,6 +473,12 @@ impl fmt::Display for Checked {
                         writeln!(f, "  in both, large params were made small:{}", each.collect::<String>())?;
                     }
                     writeln!(f, "how it came about:\n{}", found.story)?;
+                }
+                None if let Some(why) = self.stops_alone() => {
+                    writeln!(
+                        f,
+                        "DIFFERENT: a node stops in some run, and none of the base was seen to: {why}\n  `verify` of each shows how, and whether the base has that fault, too"
+                    )?;
                 }
                 None if !self.new_panics.is_empty() => {
                     let panics = self.new_panics.join("`, `");
@@ -581,9 +604,18 @@ pub fn check(
         _ => None,
     });
     checked.unsent = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
-    checked.events =
-        derived.relations.iter().filter(|r| r.is_event() && r.durable).map(|r| r.name.clone()).collect();
+    checked.events = derived
+        .relations
+        .iter()
+        .filter(|r| r.is_event() && r.durable && r.kind.machine().is_none())
+        .map(|r| r.name.clone())
+        .collect();
     Stages::new(&read, all.len(), requests, wanted)?.run(&mut checked)?;
+    for Two { base, derived, late } in all.iter().filter_map(OnceCell::get) {
+        let breaks = |system: &System| system.breaks.lock().expect("nothing panics with it").clone();
+        checked.breaks.extend([base].into_iter().chain(late).flat_map(breaks));
+        checked.derived_breaks.extend(breaks(derived));
+    }
     let (differs, own) = (checked.different.is_some(), &read(0).base.params);
     checked.params.retain(|name, value| differs && own.get(name) != Some(value));
     let answers = |rule: &usize| {
@@ -602,7 +634,8 @@ pub fn check(
         made.extend((0..derived.rules.len()).filter(|rule| divided(derived.role(derived.rules[*rule].role))));
     }
     checked.unused = !made.is_empty() && made.iter().all(|rule| silent.contains(rule));
-    let does = |rule: &usize| derived.rules[*rule].head != Head::Nothing;
+    let does =
+        |rule: &usize| derived.rules[*rule].head.relation().is_some_and(|rel| !derived.relation(rel).ghost);
     checked.silent = silent.into_iter().filter(does).map(|rule| rule_text(&derived, rule)).collect();
     Ok(checked)
 }
@@ -717,6 +750,11 @@ pub fn of_sources(
     items.used_by(&base).into_iter().for_each(|body| constants.tokens(body));
     let requests = Requests::new(all, &constants, places(&base, &derived, wanted));
     let closed = Closed::with_symbols(&base, items, 0);
+    if let Some(what) = &closed.unsupported {
+        return Err(format!(
+            "{what} cannot be run from the source; `verify --against` compares compiled protocols"
+        ));
+    }
     let few = few(&base, &closed.defaults());
     let late = late(&base).map(Arc::new);
     late.iter().for_each(|p| Closed::learn(p, items));
@@ -736,13 +774,13 @@ pub fn of_sources(
     let symbols = closed.symbols();
     let readings = if symbols.is_empty() { 1 + u64::from(!few.is_empty()) } else { READINGS };
     let mut checked = check(&two, readings, &requests, wanted)?;
-    checked.symbols = symbols.into_iter().collect();
-    let [before, after] = [items, &own]
-        .map(|items| items.panics.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
+    let [before, after, guessed] = [&items.panics, &own.panics, &items.guessed]
+        .map(|seen| seen.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
+    checked.symbols = symbols.union(&guessed).cloned().collect();
     // Rules are rewritten, and their texts with them: one that is missing may be any of the others.
     if before.is_subset(&after) {
         checked.new_panics = after.difference(&before).cloned().collect();
     }
-    checked.panics = before.into_iter().collect();
+    checked.panics = before.union(&after).filter(|e| !checked.new_panics.contains(e)).cloned().collect();
     Ok(checked)
 }

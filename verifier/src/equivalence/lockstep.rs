@@ -13,7 +13,6 @@ use crate::random::Dice;
 use crate::workload::Requests;
 use crate::world::Call;
 use crate::world::ask::without;
-use std::collections::BTreeSet;
 
 /// Requests in a list.
 const LENGTH: usize = 24;
@@ -26,8 +25,7 @@ pub(super) struct Parting {
     pub how: Settled,
 }
 
-/// Draws a list and runs it, with restarts if nodes `may_crash`. `roles`: who takes each request. Runs count into `looked`;
-/// why the base stops in one is added to `breaks`.
+/// Draws a list and runs it, with restarts if nodes `may_crash`. `roles`: who takes each request. Runs count into `looked`.
 pub(super) fn parting(
     pair: &mut Worlds,
     requests: &Requests,
@@ -35,15 +33,13 @@ pub(super) fn parting(
     may_crash: bool,
     dice: &mut Dice,
     looked: &mut usize,
-    breaks: &mut BTreeSet<String>,
 ) -> Result<Option<Parting>, String> {
     let mut calls = long_script(requests, LENGTH, &pair.base.system.layout, roles, dice);
     let victim = long::instance(&pair.base, dice.below(pair.base.seats.len()) as u32);
     let restart = (may_crash && dice.percent(35)).then(|| (victim, dice.pick(&calls).request.clone()));
     let how = Settled { pause: requests.pause(dice), restart };
     for _ in 0..WAITS {
-        let (answers, broken) = long::answers(&mut pair.base, &calls, &how, dice, looked)?;
-        breaks.extend(broken);
+        let answers = long::answers(&mut pair.base, &calls, &how, dice, looked)?;
         if answers.len() == calls.len() {
             break;
         }
@@ -51,8 +47,8 @@ pub(super) fn parting(
     }
     // The requests up to the first whose answers differ.
     let mut parts = |calls: &[Call]| {
-        let (theirs, _) = long::answers(&mut pair.base, calls, &how, dice, looked)?;
-        let (ours, _) = long::answers(&mut pair.derived, &calls[..theirs.len()], &how, dice, looked)?;
+        let theirs = long::answers(&mut pair.base, calls, &how, dice, looked)?;
+        let ours = long::answers(&mut pair.derived, &calls[..theirs.len()], &how, dice, looked)?;
         let first = (0..theirs.len()).find(|n| ours.get(*n) != theirs.get(*n));
         Ok::<_, String>(first.map(|last| calls[..=last].to_vec()))
     };

@@ -9,6 +9,7 @@
 //!
 //! **This is evidence, not proof**, since the base is sampled, too. A run tells the two apart only if the derived protocol ends that way
 //! [`AGAIN`] times more under the same [`Outline`], and the base never does in [`SAMPLE`] runs, in which it always says the same.
+//! A run that neither does that, nor ends like one of the base, is *undecided*.
 
 use super::shown::Shown;
 use super::{Difference, Worlds, breaks, talk};
@@ -24,14 +25,16 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of the base that a difference is held against.
-pub const SAMPLE: usize = 200;
+const SAMPLE: usize = 200;
+/// So many do, if more would take more than [`STEPS`].
+const LEAST: usize = 50;
 /// How often the derived protocol must show it again, and in how many runs.
 const AGAIN: usize = 2;
 const TRIES: usize = 24;
 /// A run of more moves is not judged, nor one with more rows at a node, in flight, or values in a row: each state is kept.
 const MOVES: usize = 6000;
 const ROWS: usize = 500;
-/// Nor is a difference, if it takes more macro-steps to make sure of it.
+/// Macro-steps that it may take to make sure of a difference.
 const STEPS: usize = 150_000;
 /// To show again that a client waits, the derived protocol gets so many times as long as the base had.
 const GRACE: usize = 3;
@@ -48,6 +51,8 @@ fn span(ms: u64) -> usize {
 /// What goes wrong in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Trouble {
+    /// Nothing, and the client does not think: runs are short, so many arguments can be tried.
+    None,
     /// Links may be slow, and nodes stopped.
     #[default]
     Delays,
@@ -162,7 +167,9 @@ struct Run {
 /// What came of one list of requests.
 #[derive(Default)]
 pub(super) struct Outcome {
-    pub different: Option<Difference>,
+    /// With the number of runs of the base that it was held against.
+    pub different: Option<(Difference, usize)>,
+    pub undecided: bool,
     /// Requests that the derived protocol answered.
     pub answered: BTreeSet<String>,
     /// Moves that were made, as [`super::Compared::looked`] counts them.
@@ -225,21 +232,25 @@ pub(super) struct Settled {
     pub restart: Option<(u64, String)>,
 }
 
-/// Runs one client's requests once. Gives the answers up to the first that does not come, and why a node has stopped, if one has.
+fn settle(world: &mut World, calls: &[Call], how: &Settled) -> Result<Outline, String> {
+    let longest = prepare(world, calls.to_vec(), how.pause, false)?;
+    world.scope.settled = true;
+    Ok(Outline { longest, restart: how.restart.clone(), ..Outline::default() })
+}
+
+/// Runs one client's requests once. Gives the answers up to the first that does not come.
 pub(super) fn answers(
     world: &mut World,
     calls: &[Call],
     how: &Settled,
     dice: &mut Dice,
     looked: &mut usize,
-) -> Result<(Vec<(bool, Vec<Value>)>, Option<String>), String> {
-    let (longest, before) = (prepare(world, calls.to_vec(), how.pause, false)?, world.effort().0);
-    world.scope.settled = true;
-    let outline = Outline { longest, restart: how.restart.clone(), ..Outline::default() };
-    let Run { state, ending, .. } = run(world, &outline, 1, dice, looked);
+) -> Result<Vec<(bool, Vec<Value>)>, String> {
+    let (outline, before) = (settle(world, calls, how)?, world.effort().0);
+    let Run { state, .. } = run(world, &outline, 1, dice, looked);
     *looked += STEP * (world.effort().0 - before);
     let told = Shown::of(world, world.history(state.history)).0.into_iter().map_while(|seen| seen.told);
-    Ok((told.collect(), if let Ending::Broken(why) = ending { Some(why) } else { None }))
+    Ok(told.collect())
 }
 
 /// The roles of which the base can do without an instance, for these requests.
@@ -263,89 +274,125 @@ pub(super) fn compare(
     spare: &[u64],
     dice: &mut Dice,
 ) -> Result<Outcome, String> {
-    let (may_crash, aimed) = (trouble != Trouble::Delays, trouble == Trouble::Loss);
-    let (requests, before) = (calls.len(), worlds.steps());
+    let (may_crash, aimed) = (matches!(trouble, Trouble::Any | Trouble::Loss), trouble == Trouble::Loss);
+    let delays = matches!(trouble, Trouble::Delays | Trouble::Any);
+    let requests = calls.len();
     let Worlds { base, derived } = worlds;
     prepare(derived, calls.clone(), pause, may_crash)?;
     let longest = prepare(base, calls, pause, may_crash)?;
     let crash = (instance(base, dice.below(base.seats.len()) as u32), dice.within(1, 2 * requests - 1));
     let mut turns: Vec<u64> = spare.iter().copied().filter(|_| dice.percent(95)).collect();
     // Now and then one that is needed, so that the others lose their patience.
-    if !aimed && spare.is_empty() && dice.percent(25) {
+    if delays && spare.is_empty() && dice.percent(25) {
         turns.push(role(base, dice.below(base.seats.len()) as u32));
     }
-    let calm = if !aimed && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+    let calm = if delays && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
     let seed = dice.word();
     let crashes = aimed || may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
     let outline =
         Outline { seed, longest, calm, crash: crashes.then_some(crash), trouble, restart: None, turns };
 
-    let mut outcome = Outcome::default();
-    let ours = run(derived, &outline, 1, dice, &mut outcome.looked);
-    derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
-    let mut usual = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked);
-    if usual.is_some() && base.seeded() {
-        // With one seed the base chooses alike in all runs.
-        base.again(Scope { seeds: SEEDS, ..base.scope.clone() })?;
-        usual = odd(base, derived, &outline, &ours.ending, dice, &mut outcome.looked);
-    }
-    if let Some(usual) = usual {
-        outcome.different = Some(difference(derived, &base.system.protocol.name, ours, usual));
-    }
-    outcome.looked += STEP * (worlds.steps() - before);
-    Ok(outcome)
+    Ok(judge(worlds, &outline, dice))
 }
 
-/// What the base always answers, if an ending tells the derived protocol from it.
-fn odd(
+/// The same for a list that is run as [`answers`] does.
+pub(super) fn compare_settled(
+    worlds: &mut Worlds,
+    calls: &[Call],
+    how: &Settled,
+    dice: &mut Dice,
+) -> Result<Outcome, String> {
+    settle(&mut worlds.derived, calls, how)?;
+    let outline = settle(&mut worlds.base, calls, how)?;
+    Ok(judge(worlds, &outline, dice))
+}
+
+fn judge(worlds: &mut Worlds, outline: &Outline, dice: &mut Dice) -> Outcome {
+    let (mut outcome, before) = (Outcome::default(), worlds.steps());
+    let Worlds { base, derived } = worlds;
+    let ours = run(derived, outline, 1, dice, &mut outcome.looked);
+    derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
+    let mut held = hold(base, derived, outline, &ours.ending, dice, &mut outcome.looked);
+    // With one seed the base chooses alike in all runs.
+    if matches!(held, Held::Odd(..))
+        && base.seeded()
+        && base.again(Scope { seeds: SEEDS, ..base.scope.clone() }).is_ok()
+    {
+        held = hold(base, derived, outline, &ours.ending, dice, &mut outcome.looked);
+    }
+    outcome.undecided = matches!(held, Held::Undecided);
+    if let Held::Odd(usual, runs) = held {
+        outcome.different = Some((difference(derived, &base.system.protocol.name, ours, usual), runs));
+    }
+    outcome.looked += STEP * (worlds.steps() - before);
+    outcome
+}
+
+/// What runs of the base say of an ending.
+enum Held {
+    /// One of them ends so, too.
+    Alike,
+    /// In so many it always answers this instead.
+    Odd(Shown, usize),
+    Undecided,
+}
+
+/// Holds an ending of the derived protocol against the base.
+fn hold(
     base: &mut World,
     derived: &mut World,
     outline: &Outline,
     ending: &Ending,
     dice: &mut Dice,
     looked: &mut usize,
-) -> Option<Shown> {
+) -> Held {
     // While nodes are stopped, what is refused depends on who loses his patience first.
     let refused = |shown: &Shown| shown.0.iter().any(|seen| matches!(seen.told, Some((true, _))));
     match ending {
-        Ending::Unknown | Ending::Unfinished => return None,
-        Ending::Answered(shown) if !outline.turns.is_empty() && refused(shown) => return None,
+        Ending::Unknown | Ending::Unfinished => return Held::Undecided,
+        Ending::Answered(shown) if !outline.turns.is_empty() && refused(shown) => return Held::Undecided,
         _ => {}
     }
-    let (mut usual, most) = (None, base.effort().0 + STEPS);
-    for number in 0..SAMPLE {
-        if base.effort().0 > most {
-            return None;
-        }
+    let (mut usual, mut runs, mut silent, most) = (None, 0, 0, base.effort().0 + STEPS);
+    while runs < SAMPLE && base.effort().0 <= most {
+        runs += 1;
         // Turns may fall otherwise in the base. What it shows when others are stopped, and links are slow besides, is no difference either.
-        if !outline.turns.is_empty() && number % 4 == 3 {
+        if !outline.turns.is_empty() && runs % 4 == 0 {
             let harder = Outline { seed: dice.word(), calm: 2 * outline.longest, ..outline.clone() };
             if run(base, &harder, 1, dice, looked).ending.like(ending) {
-                return None;
+                return Held::Alike;
             }
             continue;
         }
         match run(base, outline, 1, dice, looked).ending {
-            theirs if theirs.like(ending) => return None,
+            theirs if theirs.like(ending) => return Held::Alike,
             Ending::Answered(shown) if *usual.get_or_insert_with(|| shown.clone()) == shown => {}
             Ending::Unknown if !matches!(ending, Ending::Answered(_)) => {}
-            _ => return None,
+            // A run without all answers speaks neither for a wrong answer nor against it.
+            Ending::Unknown | Ending::Waits | Ending::Unfinished
+                if matches!(ending, Ending::Answered(_)) && silent < runs / 10 =>
+            {
+                silent += 1
+            }
+            _ => return Held::Undecided,
         }
         // What is rare in both is not worth the whole sample.
-        if number == SAMPLE / 25 {
+        if runs == SAMPLE / 25 + 1 {
             let most = derived.effort().0 + STEPS;
             let next =
                 || (derived.effort().0 < most).then(|| run(derived, outline, GRACE, dice, looked).ending);
             let again = std::iter::from_fn(next).take(TRIES).filter(|again| again.like(ending));
             if again.take(AGAIN).count() < AGAIN {
-                return None;
+                return Held::Undecided;
             }
         }
     }
-    usual
+    usual.filter(|_| runs >= LEAST).map_or(Held::Undecided, |usual| Held::Odd(usual, runs))
 }
 
 fn difference(derived: &mut World, base: &str, run: Run, usual: Shown) -> Difference {
+    // Restarts are told as crashes, of which its scope had none.
+    derived.scope.crashes = derived.scope.crashes.max(run.state.crashes);
     let mut found = match &run.ending {
         Ending::Broken(message) => breaks(derived, message, &run.moves),
         ending => {
@@ -460,7 +507,7 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
         let mut drawn = Dice::part(outline.seed, op.into());
         pause
             + match outline.turns.is_empty() {
-                _ if settled => 0,
+                _ if settled || outline.trouble == Trouble::None => 0,
                 true if drawn.percent(40) => drawn.below(outline.longest),
                 // Time for a first leader.
                 false if op == 0 && drawn.percent(85) => 2 * span(1000),
@@ -529,6 +576,7 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
             for node in 0..world.seats.len() {
                 if world.fates[node][0] == node && instance(world, node as u32) == *victim {
                     world.crash(&mut state, node as u32, None, 0);
+                    way.push(Move::Crash { node: node as u32, lost: 0 });
                 }
             }
             continue;

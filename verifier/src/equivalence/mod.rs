@@ -149,8 +149,8 @@ pub struct Compared {
     pub open: [bool; 2],
     /// Moves that were made; a macro-step that an engine had to run counts as [`STEP`].
     pub looked: usize,
-    /// What stops a node of the base in some run: what clients would see after that is not compared.
-    pub breaks: BTreeSet<String>,
+    /// Histories of random runs that were neither found in the base, nor shown to be none of it.
+    pub undecided: usize,
 }
 
 impl fmt::Display for Compared {
@@ -365,11 +365,6 @@ impl Shows {
         let all = if complete { &self.complete } else { &self.finite };
         all.permits(shown, complete)
     }
-
-    /// What stops a node in some run.
-    fn breaks(&self) -> BTreeSet<String> {
-        self.report.violations.iter().map(|found| found.message.clone()).collect()
-    }
 }
 
 /// What a base shows within a scope: searched once, for all that is compared with it.
@@ -456,7 +451,6 @@ fn held_against(permitted: &Shows, base: &World, derived: &mut World, seed: u64,
         states: (permitted.report.states, 0),
         contradicts: base.contradicted.clone(),
         open: [false, true],
-        breaks: permitted.breaks(),
         ..Compared::default()
     };
     let (mut known, mut length) = (BTreeSet::new(), 30);
@@ -510,7 +504,7 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
         answerable: BTreeSet::new(),
         open: [theirs.stopped.is_some(), ours.stopped.is_some()],
         looked: permitted.looked + ours.transitions + STEP * (derived.effort().0 - before),
-        breaks: permitted.breaks(),
+        undecided: 0,
     };
     if ours.stopped.is_none() {
         theirs.complete.iter().for_each(|history| base.answered_in(history, &mut compared.answerable));

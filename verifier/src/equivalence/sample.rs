@@ -183,6 +183,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
                 return compared;
             }
             Matched::NotFound => {
+                compared.undecided += 1;
                 let kind = if complete { "complete history" } else { "history" };
                 let why = format!(
                     "run {seed} has no match among {states} states of the base; its {kind}:\n{}",

@@ -157,7 +157,10 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
         [("r, 7", "r, 8", "always answered:   7"), ("n > 9", "n == 9", "is never answered")]
     {
         let wrong = compared(from, to);
-        assert!(wrong.evidence == Evidence::Sample && wrong.to_string().contains(says), "{to}: {wrong}");
+        assert!(
+            matches!(wrong.evidence, Evidence::Sample(_)) && wrong.to_string().contains(says),
+            "{to}: {wrong}"
+        );
     }
 }
 
@@ -189,7 +192,8 @@ fn lists_grow_while_they_lead_somewhere() {
     assert!(right.judgement() == Judgement::Matched && right.longest >= 6, "{right}");
     let wrong = compared(8);
     assert!(
-        wrong.evidence != Evidence::Sample && wrong.to_string().contains("could only answer: Some(7)"),
+        !matches!(wrong.evidence, Evidence::Sample(_))
+            && wrong.to_string().contains("could only answer: Some(7)"),
         "{wrong}"
     );
 }
@@ -232,7 +236,7 @@ fn a_long_list_is_cut_down_to_what_differs() {
         view size(k => count(r)) <= all(k, r); reply get(r, size[k].unwrap_or(0)) <~ get(r, k); }";
     let wrong = against_changed(text, "unwrap_or(0)", "unwrap_or(0) % 6", 200_000);
     let talk = wrong.different.as_ref().map_or("", |found| &found.talk);
-    assert!(wrong.evidence != Evidence::Sample && talk.matches(" asks ").count() == 7, "{wrong}");
+    assert!(!matches!(wrong.evidence, Evidence::Sample(_)) && talk.matches(" asks ").count() == 7, "{wrong}");
 }
 
 /// The base, too, may be read before its copy has come.
@@ -439,4 +443,22 @@ fn constants_are_found_in_products_and_in_the_rust_around() {
     assert_eq!(compared("big(x)").judgement(), Judgement::Different);
     assert_eq!(compared("x > 60 * 1000").judgement(), Judgement::Different);
     assert_eq!(compared("NEVER").judgement(), Judgement::Matched);
+}
+
+/// No small scope has ten firings, and the client is answered before.
+#[test]
+fn a_node_that_stops_in_any_run_is_a_difference() {
+    let text = "protocol p; role node; request get() -> () at node;
+        at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
+        table t(=> v: u64); t(1) <= beat(); t(1) <= beats(n), if n > 9; reply get(r) <~ get(r); }";
+    let wrong = against_changed(text, "t(1) <= beats", "t(2) <= beats", 100_000);
+    assert!(wrong.judgement() == check::Judgement::Different && !wrong.derived_breaks.is_empty(), "{wrong}");
+}
+
+#[test]
+fn what_could_not_be_run_is_named() {
+    let text = "protocol p; role node; request get(xs: Vec<u64>) -> (n: u64) at node;
+        at node { reply get(r, (0..1_000_000u64).count() as u64) <~ get(r, _); }";
+    let same = against_changed(text, "p;", "q;", 5000);
+    assert!(matches!(&same.symbols[..], [range] if range.contains("1_000_000")), "{same}");
 }

@@ -11,7 +11,7 @@ use crate::workload::{self, Constants};
 use crate::world::ask::{reference, replaced};
 use crate::world::local::SEEDS;
 use crate::world::system::rules_of;
-use crate::world::{Call, Scope, System, World, told};
+use crate::world::{Call, Scope, System, World, flow, told};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Id;
 use anabranch_core::node::{Layout, Protocol};
@@ -159,6 +159,18 @@ impl Wanted {
         let code = code(&report);
         let spared = [
             (self.crashes == 0, "crashes (--crashes 1)"),
+            (
+                system
+                    .protocol
+                    .relations
+                    .iter()
+                    .any(|r| r.kind == RelationKind::Message && r.call.is_none() && r.key.is_some()),
+                "whether keys of messages hold (random runs do)",
+            ),
+            (
+                self.repeats < 2 && descriptor.requests().iter().any(|request| request.resend),
+                "a repeat that comes beside its request, or after the answer (--repeats 2)",
+            ),
             (self.together < 2, "two inputs in one tick (--together 2)"),
             (
                 self.timers == 0 && !descriptor.timers().is_empty(),
@@ -270,12 +282,14 @@ impl Wanted {
             timers: self.timers,
             limits: self.limits.clone(),
             repeats: self.repeats,
+            hasty: self.repeats.saturating_sub(1),
             together: self.together,
             ..Scope::default()
         };
         let lists = self.texts(descriptor, clients, &system);
         let asks = lists.iter().enumerate().map(|(i, list)| format!("client.{i} asks {}", list.join(", ")));
-        let waits = (pause > 0).then(|| format!("`now_ms()` goes on by {pause} ms after each answer"));
+        let waits =
+            (pause > 0).then(|| format!("`now_ms()` goes on by {pause} ms after each round of answers"));
         let asked = asks.chain(waits).collect::<Vec<_>>().join("; ");
         let late = outlast_clients(&system, &scope);
         scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
@@ -285,13 +299,19 @@ impl Wanted {
         if system.protocol.relations.iter().any(|r| r.call == Some(anabranch_dsl::ir::Call::Made)) {
             notes += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
         }
-        if system.draws() {
+        if (0..system.protocol.roles.len() as u32).any(|role| flow::seeded(&system.protocol, RoleId(role))) {
             scope.seeds = SEEDS;
-            notes += &format!("`random()` is tried with {SEEDS} numbers for each draw; no others are\n");
+            notes += &format!(
+                "`random()`, `choose` and `index()` are tried with {SEEDS} seeds in each tick; no others are\n"
+            );
         }
         let mut world = World::new(system, scope)?;
         let options = Options {
-            keys: self.keys.map(|find| find(&world.system.protocol)).unwrap_or_default(),
+            keys: self
+                .keys
+                .filter(|_| world.scope.hasty == 0)
+                .map(|find| find(&world.system.protocol))
+                .unwrap_or_default(),
             max_states,
             max_seconds: self.max_seconds,
             ..Options::default()
@@ -501,6 +521,7 @@ impl Searched {
             "depth": report.depth,
             "divided": report.divided,
             "stopped_by": report.stopped.map(|b| b.to_string()),
+            "never_asked": report.unasked,
             "violations": names(&report.violations),
             "not_reached": names(&report.not_reached),
             "cut_short": names(&report.cut_short),

@@ -144,6 +144,8 @@ pub struct Report {
     pub never_held: Vec<String>,
     /// Those of them that rest on `now_ms()`.
     pub timed: Vec<String>,
+    /// Atoms of `never` properties that no row has fitted, in words. Of a finished search.
+    pub unasked: Vec<String>,
     /// `eventually` properties that some run never satisfies, with a way to where it cannot any more.
     pub not_reached: Vec<Found>,
     /// Others that had not come about where a timer waited whose firings were used up: the scope does not tell.
@@ -185,6 +187,7 @@ impl Report {
         self.kinds = std::array::from_fn(|kind| self.kinds[kind] + other.kinds[kind]);
         self.effort = (self.effort.0 + other.effort.0, self.effort.1 + other.effort.1);
         self.never_held.retain(|name| other.never_held.contains(name));
+        self.unasked.retain(|atom| other.unasked.contains(atom));
         self.answered.extend(&other.answered);
         self.waits |= other.waits;
         self
@@ -247,6 +250,9 @@ impl fmt::Display for Report {
             }
         }
         if self.passed() && !self.is_empty() {
+            self.unasked
+                .iter()
+                .try_for_each(|atom| writeln!(f, "not tried: {atom}: no such row ever was"))?;
             writeln!(f, "no violation found")?;
         }
         for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {

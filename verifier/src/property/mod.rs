@@ -23,6 +23,7 @@ use anabranch_core::value::Value;
 use anabranch_dsl::check::walk::atoms;
 use anabranch_dsl::ir::*;
 use anabranch_dsl::print::body_text;
+use proc_macro2::TokenTree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -148,6 +149,21 @@ impl Properties {
         asks.enumerate().map(|(i, atom)| (1u64.checked_shl(i as u32).unwrap_or(0), atom))
     }
 
+    /// Adds to `matched`, by property, the atoms that some row of these states fits.
+    pub(crate) fn note_matches(&self, states: &[NodeState<'_>], matched: &mut Vec<u64>) {
+        matched.resize(self.len(), 0);
+        for (property, matched) in self.protocol.invariants.iter().zip(matched) {
+            for (bit, atom) in self.asks(property) {
+                let fits = |node: &NodeState<'_>| {
+                    node.rows.get(&atom.rel).into_iter().flatten().any(|row| self.fits(atom, node.seat, row))
+                };
+                if *matched & bit == 0 && states.iter().any(fits) {
+                    *matched |= bit;
+                }
+            }
+        }
+    }
+
     /// The atoms of a property that no row ever fitted, and whether there is any other; `matched` is of
     /// [`Monitor::matched`]. As long as no row fitted at all, the property was not put to the test. Of one that forbids single
     /// rows (`never late(t) <= late(t) at _`) that cannot be told: there is none as long as all is well.
@@ -205,7 +221,7 @@ impl Properties {
         let mut message = format!("`{name}({})` holds, which must never be", args.join(", "));
         for held in &witness.rows {
             message += &format!("\n  {}", self.show_row(held));
-            let writers: Vec<String> = self.writers(held.rel).collect();
+            let writers: Vec<String> = self.writers(held).collect();
             if !writers.is_empty() {
                 message += &format!(", by the rule at {}", writers.join(" or "));
             }
@@ -230,10 +246,31 @@ impl Properties {
         )
     }
 
-    /// Where the rules stand that may have written a relation.
-    fn writers(&self, rel: RelId) -> impl Iterator<Item = String> {
+    /// The value of an expression of literals and params, without a call.
+    fn constant(&self, e: &Expr) -> Option<Value> {
+        let fixed = |token: TokenTree| match token {
+            TokenTree::Ident(name) => name != "me" && name != "partition",
+            other => !matches!(other, TokenTree::Group(_)),
+        };
+        let is_constant =
+            e.vars.is_empty() && e.holes.is_empty() && e.tokens.0.clone().into_iter().all(fixed);
+        is_constant.then(|| self.leaves.eval(e.leaf.0, &[], &self.env))?
+    }
+
+    /// Whether a condition of a rule is false by the params alone.
+    pub fn is_switched_off(&self, rule: &Rule) -> bool {
+        let is_false =
+            |e: &Expr| e.tokens.0.to_string() != "false" && self.constant(e) == Some(Value::Bool(false));
+        rule.body.iter().any(|literal| matches!(literal, Literal::If(e) if is_false(e)))
+    }
+
+    /// Where the rules stand that may have written a row.
+    fn writers(&self, held: &Held) -> impl Iterator<Item = String> {
+        let fits = |(e, value): (&Expr, &Value)| self.constant(e).is_none_or(|constant| constant == *value);
         let writes = move |rule: &&Rule| match &rule.head {
-            Head::Now { rel: head, .. } | Head::Next { rel: head, .. } => *head == rel,
+            Head::Now { rel, args } | Head::Next { rel, args } => {
+                *rel == held.rel && args.iter().zip(&held.row).all(fits) && !self.is_switched_off(rule)
+            }
             _ => false,
         };
         let writers = self.protocol.rules.iter().enumerate().filter(move |(_, rule)| writes(rule));

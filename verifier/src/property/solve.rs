@@ -18,6 +18,8 @@ pub struct Driver<'a> {
 struct Found<'p> {
     vars: Vec<(&'p str, Value)>,
     rows: Vec<Held>,
+    /// Which instance of a role, or item of a `for`, was taken at each: these count like rows.
+    picks: Vec<usize>,
     totals: Vec<Value>,
 }
 
@@ -144,8 +146,9 @@ impl Properties {
             _ if done == Some(next) => go_on(found),
             Literal::Atom(atom) if atom.negated => go_on(found),
             Literal::Atom(atom) => {
-                self.instances(atom).iter().any(|row| {
+                self.instances(atom).iter().enumerate().any(|(i, row)| {
                     let mut more = found.clone();
+                    more.picks.push(i);
                     atom.args.iter().zip(row).all(|(p, v)| self.unify(p, v, &mut more)) && go_on(more)
                 }) || states.iter().any(|state| {
                     self.candidates(atom, state, &found).any(|row| {
@@ -172,8 +175,9 @@ impl Properties {
             }
             Literal::For(pattern, e) => {
                 let Value::List(items) = self.eval(e, states, &found) else { panic!("`for` on no list") };
-                items.iter().any(|item| {
+                items.iter().enumerate().any(|(i, item)| {
                     let mut more = found.clone();
+                    more.picks.push(i);
                     self.unify(pattern, item, &mut more) && go_on(more)
                 })
             }
@@ -192,15 +196,15 @@ impl Properties {
     /// of an instance have a copy.
     fn aggregate(&self, a: &Aggregate, states: &[NodeState<'_>], found: &Found<'_>) -> Value {
         type Located = (Value, RelId, Row);
-        let mut seen: BTreeSet<(Vec<Located>, Option<Value>)> = BTreeSet::new();
+        let mut seen: BTreeSet<(Vec<Located>, Vec<usize>, Option<Value>)> = BTreeSet::new();
         let start = Found { vars: found.vars.clone(), ..Found::default() };
         self.search(&a.over, 0, None, states, start, &mut |found| {
             let value = a.args.first().map(|e| self.eval(e, states, &found));
             let rows = found.rows.into_iter().map(|held| (self.location(held.seat), held.rel, held.row));
-            seen.insert((rows.collect(), value));
+            seen.insert((rows.collect(), found.picks, value));
             false
         });
-        let values = seen.into_iter().map(|(_, value)| value);
+        let values = seen.into_iter().map(|(.., value)| value);
         Value::Int(match a.function {
             AggregateFn::Sum => values
                 .map(|value| match value {

@@ -94,6 +94,18 @@ fn a_property_counts_and_adds_up_over_all_nodes() {
     assert_eq!(own(&states), ["bare"]);
 }
 
+#[test]
+fn instances_and_items_count_like_rows() {
+    let p = properties_of(&TEXT.replace(
+        "never both",
+        "never two(n) <= s(_) at _, let n = count(<= a(i), !t(_, _) at i), if n == 2;
+         never ten(n) <= let n = sum(y <= s(x) at _, for y in [x, x]), if n == 10;
+         never both",
+    ));
+    let states = [Facts::new(), Facts::new(), [(rel(&p, "s"), [vec![Value::Int(5)]].into())].into()];
+    assert!(["two", "ten"].iter().all(|name| names(&states, &p).contains(&name.to_string())));
+}
+
 /// What a property cannot say is an error, not silence.
 #[test]
 fn what_a_property_cannot_say_is_an_error() {

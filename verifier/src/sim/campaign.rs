@@ -133,6 +133,8 @@ pub struct Failure {
     /// The smallest run found that fails in the same way.
     pub shrunk: Option<Shrunk>,
     roles: &'static [&'static str],
+    /// Whether the protocol has durable ghosts.
+    ghosts: bool,
 }
 
 impl Failure {
@@ -162,7 +164,17 @@ impl fmt::Display for Failure {
             write!(f, "\nit happens without speculation, too: the shrunk run is under group commit")?;
         }
         let name = |place: &u32| place_name(self.roles, &plan.layout, *place);
-        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.tell(&name)))
+        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.tell(&name)))?;
+        if self.shrunk.as_ref().is_some_and(|shrunk| shrunk.faults.0.contains_key(&Kind::Call)) {
+            write!(
+                f,
+                "\ncalls fail in this run, as they do while any fault lasts: that may be all that its faults are needed for"
+            )?;
+        }
+        if self.ghosts && plan.faults.iter().any(|fault| fault.kind() == Kind::Replace) {
+            write!(f, "\na node that is replaced loses its durable ghosts, too")?;
+        }
+        Ok(())
     }
 }
 
@@ -339,8 +351,8 @@ pub fn campaign(
             let seed = options.first + number;
             let mut plan = tester.plan(&options.shape, workload, seed);
             let compare = options.compare > 0 && number.is_multiple_of(options.compare);
-            // What fails must fail again when it is replayed.
-            plan.vary.speculates &= !compare;
+            // The interpreter follows no speculation, so it then has a run of its own.
+            let (compare, besides) = (compare && !plan.vary.speculates, compare && plan.vary.speculates);
             let run = |plan: &Plan| if compare { tester.run_compared(plan) } else { tester.run(plan) };
             let mut outcome = run(&plan);
             for more in 0..MORE_FAULTS {
@@ -349,6 +361,14 @@ pub fn campaign(
                 }
                 plan.more_faults(tester.protocol, &options.shape, &tester.pace, more);
                 outcome = run(&plan);
+            }
+            if besides && outcome.violation.is_none() {
+                plan.vary.speculates = false;
+                let plain = tester.run_compared(&plan);
+                (outcome.reach.fired, outcome.reach.watched) = (plain.reach.fired.clone(), 1);
+                if plain.violation.is_some() {
+                    outcome = plain;
+                }
             }
             report.add(tester, options, seed, &outcome);
             let progress_now = Progress::Ran {
@@ -416,6 +436,7 @@ pub fn campaign(
             events: outcome.events,
             shrunk: None,
             roles: tester.protocol.roles(),
+            ghosts: tester.ir().relations.iter().any(|r| r.ghost && r.durable),
         };
         progress(&Progress::Found(&failure));
         if options.shrink > 0 {
@@ -481,7 +502,14 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     if report.failure.is_some() {
         return;
     }
+    let off = tester.ir().rules.iter().enumerate().filter(|(_, rule)| properties.is_switched_off(rule));
     report.untried = report.reach.missing(tester);
+    report
+        .untried
+        .extend(off.map(|(i, _)| format!("the rule at {}, which takes another `--param`", tester.place(i))));
+    if !tester.protocol.calls().is_empty() && !report.faults.0.contains_key(&Kind::Call) {
+        report.untried.insert(0, "no call failed: calls do only while some fault lasts".into());
+    }
     let [nothing, some] = report.reach.unasked(tester);
     report.vacuous.extend(nothing);
     report.untried.splice(0..0, some);
@@ -497,6 +525,9 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     }
     if !report.left_out.is_empty() && options.shape.faults.kinds().next().is_none() {
         report.vacuous.push("none of the faults that were asked for can happen here".into());
+    }
+    if options.shape.speculates {
+        report.left_out.push("under speculation: repeats, keys of messages, and the interpreter, which follows runs without it".into());
     }
     for kind in options.shape.faults.kinds() {
         if !report.faults.0.contains_key(&kind) {

@@ -53,6 +53,14 @@ impl RunEnd<'_> {
             _ => None,
         }
     }
+    /// An error unless the protocol has these requests: a check of one that is misspelt would always pass.
+    pub fn has_requests(&self, names: &[&str]) -> Result<(), String> {
+        let is_unknown = |name: &&&str| self.shapes.requests.iter().flatten().all(|r| r.name != **name);
+        names
+            .iter()
+            .find(is_unknown)
+            .map_or(Ok(()), |name| Err(format!("there is no request `{name}` to check")))
+    }
     /// The history of the run.
     pub fn history(&self) -> History {
         history(self.plan, self.calls, self.shapes)
@@ -116,6 +124,8 @@ pub(super) struct Checks<'p> {
     /// When the last node came back that a fault had stopped. A crash that waits for a point lasts longer than was planned.
     pub back_us: u64,
     patience_us: u64,
+    /// The part of it that is needed even if every `eventually` holds.
+    least_us: u64,
     /// Rows that properties were shown: what looking costs.
     pub looked: u64,
     /// Since when each `eventually` holds.
@@ -136,7 +146,7 @@ impl<'p> Checks<'p> {
         let seats = (0..layout.nodes()).filter_map(|n| layout.seat(NodeIndex(n))).collect();
         let mut reads = vec![Vec::new(); layout.roles.len()];
         let mut patience_us = own.iter().map(|check| check.rest_us()).max().unwrap_or(0).max(50_000);
-        let mut ghosts = false;
+        let (mut least_us, mut ghosts) = (patience_us, false);
         if let Some(properties) = properties {
             for &rel in properties.reads() {
                 let relation = properties.protocol().relation(rel);
@@ -149,6 +159,7 @@ impl<'p> Checks<'p> {
                 if let PropertyKind::Eventually { within_ms, always } = properties.of(i).1 {
                     // What is to stay must have time to go.
                     patience_us = patience_us.max(within_ms * 1000 * (1 + u64::from(always)));
+                    least_us = least_us.max(within_ms * 2000 * u64::from(always));
                 }
             }
         }
@@ -169,6 +180,7 @@ impl<'p> Checks<'p> {
             cut_off_us: Vec::new(),
             back_us: 0,
             patience_us,
+            least_us,
             looked: 0,
             since_us: BTreeMap::new(),
             is_calm: false,
@@ -195,19 +207,24 @@ impl<'p> Checks<'p> {
             return false;
         }
         // What is to hold once may do so for one macro-step.
-        let now_or_never = self.is_calm && self.awaits(false);
+        let now_or_never = self.is_calm && self.awaits();
         let passed = &mut self.passed[number as usize];
         *passed += u32::from(!now);
         *passed >= self.every || (now || now_or_never) && *passed > 0
     }
 
-    /// Whether some `eventually` does not hold yet; `lasting`: with `always` or without.
-    pub fn awaits(&self, lasting: bool) -> bool {
+    /// Whether some `eventually` without `always` does not hold yet.
+    fn awaits(&self) -> bool {
         let Some(properties) = self.properties else { return false };
         (0..properties.len()).any(|i| {
-            matches!(properties.of(i).1, PropertyKind::Eventually { always, .. } if lasting || !always)
+            matches!(properties.of(i).1, PropertyKind::Eventually { always: false, .. })
                 && !self.since_us.contains_key(&i)
         })
+    }
+
+    /// Whether the world has to go on, so long after clients were done and faults had stopped.
+    pub fn needs(&self, rested_us: u64) -> bool {
+        rested_us <= self.least_us || self.awaits()
     }
 
     /// Looks at all nodes that have run since the last look, as they are now, between two macro-steps.

@@ -49,6 +49,7 @@ impl Check for AtomicCommit {
     }
 
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
+        end.has_requests(&[self.request])?;
         let none = BTreeSet::new();
         let role = end.shapes.roles().iter().position(|r| *r == self.role);
         let nodes = role.map_or(0, |role| end.plan.layout.roles[role].instances);

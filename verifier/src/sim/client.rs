@@ -136,8 +136,11 @@ impl World<'_> {
         // Where rules ask whether a client has gone, some go: at once, or after up to a second.
         let mut dice = Dice::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
         let leaves = self.shapes.request(tag).gone.is_some() && dice.percent(20);
-        let patience =
-            if leaves { (1 << dice.within(4, 20)).min(plan.patience_us / 2) } else { plan.patience_us };
+        let patience = if leaves {
+            (1 << dice.within(4, 20)).min(plan.patience_us / 2)
+        } else {
+            plan.patience_at(now, self.shapes.request(tag).resend)
+        };
         let patience = Duration::from_micros(patience);
         let state = &mut self.clients[client as usize];
         state.calls.push(call);

@@ -43,6 +43,8 @@ pub enum Kind {
     /// A message that a tick gives in several ways is taken as often. No fault: it is counted with them, and varies like
     /// delays do ([`super::Vary::repeats`]).
     Repeat,
+    /// A call outside fails. Some do while any other fault lasts.
+    Call,
 }
 
 impl Kind {
@@ -78,6 +80,7 @@ impl Kind {
             Kind::Replace => "replace",
             Kind::Hold => "hold",
             Kind::Repeat => "repeat",
+            Kind::Call => "call",
         }
     }
 
@@ -99,6 +102,7 @@ impl Kind {
             Kind::Replace => "a node loses its disk and begins without",
             Kind::Hold => "messages of one name wait while all others pass",
             Kind::Repeat => "messages with several ways to be given are taken as often",
+            Kind::Call => "calls outside fail",
         }
     }
 }
@@ -132,6 +136,11 @@ impl Faults {
     /// The rate of holds, if runs are storms.
     pub(super) fn holds(&self) -> Option<f64> {
         self.rates.get(&Kind::Hold).copied()
+    }
+    /// Those that may be drawn again for a run that has these faults.
+    pub(super) fn beside(&self, drawn: &[Fault]) -> Faults {
+        let is_lost = drawn.iter().any(|fault| fault.kind() == Kind::Replace);
+        if is_lost { self.clone().with(Kind::Replace, 0.0) } else { self.clone() }
     }
     /// What a healthy network and machine may do: nothing is lost.
     pub fn delay() -> Faults {
@@ -572,7 +581,7 @@ fn draw(
         }
         Kind::Disk => FaultKind::Disk { node, by_us: lasting(1000, 100), for_us: lasting(5000, 270) },
         Kind::Replace => FaultKind::Replace { node, down_us: lasting(500, 530) },
-        Kind::Hold | Kind::Repeat => return None,
+        Kind::Hold | Kind::Repeat | Kind::Call => return None,
     })
 }
 
@@ -593,7 +602,7 @@ impl Tally {
     }
     /// All of them, repeats aside.
     pub fn total(&self) -> u64 {
-        self.0.iter().filter(|(kind, _)| **kind != Kind::Repeat).map(|(_, n)| n).sum()
+        self.0.iter().filter(|(kind, _)| Kind::ALL.contains(kind)).map(|(_, n)| n).sum()
     }
 }
 

@@ -6,7 +6,8 @@
 use super::campaign::Failure;
 use super::faults::{Fault, FaultKind};
 use super::plan::{Ask, Plan, Runtime, Vary, calm_us};
-use super::tester::Tester;
+use super::shadow::INTERPRETER;
+use super::tester::{CheckMaker, Tester};
 use super::{Outcome, Violation};
 use crate::workload::{self, After};
 use anabranch_core::node::{Layout, Protocol, RequestInfo, RoleLayout};
@@ -263,13 +264,29 @@ impl Counterexample {
         Ok(path)
     }
 
+    /// An error unless a tester looks for what went wrong here.
+    pub fn is_checked_by(&self, tester: &Tester) -> Result<(), FileError> {
+        match tester.looks_for(&self.property) {
+            true => Ok(()),
+            false => Err(FileError(format!(
+                "this run violated `{}`, which nothing checks here: {}\n  help: a test gives a check in Rust to `stays_fixed_with`; a property that has another name now needs that in the file",
+                self.property,
+                self.says.lines().next().unwrap_or_default()
+            ))),
+        }
+    }
+
     /// A test that fails as long as the run goes wrong; `protocol` is a Rust path to the descriptor, `path` where
     /// the file is, seen from the crate.
-    pub fn as_test(&self, protocol: &str, path: &str) -> String {
+    pub fn as_test(&self, tester: &Tester, protocol: &str, path: &str) -> String {
+        let call = match tester.is_built_in(&self.property) {
+            true => format!("stays_fixed({protocol}"),
+            false => format!("stays_fixed_with({protocol}, &[/* the check `{}` */]", self.property),
+        };
         let name: String =
             self.property.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         format!(
-            "/// {}\n#[test]\nfn {}_{name}_stays_fixed() {{\n    anabranch_verifier::sim::file::stays_fixed({protocol}, {path:?});\n}}\n",
+            "/// {}\n#[test]\nfn {}_{name}_stays_fixed() {{\n    anabranch_verifier::sim::file::{call}, {path:?});\n}}\n",
             self.says.lines().next().unwrap_or_default(),
             self.protocol,
         )
@@ -281,10 +298,18 @@ impl Counterexample {
 /// # Panics
 /// If the run goes wrong, or the file cannot be read.
 pub fn stays_fixed(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
+    stays_fixed_with(protocol, &[], path);
+}
+
+/// The same for a run that a check in Rust has found wrong. Files hold no checks.
+///
+/// # Panics
+/// As [`stays_fixed`].
+pub fn stays_fixed_with(protocol: &'static dyn Protocol, checks: &[CheckMaker], path: impl AsRef<Path>) {
     let path = path.as_ref();
     let shown = path.display();
     let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{shown} cannot be read: {e}"));
-    match rerun(protocol, &text) {
+    match rerun(protocol, checks, &text) {
         Err(error) => panic!("{shown}: {error}"),
         Ok(Outcome { violation: Some(violation), .. }) => {
             panic!("{violation}\nlook at it with: cargo anabranch replay {shown}")
@@ -294,9 +319,15 @@ pub fn stays_fixed(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
 }
 
 /// Runs a counterexample once more.
-pub fn rerun(protocol: &'static dyn Protocol, text: &str) -> Result<Outcome, FileError> {
+pub fn rerun(
+    protocol: &'static dyn Protocol,
+    checks: &[CheckMaker],
+    text: &str,
+) -> Result<Outcome, FileError> {
     let file = Counterexample::parse(text)?;
     let (layout, params) = file.deployment(protocol)?;
     let tester = Tester::new(protocol, layout, params).map_err(|e| FileError(e.join("\n")))?;
-    Ok(tester.run_closely(&file.plan(protocol)?))
+    let (tester, plan) = (checks.iter().cloned().fold(tester, Tester::with_check), file.plan(protocol)?);
+    file.is_checked_by(&tester)?;
+    Ok(if file.property == INTERPRETER { tester.run_compared(&plan) } else { tester.run_closely(&plan) })
 }

@@ -648,6 +648,18 @@ impl World<'_> {
         if let Some(shadow) = &mut self.shadow {
             shadow.messages(node, messages);
         }
+        let (shapes, mut input) = (self.shapes, Reader::new(messages));
+        while !self.keyed.is_empty()
+            && let Ok((info, row)) = shapes.message(&mut input)
+        {
+            let Some((key, known)) = self.keyed.get_mut(info.name) else { continue };
+            let first = known.entry(row[..*key].to_vec()).or_insert_with(|| row.clone());
+            if *first != row {
+                let text =
+                    format!("`{}` came with two values for a key: {first:?}, and now {row:?}", info.name);
+                self.violation("broken", text);
+            }
+        }
     }
 
     fn passed(&mut self, node: u32, from: u32, messages: u32) {
@@ -704,7 +716,11 @@ impl World<'_> {
             let (life, dice) = (home.lives, &mut home.dice);
             let mut takes_us = 50 + dice.word() % 5000;
             let modelled = functions.and_then(|functions| functions.model(call.name, args));
-            let result = match (dice.below(20), modelled) {
+            let luck = dice.below(20);
+            if luck < 3 && now < calm {
+                self.outcome.faults.count(Kind::Call);
+            }
+            let result = match (luck, modelled) {
                 (0 | 1, _) if now < calm => Err("the connection broke".to_string()),
                 (2, _) if now < calm => {
                     let bounds = functions.map(|functions| functions.bounds(call.name));

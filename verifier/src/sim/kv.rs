@@ -116,6 +116,7 @@ impl<C: Check> Check for Among<C> {
     }
 
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
+        end.has_requests(self.1)?;
         let known = end.calls.iter().filter(|call| self.1.contains(&end.shapes.request(call.tag).name));
         let calls: Vec<_> = known.cloned().collect();
         self.0.end(&RunEnd { calls: &calls, ..*end })

@@ -6,6 +6,7 @@ use crate::random::Dice;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Constant, Delay, Protocol, RelationKind, Schedule};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The times that a protocol's timers know.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -51,6 +52,18 @@ pub(crate) fn delay_ms(protocol: &Protocol, params: &BTreeMap<String, Value>, de
         // Only the rows tell.
         Delay::Column(_) => UNTOLD_MS,
     }
+}
+
+/// The timer that takes longest until it first fires.
+pub fn longest_timer<'p>(
+    protocol: &'p Protocol,
+    params: &BTreeMap<String, Value>,
+) -> Option<(Duration, &'p str)> {
+    let timers = protocol.relations.iter().filter_map(|relation| {
+        let RelationKind::Timer(timer) = &relation.kind else { return None };
+        Some((Duration::from_millis(delay_ms(protocol, params, timer.schedule.delays()[0])), &*relation.name))
+    });
+    timers.max()
 }
 
 impl Pace {

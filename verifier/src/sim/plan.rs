@@ -5,7 +5,7 @@
 //! incarnation, a direction of a connection), so that leaving out a request or a fault changes little elsewhere.
 //! That is what shrinking lives on.
 
-use super::faults::{Fault, FaultKind, Faults};
+use super::faults::{Fault, FaultKind, Faults, Point};
 use super::pace::{Pace, Span};
 use super::workload::Workload;
 use crate::random::Dice;
@@ -287,12 +287,27 @@ impl Plan {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
         let mut dice = Dice::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);
-        self.faults.extend(shape.faults.draw(&mut dice, nodes, clients, span));
+        self.faults.extend(shape.faults.beside(&self.faults).draw(&mut dice, nodes, clients, span));
         if let Some(rate) = shape.faults.holds() {
             self.faults.extend(super::storm::draw(protocol, &self.layout, rate, span.us, &mut dice));
         }
         self.faults.sort_by_key(|fault| fault.at_us);
         self.calm();
+    }
+
+    /// How long a client waits who asks now. If it repeats, or no fault to come can lose its request, an answer is owed once the faults are
+    /// over: so its patience begins then. Where faults go on for long, clients give up meanwhile, which is to be tried as well.
+    pub(super) fn patience_at(&self, now_us: u64, repeats: bool) -> u64 {
+        let may_lose = |fault: &Fault| match fault.what {
+            FaultKind::Crash { point, .. } if point != Point::Now => true,
+            FaultKind::Crash { .. } | FaultKind::Replace { .. } | FaultKind::Partition { .. } => {
+                fault.ends_us() >= now_us
+            }
+            _ => self.vary.cuts_off,
+        };
+        let left = self.calm_us.saturating_sub(now_us);
+        let is_owed = left <= self.patience_us && (repeats || !self.faults.iter().any(may_lose));
+        self.patience_us + if is_owed { left } else { 0 }
     }
 
     /// Faults have changed: when they are over.

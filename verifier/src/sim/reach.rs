@@ -3,7 +3,7 @@
 use super::client::{Call, End};
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{Head, PropertyKind, RelationKind, Rule, RuleId};
+use anabranch_dsl::ir::{PropertyKind, RelationKind, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -54,10 +54,13 @@ impl Reach {
         self.watched += other.watched;
     }
 
-    /// Rules that gave nothing in the runs that the interpreter followed.
+    /// Rules that gave nothing in the runs that the interpreter followed, and should have. A ghost may note just what must never be.
     pub(super) fn silent<'a>(&'a self, tester: &'a Tester) -> impl Iterator<Item = (usize, &'a Rule)> {
         let silent = |(i, rule): &(usize, &Rule)| {
-            self.watched > 0 && rule.head != Head::Nothing && !self.fired.contains(&RuleId(*i as u32))
+            self.watched > 0
+                && rule.head.relation().is_some_and(|rel| !tester.ir().relation(rel).ghost)
+                && !self.fired.contains(&RuleId(*i as u32))
+                && !tester.properties().is_switched_off(rule)
         };
         tester.ir().rules.iter().enumerate().filter(silent)
     }
@@ -93,10 +96,6 @@ impl Reach {
         }
         self.ways(tester, &mut out);
         for (i, rule) in self.silent(tester) {
-            // It may note just what must never be.
-            if rule.head.relation().is_some_and(|rel| tester.ir().relation(rel).ghost) {
-                continue;
-            }
             let text = anabranch_dsl::print::rule_text(tester.ir(), rule);
             let (place, runs) = (tester.place(i), self.watched);
             out.push(format!("the rule at {place}, in the {runs} runs in which rules were watched: {text}"));

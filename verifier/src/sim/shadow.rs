@@ -4,7 +4,7 @@ use super::plan::Plan;
 use super::tester::Thunks;
 use crate::campaign::run::difference;
 use crate::compiled::RoleShapes;
-use crate::engine::{Engine as _, Facts, Input, Row};
+use crate::engine::{Engine as _, Facts, Input};
 use crate::interp::{Interp, Machines, Origins};
 use crate::sim::check::items;
 use anabranch_core::id::Req;
@@ -24,8 +24,6 @@ pub(super) struct Shadow {
     layout: Arc<Layout>,
     roles: Vec<RoleShapes>,
     nodes: Vec<Half>,
-    /// Messages that have a key, by it: what a key came with holds for all nodes, for ever.
-    keyed: BTreeMap<(RelId, Row), Row>,
     /// Ticks compared.
     pub ticks: u64,
     /// Rules that gave something, of those that were asked about.
@@ -74,8 +72,7 @@ impl Shadow {
         });
         let nodes = nodes.collect();
         let roles = (0..layout.roles.len() as u16).map(|role| RoleShapes::new(ir, protocol, role)).collect();
-        let (keyed, fired) = (BTreeMap::new(), BTreeSet::new());
-        Shadow { protocol, ir: ir.clone(), layout, roles, nodes, keyed, ticks: 0, fired }
+        Shadow { protocol, ir: ir.clone(), layout, roles, nodes, ticks: 0, fired: BTreeSet::new() }
     }
 
     /// The same, which notes what gave each row.
@@ -155,19 +152,6 @@ impl Shadow {
     ) -> Option<String> {
         let half = &mut self.nodes[node as usize];
         let (arrived, fired) = (std::mem::take(&mut half.arrived), std::mem::take(&mut half.fired));
-        for (rel, rows) in &arrived {
-            let relation = self.ir.relation(*rel);
-            let Some(key) = relation.key else { continue };
-            for row in rows {
-                let first = self.keyed.entry((*rel, row[..key].to_vec())).or_insert_with(|| row.clone());
-                if first != row {
-                    let name = &relation.name;
-                    return Some(format!(
-                        "`{name}` came with two values for a key: {first:?}, and now {row:?}"
-                    ));
-                }
-            }
-        }
         let interp = &mut half.interp;
         self.ticks += 1;
         let expected = interp.tick(&Input { args: *args, arrived, fired });

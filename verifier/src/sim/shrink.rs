@@ -8,7 +8,7 @@
 //! time: a shrunk run is the same on every machine. The coarsest parts come first (clients, kinds of faults), and a candidate
 //! that goes on for longer than the best run did until it failed is cut off, since it would be no smaller.
 
-use super::faults::{Fault, FaultKind, Kind, Point};
+use super::faults::{Fault, FaultKind, Kind, Point, Tally};
 use super::plan::{Ask, Plan, Vary};
 use super::tester::Tester;
 use super::{Outcome, Violation};
@@ -28,6 +28,8 @@ pub struct Shrunk {
     pub events: u64,
     /// Messages until then.
     pub messages: u64,
+    /// Faults that happened in it.
+    pub faults: Tally,
     /// Runs that it took.
     pub runs: usize,
     /// Events of all of these.
@@ -95,6 +97,9 @@ pub fn shrink(
     for seeds in OTHER_SEEDS {
         search.seeds = seeds;
         search.converge();
+        if search.gathered() {
+            search.converge();
+        }
     }
     search.count();
     search.best
@@ -107,6 +112,7 @@ impl Shrunk {
             violation: outcome.violation.clone().expect("something is wrong"),
             events: outcome.events,
             messages: outcome.messages,
+            faults: outcome.faults.clone(),
             runs: 0,
             work: 0,
             took: Duration::ZERO,
@@ -205,6 +211,17 @@ impl Search<'_> {
                 return;
             }
         }
+    }
+
+    /// A fault may do no more than hold things up, so that they meet in one tick. Then clients that ask together do as well.
+    fn gathered(&mut self) -> bool {
+        let mut plan = Plan { faults: Vec::new(), ..self.best.plan.clone() };
+        plan.calm();
+        !self.best.plan.faults.is_empty()
+            && [10_000, 1_000_000].into_iter().any(|beat_us| {
+                plan.vary.beat_us = beat_us;
+                self.try_any(&plan)
+            })
     }
 
     /// Leaves out what comes after the end.

@@ -171,6 +171,18 @@ impl Tester {
         self
     }
 
+    /// Whether runs are looked at for a violation of this name.
+    pub fn looks_for(&self, property: &str) -> bool {
+        self.is_built_in(property) || self.checks.iter().any(|make| make().name() == property)
+    }
+
+    /// Whether that takes no check in Rust.
+    pub(super) fn is_built_in(&self, property: &str) -> bool {
+        const OWED: &str = "answered broken interpreter log no-value once panic recovery repeated wire";
+        OWED.split(' ').any(|name| name == property)
+            || self.ir.invariants.iter().any(|own| own.name == property)
+    }
+
     /// The rules.
     pub fn ir(&self) -> &ir::Protocol {
         &self.ir
@@ -249,6 +261,13 @@ impl Tester {
                 world.copies = Some(Copies::new(self.protocol, &self.ir, repeated, plan));
             }
         }
+        // What a node has taken under speculation may be undone.
+        let messages = self
+            .ir
+            .relations
+            .iter()
+            .filter(|r| r.kind == ir::RelationKind::Message && r.call.is_none() && !plan.vary.speculates);
+        world.keyed = messages.filter_map(|r| Some((r.name.clone(), (r.key?, BTreeMap::new())))).collect();
         world.teller = teller;
         world.most_events = events;
         // A node that panics is a finding as well; nothing of the world is looked at again but what it tells.

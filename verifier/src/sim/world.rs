@@ -11,12 +11,13 @@ use super::shadow::Shadow;
 use super::shapes::Shapes;
 use super::tell::Teller;
 use super::{Outcome, Reach, Violation};
+use crate::engine::Row;
 use crate::workload::Pool;
 use anabranch_core::id::Req;
 use anabranch_core::log::{Catalog, Identity};
 use anabranch_core::node::{Batch, Ids, Node, NodeIndex, Protocol, Setup, fate_groups};
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 /// Something that will happen.
@@ -109,6 +110,8 @@ pub(super) struct World<'a> {
     pub copies: Option<Copies>,
     /// The run is cut off after so many events.
     pub most_events: u64,
+    /// Messages that have a key: its length, and what each key came with. That holds for all nodes, for ever.
+    pub keyed: BTreeMap<String, (usize, BTreeMap<Row, Row>)>,
     /// Clients that are not done.
     pub busy: u32,
     /// Nodes that crash together.
@@ -172,6 +175,7 @@ impl<'a> World<'a> {
             shadow: None,
             copies: None,
             most_events: u64::MAX,
+            keyed: BTreeMap::new(),
             busy: 0,
             fates: fate_groups(&protocol.role_infos(), &plan.layout),
             results: None,
@@ -260,7 +264,8 @@ impl<'a> World<'a> {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
             }
             // A property may allow more time than the plan does.
-            if at > rest_until || at > last && !(rest_until < u64::MAX && self.checks.awaits(true)) {
+            let goes_on = || rest_until < u64::MAX && self.checks.needs(at - self.rest_us);
+            if at > rest_until || at > last && !goes_on() {
                 break;
             }
             if self.outcome.events >= self.most_events {

@@ -219,7 +219,11 @@ impl<'a> Teller<'a> {
             self.sent.insert(*message, (*f, *to, other));
             receivers.push(format!("{} [{message}]", trace.name(*to)));
         }
-        self.line(first.time_us, Some(*from), &format!("sends {fact} to {}", receivers.join(", ")));
+        let text = match [".done", ".failed"].iter().any(|end| fact.relation.ends_with(end)) {
+            true => format!("calls outside; the answer will be {fact}, to {}", receivers.join(", ")),
+            false => format!("sends {fact} to {}", receivers.join(", ")),
+        };
+        self.line(first.time_us, Some(*from), &text);
         receivers.len()
     }
 

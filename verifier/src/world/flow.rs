@@ -3,6 +3,7 @@
 //!
 //! All of it errs on the safe side.
 
+pub(crate) use anabranch_dsl::check::walk::atoms;
 use anabranch_dsl::ir::*;
 use proc_macro2::TokenStream;
 use std::collections::BTreeSet;
@@ -29,7 +30,10 @@ fn add<'e>(e: &'e Expr, out: &mut Vec<&'e Expr>) {
     for hole in &e.holes {
         match hole {
             Hole::Lookup { args, .. } => args.iter().for_each(|e| add(e, out)),
-            Hole::Aggregate(a) => a.args.iter().for_each(|e| add(e, out)),
+            Hole::Aggregate(a) => {
+                body_exprs(&a.over, out);
+                a.args.iter().for_each(|e| add(e, out));
+            }
             Hole::Unique | Hole::NowMs | Hole::Random => {}
         }
     }
@@ -55,17 +59,20 @@ fn pattern<'e>(p: &'e Pattern, out: &mut Vec<&'e Expr>) {
     }
 }
 
-/// All atoms of a body, those inside of `new (..)` included (the second part says so).
-pub(crate) fn atoms(body: &[Literal]) -> Vec<(&Atom, bool)> {
-    let mut out = Vec::new();
-    for literal in body {
+/// All literals of a body from the left, with those inside of `new (..)` and of a property's sums.
+fn literals(body: &[Literal]) -> Vec<&Literal> {
+    fn inside(literal: &Literal) -> Vec<&Literal> {
         match literal {
-            Literal::Atom(atom) => out.push((atom, false)),
-            Literal::NewJoin(inner, _) => out.extend(atoms(inner).into_iter().map(|(a, _)| (a, true))),
-            Literal::If(_) | Literal::Let(..) | Literal::For(..) => {}
+            Literal::Atom(_) => Vec::new(),
+            Literal::NewJoin(inner, _) => literals(inner),
+            Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => e
+                .holes
+                .iter()
+                .flat_map(|hole| if let Hole::Aggregate(a) = hole { literals(&a.over) } else { Vec::new() })
+                .collect(),
         }
     }
-    out
+    body.iter().flat_map(|literal| inside(literal).into_iter().chain([literal])).collect()
 }
 
 /// The relations of a role that may change, or have events, in a tick with an event of `from` or in a deferred tick
@@ -228,11 +235,17 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
     if p.relations.iter().any(lattice) || !p.machines.is_empty() {
         return false;
     }
-    let bodies = p.rules.iter().map(|r| (&r.body, exprs(r))).chain(p.invariants.iter().map(|i| {
-        let mut all: Vec<&Expr> = i.args.iter().collect();
-        body_exprs(&i.body, &mut all);
-        (&i.body, all)
-    }));
+    let timers = p
+        .relations
+        .iter()
+        .filter_map(|r| if let RelationKind::Timer(t) = &r.kind { Some((&t.rows, &[][..])) } else { None });
+    let others = p.invariants.iter().map(|i| (&i.body, &i.args[..])).chain(timers).map(|(body, args)| {
+        let mut all: Vec<&Expr> = args.iter().collect();
+        body_exprs(body, &mut all);
+        (body, all)
+    });
+    let bodies = p.rules.iter().map(|r| (&r.body, exprs(r))).chain(others);
+    let finds = |hole: &Hole| matches!(hole, Hole::Lookup { rel, args, .. } if p.relation(*rel).columns[args.len()..].iter().any(|c| holds(&c.ty)));
     for (body, exprs) in bodies {
         let mut named = BTreeSet::new();
         for (atom, _) in atoms(body) {
@@ -251,7 +264,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
             }
         }
         // What is bound by an expression over an address may be one.
-        for literal in body {
+        for literal in literals(body) {
             if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal {
                 let from = e.vars.iter().any(|v| named.contains(v.as_str()));
                 if from || words(&e.tokens.0).contains("me") || !e.holes.is_empty() {
@@ -265,7 +278,9 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
         }
         for e in exprs {
             let words = words(&e.tokens.0);
-            let looks = e.vars.iter().any(|v| named.contains(v.as_str())) || words.contains("me");
+            let looks = e.vars.iter().any(|v| named.contains(v.as_str()))
+                || words.contains("me")
+                || e.holes.iter().any(finds);
             if ["at", "of", "after", "index"].iter().any(|m| words.contains(*m))
                 && (looks || words.iter().any(|w| own(w)))
             {
@@ -350,5 +365,23 @@ fn plain(e: &syn::Expr) -> bool {
             matches!(&*c.func, syn::Expr::Path(p) if p.path.is_ident("Some")) && c.args.iter().all(plain)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn instances_are_not_swapped_where_anything_tells_them_apart() {
+        let swaps = |more: &str| {
+            let text = format!(
+                "protocol p; role w; role b; message hi(k: u64, from: w) to b;
+                at b {{ table first(k: u64 => who: w); first(k, x) <= hi(k, x); }} {more}"
+            );
+            super::interchangeable(&anabranch_dsl::reparse(&text).unwrap(), 0)
+        };
+        assert!(swaps(""));
+        assert!(!swaps("never bad() <= b(_), if count(<= first(_, x) at _, if x.index() == 1) > 0;"));
+        assert!(!swaps("at b { timer t(k: u64) after 1s while first(k, x), if x.index() == 1; }"));
+        assert!(!swaps("at b { view less(k) <= first(k, _), if first[1] < first[2]; }"));
     }
 }

@@ -104,6 +104,8 @@ pub struct World {
     /// A search here stops after so many moves, a macro-step that an engine has to run counting as [`STEP`].
     pub patience: usize,
     checked: FxHashMap<Vec<u32>, Option<usize>>,
+    /// By property, the atoms that a row has fitted in these states.
+    pub(crate) matched: Vec<u64>,
     violations: Vec<Violation>,
 }
 
@@ -149,6 +151,7 @@ impl World {
             contradicted: None,
             patience: usize::MAX,
             checked: FxHashMap::default(),
+            matched: Vec::new(),
             violations: Vec::new(),
         };
         world.again(scope)?;
@@ -218,6 +221,7 @@ impl World {
         let rows: Vec<_> = state.locals.iter().map(|l| self.locals.resting(*l, &self.facts)).collect();
         let states: Vec<NodeState<'_>> =
             self.seats.iter().zip(&rows).map(|(seat, rows)| NodeState { seat: *seat, rows }).collect();
+        properties.note_matches(&states, &mut self.matched);
         let found = properties.check(&states).into_iter().next();
         let place = found.clone().map(|v| {
             self.violations.push(v);

@@ -341,6 +341,14 @@ impl World {
 
     /// Makes a move that [`World::moves`] offered. `None` if it is not possible in this state.
     pub fn make(&mut self, state: &State, chosen: &Move) -> Option<Moved> {
+        let moved = self.moved(state, chosen)?;
+        if let Err(why) = &moved.state {
+            self.system.breaks.lock().expect("nothing panics with it").insert(why.clone());
+        }
+        Some(moved)
+    }
+
+    fn moved(&mut self, state: &State, chosen: &Move) -> Option<Moved> {
         let mut next = state.clone();
         match chosen {
             Move::Tick { node, flights, fired, choice, crash } => {

@@ -47,6 +47,8 @@ pub struct System {
     pub(super) results: Results,
     /// Which rules gave something so far, where that is noted.
     pub fired: Option<Fired>,
+    /// All that has stopped a node in some world of this system or of its copies, whatever came of that run.
+    pub breaks: Arc<std::sync::Mutex<BTreeSet<String>>>,
     /// The messages that may be given in several ways, once that was asked.
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
     /// Bits of a route that do not count for the partition ([`PARTING`]).
@@ -307,6 +309,7 @@ impl System {
             results,
             places: Vec::new(),
             fired: None,
+            breaks: Arc::default(),
             repeated,
             parting: 0,
             mirrored: false,
@@ -367,6 +370,7 @@ impl System {
             results,
             places: Vec::new(),
             fired: Some(fired),
+            breaks: Arc::default(),
             repeated,
             parting: 0,
             mirrored: false,

@@ -6,7 +6,7 @@ use crate::equivalence::lockstep::Parting;
 use crate::equivalence::long::Trouble;
 use crate::equivalence::scopes::{Firings, Weather, each_role, layout, needed, sizes, timers, weathers};
 use crate::equivalence::script::{Plan, across, owed, plans, script};
-use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, deep, lockstep, some_or_all};
+use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, deep, lockstep, long, some_or_all};
 use crate::explore::command::{dealt, have_places, outlast_clients};
 use crate::random::Dice;
 use crate::workload::Requests;
@@ -163,6 +163,9 @@ impl<'a> Stages<'a> {
         if wanted.clients.is_none() {
             self.races(checked, &grown)?;
         }
+        if !ends {
+            self.single_requests(checked, &mut dice)?;
+        }
         // Single requests never meet. Where two were too much to go through, long runs have to do.
         if checked.longest < 2 && checked.long == 0 {
             let until = checked.looked + wanted.budget / 3;
@@ -193,6 +196,24 @@ impl<'a> Stages<'a> {
         Ok(())
     }
 
+    /// Each request by itself, with many arguments and three instances of each role. Other long runs of that size cost so much that there are few.
+    fn single_requests(&self, checked: &mut Checked, dice: &mut Dice) -> Result<(), String> {
+        let Ok(size) = each_role(self.wanted, self.base, self.derived, &|_| 3) else { return Ok(()) };
+        let Two { base, derived, .. } = (self.read)(0);
+        let (mut pair, until) =
+            (sized(&size, base, derived, self.wanted)?, checked.looked + self.wanted.budget / 10);
+        for kind in (0..self.requests.all.len()).cycle() {
+            if checked.is_done(until) {
+                break;
+            }
+            let calls = script(self.requests, Plan::alone(kind), &pair.base.system.layout, &self.roles, dice)
+                .remove(0);
+            // With the same dice all runs begin alike, and what nodes do there is known.
+            checked.long_run(&mut pair, calls, 0, Trouble::None, &[], &mut Dice::new(self.wanted.seed))?;
+        }
+        Ok(())
+    }
+
     /// The list that was asked for, in each size that has the instances which it names.
     fn named(&self, checked: &mut Checked) -> Result<(), String> {
         let wanted = self.wanted;
@@ -213,19 +234,17 @@ impl<'a> Stages<'a> {
                 if checked.different.is_some() {
                     return Ok(());
                 }
-                let (scope, most) =
-                    (self.chosen(clients, wanted.crashes.unwrap_or(0), pause), wanted.budget / 10);
-                let budget = Budget { derived: most, base: most };
+                let scope = self.chosen(clients, wanted.crashes.unwrap_or(0), pause);
                 checked.crashes |= scope.crashes > 0;
                 let mut pair = self.worlds((size, 0))?;
                 pair.mirror(mirrored);
-                (pair.base.patience, pair.derived.patience) = (4 * wanted.budget, 4 * wanted.budget);
+                let budget = self.allow(&mut pair);
                 let compared = self.compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?;
                 let too_large = compared.open[0];
                 checked.add(clients, compared);
                 checked.saw(&pair);
                 if too_large && clients.len() == 1 && scope.crashes > 0 {
-                    checked.repairs(&mut pair, clients, most, &mut Dice::new(wanted.seed))?;
+                    checked.repairs(&mut pair, clients, budget.base, &mut Dice::new(wanted.seed))?;
                 }
                 if let Some(scope) =
                     self.with_timers(&scope).filter(|_| !too_large && checked.different.is_none())
@@ -404,7 +423,6 @@ impl<'a> Stages<'a> {
                 may_crash,
                 dice,
                 &mut checked.looked,
-                &mut checked.breaks,
             )?;
             checked.looked += FIXED;
             checked.lockstep += 1;
@@ -418,7 +436,8 @@ impl<'a> Stages<'a> {
                 fit[1] = self.at_rest(checked, &mut pair, variant, &scope)?;
             }
             if !fit[1] && checked.different.is_none() {
-                checked.long_run(&mut pair, calls, how.pause, Trouble::Delays, &[], dice)?;
+                let outcome = long::compare_settled(&mut pair, &calls, &how, dice)?;
+                checked.add_long(&pair, outcome);
             }
         }
         Ok(())
@@ -449,15 +468,27 @@ impl<'a> Stages<'a> {
         variant: Variant,
         scope: &Scope,
     ) -> Result<bool, String> {
-        (pair.base.patience, pair.derived.patience) = (self.patience, 2 * self.states);
-        let budget = Budget { derived: self.states / 5, base: self.states };
+        let budget = self.allow(pair);
         let compared = self.compare(pair, variant, scope, budget, false, self.wanted.seed)?;
         let fits = !compared.open[0];
         if fits {
             checked.add(&scope.clients, compared);
             checked.saw(pair);
+        } else if checked.named {
+            checked.open.get_or_insert("the base has too many states".into());
         }
         Ok(fits)
+    }
+
+    /// What one scope may take. A list that was named has the budget to itself.
+    fn allow(&self, pair: &mut Worlds) -> Budget {
+        let (all, states) = (self.wanted.budget, self.states);
+        let (patience, budget) = match self.wanted.asks.is_empty() {
+            true => ((self.patience, 2 * states), Budget { derived: states / 5, base: states }),
+            false => ((4 * all, 4 * all), Budget { derived: all / 10, base: all / 10 }),
+        };
+        (pair.base.patience, pair.derived.patience) = patience;
+        budget
     }
 
     /// Compares one scope. `variant` is that of the pair.

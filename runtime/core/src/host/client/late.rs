@@ -125,7 +125,8 @@ impl<S: Sock> Client<S> {
         let name = &remote.name;
         let outcome = match (perhaps_done, remote.phase) {
             (true, _) => {
-                CallError::Unknown(format!("no answer from {name} in time ({} tries){away}", tries + 1))
+                let often = if tries > 0 { format!(" ({} tries)", tries + 1) } else { String::new() };
+                CallError::Unknown(format!("no answer from {name} in time{often}{away}"))
             }
             (false, Phase::Up) if !remote.waiting.is_empty() => {
                 CallError::NotSent(format!("{name} has not taken the requests before it"))
