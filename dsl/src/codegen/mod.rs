@@ -83,6 +83,7 @@ pub fn expand(
         #(#[doc = #docs])*
         #[allow(
             unused, missing_docs, non_camel_case_types, non_snake_case, unreachable_patterns, irrefutable_let_patterns,
+            non_shorthand_field_patterns,
             clippy::all, clippy::pedantic
         )]
         pub mod #name {

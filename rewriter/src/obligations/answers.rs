@@ -411,8 +411,8 @@ impl Search<'_> {
         for id in walk::writers(p, rel) {
             let writer = &p.rules[id.index()];
             all.push(match &writer.head {
-                // All else that its tick sends waits for this one.
-                _ if p.relation(rel).delivery.ordered && p.role(writer.role).held => None,
+                // The rest of its unit, and later units, show when it came.
+                _ if p.relation(rel).delivery.ordered => None,
                 Head::Now { args, .. } | Head::Send { args, .. } => {
                     args.get(column).and_then(one_of).and_then(|v| self.rule(writer, v))
                 }

@@ -47,8 +47,11 @@ use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_dsl::ir::{
-    Call, GroupId, Head, Pattern, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Schedule, Timer,
+    Call, GroupId, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
+    Schedule, Timer,
 };
+use anabranch_dsl::print::body_text;
+use anabranch_dsl::resolve::typed::{Known, Vars, typed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which node runs a rule.
@@ -725,4 +728,38 @@ fn block(c: &Cutting<'_>) -> Result<(), Against> {
         .here("this rule and the other would part")
         .label(c.place(one), "the other; some rule of their block calculates what may have no value")
         .help("calculate it before the brace, `on .., let next = n + 1 {`: then it is a condition of both halves"))
+}
+
+/// A literal in the prefix of a block has the type that any of its rules gives it. So such a block must stay whole.
+pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Against> {
+    // A block is known again by what its prefix binds, and by its size: its events may have other names.
+    let block = |p: &Protocol, rule: &Rule| {
+        let mut bindings = rule.body[..rule.on?.1].to_vec();
+        bindings.retain(|literal| matches!(literal, Literal::Let(..) | Literal::For(..)));
+        Some((body_text(p, &bindings), p.rules.iter().filter(|other| other.on == rule.on).count()))
+    };
+    let mut apart = before.clone();
+    apart.rules.iter_mut().for_each(|rule| rule.on = None);
+    anabranch_dsl::resolve::number_leaves(&mut apart);
+    let (together, alone) = (typed(before).rules, typed(&apart).rules);
+    for ((rule, together), alone) in before.rules.iter().zip(together).zip(alone) {
+        let is_guessed =
+            |types: &Vars, name: &str| types.get(name).is_some_and(|told| told.known == Known::Guessed);
+        let Some(name) = alone.keys().find(|name| is_guessed(&alone, name) && !is_guessed(&together, name))
+        else {
+            continue;
+        };
+        let own = block(before, rule);
+        let size = |p: &Protocol| p.rules.iter().filter(|other| block(p, other) == own).count();
+        if size(before) != size(after) {
+            return Err(Against::new(
+                "block",
+                rule.place,
+                format!("only another rule of this `on` block tells the type of `{name}`"),
+            )
+            .here("the block would not stay whole")
+            .help("write the type of the number where it is bound: `1u64`"));
+        }
+    }
+    Ok(())
 }

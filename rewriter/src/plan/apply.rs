@@ -104,7 +104,9 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         }
         Rewrite::Cohash { role, key, assume } => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
     }?;
-    fate::keeps_disks(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
+    for keeps in [fate::keeps_disks, crate::obligations::keeps_types] {
+        keeps(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
+    }
     declare_keys(p, &mut done.protocol);
     if !matches!(rewrite, Rewrite::Naming(_)) {
         answer_later(p, rewrite.role(), &mut done.protocol);

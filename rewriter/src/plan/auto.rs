@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 /// How many partitions the emitted deployment gives a role that can be partitioned.
 pub const PARTITIONS: u32 = 3;
-/// How many instances it gives to roles that take no requests.
+/// How many instances it gives to roles that take no requests, or whose instances talk to each other.
 pub const INSTANCES: u32 = 3;
 
 /// Chooses a plan.
@@ -180,9 +180,9 @@ fn partition(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
 
 /// A deployment to try it on: one instance of what clients call, several of the rest.
 fn sizes(p: &Protocol, plan: &mut Plan) {
-    for (role, n) in
-        p.permitted_instances(&Default::default(), |role| if asked(p, role) { 1 } else { INSTANCES })
-    {
+    for (role, n) in p.permitted_instances(&Default::default(), |role| {
+        if asked(p, role) && !p.has_peers(role) { 1 } else { INSTANCES }
+    }) {
         plan.roles.entry(role).or_default().instances = Some(n);
     }
 }
