@@ -47,8 +47,7 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
         }
     }
     for reads in by_txn.values() {
-        for a in reads {
-            let Some(v) = a.from else { continue };
+        for (a, &v) in reads.iter().flat_map(|a| a.writers.iter().map(move |v| (a, v))) {
             for b in reads.iter().filter(|b| b.key != a.key && b.from != Some(v)) {
                 let Some(written) = facts.writes[v].get(&b.key) else { continue };
                 let fractured = match (b.from, facts.shape, versions) {

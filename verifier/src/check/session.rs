@@ -129,9 +129,7 @@ fn demands(facts: &Facts, clients: u64, guarantees: &[Guarantee]) -> Vec<Demand>
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); facts.txns.len()];
     for read in &facts.reads {
         reads[read.by].push(read);
-        if let Some(from) = read.from {
-            readers[from].push(read.by);
-        }
+        read.writers.iter().for_each(|&writer| readers[writer].push(read.by));
     }
     let mut sessions: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
     for t in (0..facts.txns.len()).filter(|&t| facts.txns[t].op.outcome.is_ok()) {
@@ -157,6 +155,8 @@ impl<'a> Out<'a> {
         // By key: the session's writes so far, and the versions it saw with who saw them.
         let mut wrote: BTreeMap<&Value, Vec<usize>> = BTreeMap::new();
         let mut saw: BTreeMap<&Value, Vec<(usize, usize)>> = BTreeMap::new();
+        // Only where reads are monotonic is the last one the newest.
+        let newest = if self.wanted.contains(&Guarantee::MonotonicReads) { 1 } else { usize::MAX };
         for &t in session {
             for read in self.reads[t].clone() {
                 let (key, name) = (&read.key, facts.name(t));
@@ -190,7 +190,7 @@ impl<'a> Out<'a> {
                     );
                     self.demand(Guarantee::MonotonicWrites, key, own, Some(t), why, t);
                 }
-                if let Some(&(version, reader)) = saw.get(key).and_then(|s| s.last()) {
+                for &(version, reader) in saw.get(key).into_iter().flat_map(|s| s.iter().rev().take(newest)) {
                     let why = format!(
                         "{} writes {value:?} to {key:?}, after its session saw {:?} in {}",
                         facts.name(t),
@@ -203,7 +203,10 @@ impl<'a> Out<'a> {
             let earlier = wrote.iter().filter_map(|(key, w)| Some((*key, *w.last()?)));
             let earlier: Vec<_> = earlier.collect();
             self.observers(Guarantee::MonotonicWrites, t, &earlier, "wrote");
-            let earlier: Vec<_> = saw.iter().filter_map(|(key, s)| Some((*key, s.last()?.0))).collect();
+            let earlier: Vec<_> = saw
+                .iter()
+                .flat_map(|(key, s)| s.iter().rev().take(newest).map(|seen| (*key, seen.0)))
+                .collect();
             self.observers(Guarantee::WritesFollowReads, t, &earlier, "saw");
             for key in facts.writes[t].keys() {
                 wrote.entry(key).or_default().push(t);
@@ -214,19 +217,22 @@ impl<'a> Out<'a> {
     /// Whoever sees a write of `t` and reads one of these keys in the same transaction sees these versions or newer.
     fn observers(&mut self, guarantee: Guarantee, t: usize, earlier: &[(&'a Value, usize)], did: &str) {
         let facts = self.facts;
+        if !self.wanted.contains(&guarantee) {
+            return;
+        }
+        let earlier = BTreeSet::from_iter(earlier.iter().copied());
         for reader in self.readers[t].clone() {
             for read in self.reads[reader].clone() {
-                let Some(&(key, version)) = earlier.iter().find(|(key, _)| **key == read.key) else {
-                    continue;
-                };
-                let why = format!(
-                    "{} sees a write of {}, whose session {did} {:?} of {key:?} before, and reads {} of {key:?}",
-                    facts.name(reader),
-                    facts.name(t),
-                    facts.writes[version][key],
-                    read.saw
-                );
-                self.demand(guarantee, key, version, read.from, why, reader);
+                for &(key, version) in earlier.iter().filter(|(key, _)| **key == read.key) {
+                    let why = format!(
+                        "{} sees a write of {}, whose session {did} {:?} of {key:?} before, and reads {} of {key:?}",
+                        facts.name(reader),
+                        facts.name(t),
+                        facts.writes[version][key],
+                        read.saw
+                    );
+                    self.demand(guarantee, key, version, read.from, why, reader);
+                }
             }
         }
     }

@@ -61,6 +61,8 @@ pub struct Read {
     pub key: Value,
     /// Whose version; `None` for the initial one.
     pub from: Option<usize>,
+    /// All whose writes are in it: of a list, those before that one, too.
+    pub writers: std::collections::BTreeSet<usize>,
     /// What it looked like.
     pub saw: String,
 }

@@ -38,6 +38,7 @@ pub(super) fn facts(shape: Shape, all: Vec<Txn>) -> Result<Facts, Verdict> {
     for (t, key, seen) in &reads {
         resolve(&all, &written, *t, key, seen)?;
         if shape == Shape::Lists {
+            whole(&all, &written, *t, key, seen)?;
             let (best, by) = longest.entry(key.clone()).or_insert_with(|| (seen.clone(), *t));
             let common = best.len().min(seen.len());
             if best[..common] != seen[..common] {
@@ -131,6 +132,31 @@ fn resolve(
     Ok(())
 }
 
+/// Checks that a list has all that its writers have appended, in their order.
+fn whole(
+    all: &[Txn],
+    written: &BTreeMap<(Value, Value), Written>,
+    t: usize,
+    key: &Value,
+    seen: &[Value],
+) -> Result<(), Verdict> {
+    let mut by_writer: BTreeMap<usize, Vec<&Value>> = BTreeMap::new();
+    seen.iter().for_each(|v| by_writer.entry(written[&(key.clone(), v.clone())].txn).or_default().push(v));
+    for (writer, values) in by_writer {
+        let appended = all[writer].steps.iter().filter_map(|step| match step {
+            Micro::Append(k, v) if k == key => Some(v),
+            _ => None,
+        });
+        if !appended.eq(values) {
+            let because = vec![format!(
+                "{seen:?} of {key:?} lacks appends of one transaction, or has them in another order"
+            )];
+            return Err(found("torn appends", all, &[t, writer], because));
+        }
+    }
+    Ok(())
+}
+
 /// Leaves out what did not happen, and renumbers.
 fn settle(
     shape: Shape,
@@ -176,6 +202,7 @@ fn settle(
             by: number[t],
             key: key.clone(),
             from: seen.last().map(|v| number[&who(key, v)]),
+            writers: seen.iter().map(|v| number[&who(key, v)]).collect(),
             saw: match shape {
                 Shape::Lists => format!("{seen:?}"),
                 Shape::Registers => seen.last().map_or("nothing".into(), |v| format!("{v:?}")),

@@ -98,7 +98,7 @@ fn micro(step: &Value, answered: bool) -> Option<Micro> {
     Some(match (name, fields) {
         ("append", [k, v]) => Micro::Append(k.clone(), v.clone()),
         ("w" | "write" | "put", [k, v]) => Micro::Write(k.clone(), v.clone()),
-        ("r" | "read" | "get", [k]) => Micro::Read(k.clone(), None),
+        ("r" | "read" | "get", [k]) if !answered => Micro::Read(k.clone(), None),
         ("r" | "read" | "get", [k, seen]) => Micro::Read(k.clone(), answered.then(|| vec![seen.clone()])),
         _ => return None,
     })
