@@ -18,7 +18,7 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::kv::{self, Linearizable};
 use anabranch_verifier::sim::pace::longest_timer;
-use anabranch_verifier::sim::{CheckMaker, Faults, Shape, Tester, Workload};
+use anabranch_verifier::sim::{CheckMaker, Faults, Kind, Shape, Tester, Workload};
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -32,7 +32,7 @@ use std::time::Duration;
 /// What is said of a campaign that takes long.
 fn slow(tester: &Tester) -> String {
     let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
-        format!(". A run may last as long as a property's `within`, or the longest timer (`{name}`, {time:?}), and the shortest fires all the while: bring durations closer together, by `--param NAME=VALUE` if they are params")
+        format!(". Runs last longer the longer timers wait (`{name}`: {time:?} at first), and the more time a property's `within` allows: shorten these, by `--param NAME=VALUE` if they are params")
     });
     format!(
         "still running; fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without{timers}"
@@ -158,6 +158,12 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             "where rules read `gone`, a fifth of the clients go early: their requests are unknown, or not done"
         );
     }
+    let happened = |kind| report.faults.0.contains_key(&kind);
+    if happened(Kind::Reorder) && happened(Kind::Crash) && !happened(Kind::Hold) && report.failure.is_none() {
+        report.left_out.push(
+            "messages that are very late, or reach a later life of their receiver: `--faults storm`".into(),
+        );
+    }
     if args.compare == 0 {
         report.left_out.push("which rules were never tried: only the interpreter tells (`--compare`)".into());
     }
@@ -195,9 +201,15 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     })
 }
 
+/// The name of one of the library's protocols; empty for a user's, which may be called the same.
+fn in_library(protocol: &dyn Protocol) -> &str {
+    let home = protocol.module().strip_prefix("anabranch_").and_then(|path| path.split("::").next());
+    if home.is_some_and(|home| protocol.name().starts_with(home)) { protocol.name() } else { "" }
+}
+
 /// Checks of what the library's protocols promise to their clients, beside their own properties.
 pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
-    match protocol.name() {
+    match in_library(protocol) {
         "two_pc" | "two_pc_scaled" | "two_pc_ender" => {
             vec![AtomicCommit::maker("commit", "applied", 1, "participant")]
         }
@@ -213,7 +225,7 @@ pub fn usual_workload(
     layout: Arc<Layout>,
     params: &BTreeMap<String, Value>,
 ) -> Workload {
-    match protocol.name() {
+    match in_library(protocol) {
         "multi_paxos" | "multi_paxos_scaled" | "primary_backup" => {
             let reads = protocol.requests().iter().any(|request| request.name == "read");
             Workload::of(protocol, layout, if reads { kv::commands_and_reads() } else { kv::commands() })
@@ -363,16 +375,16 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         true => "still searching. Fewer nodes, requests or crashes make fewer states.".into(),
         false => format!("still searching. {ENDLESS}"),
     });
-    let told = wanted.explore(protocol).map_err(CommandError::usage)?;
+    let mut told = wanted.explore(protocol).map_err(CommandError::usage)?;
     drop(searching);
+    if !usual_checks(protocol).is_empty() {
+        let what = "the checks of what clients were told, which random runs have beside the properties";
+        told.text += &format!("left out: {what}\n");
+        told.json["left_out"] = what.into();
+    }
     match args.json {
         true => println!("{}", told.json),
         false => print!("{}", told.text),
-    }
-    if !args.json && !usual_checks(protocol).is_empty() {
-        println!(
-            "left out: the checks of what clients were told, which random runs have beside the properties"
-        );
     }
     Ok(match told.code {
         0 => Exit::Ok,

@@ -565,7 +565,7 @@ fn a_search_lets_time_pass() {
 fn a_search_draws_several_numbers() {
     for side in ["side=0", "side=1"] {
         let said = check(&["verify", "coin", "--exhaustive", "--requests", "1", "--param", side], 1);
-        assert!(said.contains("`random()` is tried with 4 numbers"), "{said}");
+        assert!(said.contains("are tried with 4 seeds"), "{said}");
     }
 }
 

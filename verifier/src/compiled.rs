@@ -31,7 +31,7 @@ pub struct RoleShapes {
     /// Relations of the role (and those of all) by name.
     names: BTreeMap<String, RelId>,
     /// Shapes by relation: of its columns (messages, and requests without their `Req`), and of answers.
-    columns: BTreeMap<RelId, Vec<Schema>>,
+    pub(crate) columns: BTreeMap<RelId, Vec<Schema>>,
     replies: BTreeMap<RelId, (Vec<Schema>, Option<Schema>)>,
 }
 

@@ -125,6 +125,8 @@ pub struct Checked {
     pub scripts: (usize, usize),
     /// They are those that were asked for.
     pub named: bool,
+    /// Stages that options have switched off.
+    pub left_out: Option<&'static str>,
     /// The most requests in one of them.
     pub longest: usize,
     /// Of the others: why the first was not.
@@ -239,7 +241,7 @@ impl Checked {
         self.breaks.get(&endless()).or(self.breaks.first())
     }
 
-    /// Requests that were asked and never answered.
+    /// Requests that were never answered. Where a list was named, only its own count.
     pub fn unanswered(&self) -> Vec<&str> {
         self.requests
             .iter()
@@ -277,7 +279,10 @@ impl Checked {
             out += if self.limited { " in which timers fire freely" } else { "" };
         }
         if self.undecided > 0 {
-            out += &format!("; of the random runs {} stayed undecided", self.undecided);
+            out += &format!(
+                "; of the random runs {} stayed undecided, as all do in which a crash makes the client give up",
+                self.undecided
+            );
         }
         if let Some(why) = self.stops() {
             out += &format!("; runs in which the base itself stops are compared up to there ({why})");
@@ -311,6 +316,11 @@ impl Checked {
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
             "answered_by_base_alone": self.withheld(),
+            "base_answers_twice": self.contradicts,
+            "events_not_compared": self.events,
+            "crashes": self.crashes,
+            "timers_limited": self.limited,
+            "left_out": self.left_out,
             "silent_rules": self.silent,
             "never_sent": self.unsent,
             "instances": self.sizes,
@@ -522,6 +532,7 @@ impl fmt::Display for Checked {
                     self.partitions.iter().map(|(role, n)| format!("{n} of {role}")).collect();
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
+            self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
             if self.pause > 0 {
                 writeln!(f, "  `now_ms()` went on between requests only, by up to {} ms", self.pause)?;
             }
@@ -571,7 +582,7 @@ impl fmt::Display for Checked {
         if let Some(request) = &self.contradicts {
             writeln!(
                 f,
-                "  the base may answer a `{request}` twice and differently (with `resend`: a repeat), and which answer comes first is taken on trust"
+                "  the base may answer a request, such as `{request}`, twice and differently (with `resend`: a repeat), and which answer comes first is taken on trust"
             )?;
             self.answering.iter().try_for_each(|rule| writeln!(f, "    {rule}"))?;
         }
@@ -611,6 +622,9 @@ pub fn check(
         .map(|r| r.name.clone())
         .collect();
     Stages::new(&read, all.len(), requests, wanted)?.run(&mut checked)?;
+    if !checked.named {
+        requests.all.iter().for_each(|request| _ = checked.requests.entry(request.name.clone()).or_default());
+    }
     for Two { base, derived, late } in all.iter().filter_map(OnceCell::get) {
         let breaks = |system: &System| system.breaks.lock().expect("nothing panics with it").clone();
         checked.breaks.extend([base].into_iter().chain(late).flat_map(breaks));

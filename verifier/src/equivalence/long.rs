@@ -370,7 +370,7 @@ fn hold(
             Ending::Unknown if !matches!(ending, Ending::Answered(_)) => {}
             // A run without all answers speaks neither for a wrong answer nor against it.
             Ending::Unknown | Ending::Waits | Ending::Unfinished
-                if matches!(ending, Ending::Answered(_)) && silent < runs / 10 =>
+                if matches!(ending, Ending::Answered(_)) && silent < runs.max(LEAST) / 10 =>
             {
                 silent += 1
             }

@@ -18,6 +18,7 @@ mod tests;
 pub use monitor::{Change, Monitor};
 
 use crate::engine::{Facts, Row};
+use anabranch_core::data::Schema;
 use anabranch_core::node::{Env, Layout, Leaves, Seat};
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk::atoms;
@@ -90,6 +91,8 @@ pub struct Properties {
     sums: Vec<bool>,
     /// Where the rules stand, if not where their spans say.
     places: Vec<String>,
+    /// The shapes of columns, where they are known: values do not have the names of their fields.
+    columns: BTreeMap<RelId, Vec<Schema>>,
 }
 
 impl Properties {
@@ -109,12 +112,17 @@ impl Properties {
             Literal::Atom(_) | Literal::NewJoin(..) => false,
         };
         let sums = protocol.invariants.iter().map(|i| i.body.iter().any(holes)).collect();
-        Properties { protocol, leaves, env, reads, sums, places: Vec::new() }
+        Properties { protocol, leaves, env, reads, sums, places: Vec::new(), columns: BTreeMap::new() }
     }
 
     /// The same for rules that stand elsewhere than in the text that they were parsed from: places by rule.
     pub fn with_places(self, places: Vec<String>) -> Properties {
         Properties { places, ..self }
+    }
+
+    /// The same with rows printed by these shapes.
+    pub(crate) fn with_columns(self, columns: BTreeMap<RelId, Vec<Schema>>) -> Properties {
+        Properties { columns, ..self }
     }
 
     /// The protocol whose properties these are.
@@ -237,7 +245,13 @@ impl Properties {
     }
 
     fn show_row(&self, held: &Held) -> String {
-        let values: Vec<String> = held.row.iter().map(|v| self.show(v)).collect();
+        let roles: Vec<&str> = self.protocol.roles.iter().map(|role| &*role.name).collect();
+        let shown = |(i, value): (usize, &Value)| match self.columns.get(&held.rel).and_then(|all| all.get(i))
+        {
+            Some(schema @ (Schema::Enum(..) | Schema::Struct(..))) => schema.print(value, &roles),
+            _ => self.show(value),
+        };
+        let values: Vec<String> = held.row.iter().enumerate().map(shown).collect();
         format!(
             "{}({}) at {}",
             self.protocol.relation(held.rel).name,

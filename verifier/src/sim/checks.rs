@@ -52,7 +52,8 @@ impl Check for AtomicCommit {
         end.has_requests(&[self.request])?;
         let none = BTreeSet::new();
         let role = end.shapes.roles().iter().position(|r| *r == self.role);
-        let nodes = role.map_or(0, |role| end.plan.layout.roles[role].instances);
+        let role = role.ok_or_else(|| format!("there is no role `{}` to check", self.role))?;
+        let nodes = end.plan.layout.roles[role].instances;
         for call in end.calls {
             if end.shapes.request(call.tag).name != self.request {
                 continue;

@@ -450,7 +450,7 @@ impl Fault {
             FaultKind::Crash { node, point, .. } => name(node) + point.when(),
             FaultKind::Partition { from, to, .. } => format!("{} | {}", all(from), all(to)),
             FaultKind::Hold { message, from, to, .. } => {
-                format!("`{message}` from {} to {}", all(from), all(to))
+                format!("`{message}` from {} to {} (some come sooner)", all(from), all(to))
             }
             FaultKind::Break { a, b } => all(&[*a, *b]),
             FaultKind::Delay { from, to, by_us, .. } => {

@@ -54,14 +54,15 @@ pub(crate) fn delay_ms(protocol: &Protocol, params: &BTreeMap<String, Value>, de
     }
 }
 
-/// The timer that takes longest until it first fires.
+/// The timer that takes longest until it first fires, of those whose duration is known.
 pub fn longest_timer<'p>(
     protocol: &'p Protocol,
     params: &BTreeMap<String, Value>,
 ) -> Option<(Duration, &'p str)> {
     let timers = protocol.relations.iter().filter_map(|relation| {
         let RelationKind::Timer(timer) = &relation.kind else { return None };
-        Some((Duration::from_millis(delay_ms(protocol, params, timer.schedule.delays()[0])), &*relation.name))
+        let delay = Some(timer.schedule.delays()[0]).filter(|delay| !matches!(delay, Delay::Column(_)))?;
+        Some((Duration::from_millis(delay_ms(protocol, params, delay)), &*relation.name))
     });
     timers.max()
 }

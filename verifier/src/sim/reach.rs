@@ -19,6 +19,8 @@ pub struct Reach {
     pub(super) fired: BTreeSet<RuleId>,
     /// How many runs these were.
     pub(super) watched: u64,
+    /// Runs that ended while nodes speculated: properties did not see their last state.
+    pub(super) uncertain: u64,
 }
 
 impl Reach {
@@ -52,6 +54,7 @@ impl Reach {
         }
         self.fired.extend(&other.fired);
         self.watched += other.watched;
+        self.uncertain += other.uncertain;
     }
 
     /// Rules that gave nothing in the runs that the interpreter followed, and should have. A ghost may note just what must never be.
@@ -93,6 +96,12 @@ impl Reach {
                 }
                 Some(_) => {}
             }
+        }
+        if self.uncertain > 0 && !tester.properties().is_empty() {
+            out.push(format!(
+                "properties at the end of {} runs, where some node's state was not certain yet",
+                self.uncertain
+            ));
         }
         self.ways(tester, &mut out);
         for (i, rule) in self.silent(tester) {

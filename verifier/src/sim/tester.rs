@@ -95,7 +95,11 @@ fn properties(
         protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     all.extend(params.clone());
     let places = (0..ir.rules.len()).map(|i| place(protocol, ir, i)).collect();
-    Properties::new(ir.clone(), Arc::new(Thunks(protocol)), layout.clone(), all).with_places(places)
+    let columns = (0..ir.roles.len() as u16)
+        .flat_map(|role| crate::compiled::RoleShapes::new(ir, protocol, role).columns);
+    Properties::new(ir.clone(), Arc::new(Thunks(protocol)), layout.clone(), all)
+        .with_places(places)
+        .with_columns(columns.collect())
 }
 
 /// Where a rule stands in the user's file.

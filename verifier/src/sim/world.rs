@@ -20,6 +20,9 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+/// Within so long all connections are made anew, and have brought what they had.
+const STILL_US: u64 = 20_000_000;
+
 /// Something that will happen.
 #[derive(Debug)]
 pub(super) enum Event {
@@ -258,6 +261,7 @@ impl<'a> World<'a> {
         let last = self.plan.calm_us + self.plan.settle_us;
         // Once clients are done and faults have stopped, so long is waited for what is still to come.
         let mut rest_until = u64::MAX;
+        let (mut looked_us, mut ticks) = (0, 0);
         while let Some(Entry { at, event, .. }) = self.heap.pop() {
             // What is now must not count as of a much later look.
             if self.settled && self.checks.is_timed(self.now_us..at, self.rest_us) {
@@ -286,9 +290,29 @@ impl<'a> World<'a> {
             if rest_until == u64::MAX && self.busy == 0 && self.settled {
                 self.rest_us = self.now_us;
                 rest_until = self.now_us + self.checks.patience_us();
+                looked_us = self.now_us;
+            }
+            // Signs of life would go on for as long as a property allows.
+            if rest_until < u64::MAX && self.now_us > looked_us + STILL_US {
+                if ticks == self.outcome.ticks && self.is_idle() {
+                    break;
+                }
+                (looked_us, ticks) = (self.now_us, self.outcome.ticks);
             }
         }
         self.finish();
+    }
+
+    /// Whether no timer waits, and nothing is to come but what connections carry.
+    fn is_idle(&self) -> bool {
+        let carried = |entry: &Entry| {
+            matches!(entry.event, Event::Arrive { .. } | Event::Round { .. } | Event::Alarm { .. })
+        };
+        self.heap.iter().all(carried)
+            && self
+                .homes
+                .iter()
+                .all(|home| home.life.as_ref().is_some_and(|life| life.node().waiting().is_empty()))
     }
 
     fn event(&mut self, event: Event) {
@@ -471,6 +495,7 @@ impl<'a> World<'a> {
                 self.sample(node, None, true);
             }
         }
+        self.outcome.reach.uncertain += u64::from(self.plan.vary.speculates && !self.is_certain());
         self.outcome.span_us = self.now_us;
         self.outcome.calls = self.clients.iter_mut().flat_map(|c| std::mem::take(&mut c.calls)).collect();
         self.outcome.calls.sort_by_key(|call| (call.invoked_us, call.client, call.number));

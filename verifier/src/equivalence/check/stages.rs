@@ -151,6 +151,10 @@ impl<'a> Stages<'a> {
         }
         self.short_lists(checked, if free && !ends { wanted.budget / 3 } else { wanted.budget })?;
         if !free || wanted.requests.is_some() {
+            checked.left_out = Some(match free {
+                true => "longer lists, which are tried without `--requests`",
+                false => "longer lists and long runs, which are tried without `--seeds` and `--clients`",
+            });
             return Ok(());
         }
         let mut dice = Dice::new(wanted.seed);
@@ -430,7 +434,7 @@ impl<'a> Stages<'a> {
             let Some(Parting { calls, how }) = parting else { continue };
             let chosen =
                 self.chosen(std::slice::from_ref(&calls), u32::from(how.restart.is_some()), how.pause);
-            let scope = Scope { frail: None, still: true, ..chosen };
+            let scope = Scope { still: true, ..chosen };
             fit[0] = fit[0] && self.in_all_orders(checked, &mut pair, variant, &scope)?;
             if fit[1] && checked.different.is_none() {
                 fit[1] = self.at_rest(checked, &mut pair, variant, &scope)?;
@@ -452,7 +456,7 @@ impl<'a> Stages<'a> {
         variant: Variant,
         scope: &Scope,
     ) -> Result<bool, String> {
-        let scope = Scope { frail: None, still: true, settled: true, ..scope.clone() };
+        let scope = Scope { still: true, settled: true, ..scope.clone() };
         let fits = self.in_all_orders(checked, pair, variant, &scope)?;
         if checked.different.is_some() {
             checked.evidence = Evidence::AtRest;
@@ -572,11 +576,11 @@ impl<'a> Stages<'a> {
             .then(|| Scope { together: 2, ..scope.clone() })
     }
 
-    /// Requests that were chosen are compared in the first weather: with the timers that it takes to answer.
+    /// Requests that were chosen are compared in the first weather: with the timers that it takes to answer. Any node may crash.
     fn chosen(&self, clients: &[Vec<Call>], crashes: u32, pause: u64) -> Scope {
         let timers = self.wanted.timers.unwrap_or(0);
         let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        Scope { pause, ..self.scope(clients, plan, &self.course.weathers(&plan)[0]) }
+        Scope { pause, frail: None, ..self.scope(clients, plan, &self.course.weathers(&plan)[0]) }
     }
 
     fn worlds(&self, (size, reading): Variant) -> Result<Worlds, String> {
