@@ -283,17 +283,14 @@ impl Key<'_> {
         if alone != Ok(None) {
             return alone;
         }
-        let found = if !once {
-            search(own, wanted, hint)?
-        } else {
-            search(
-            format!(
-                "role {witness}; message {told}({first}, {values}) to {witness};
-                 at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
-            ),
-            Wanted { instances: [(witness.clone(), 1)].into(), ..wanted },
-            " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)",
-        )?
+        let across = format!(
+            "role {witness}; message {told}({first}, {values}) to {witness};
+             at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
+        );
+        let apart = " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)";
+        let found = match once {
+            true => search(across, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?,
+            false => search(own, wanted, hint)?,
         };
         if had_rows { Ok(found) } else { Err(format!("no run had a row of `{relation}`")) }
     }
