@@ -262,7 +262,7 @@ fn a_later_version_goes_on_from_what_was_logged() {
     let mut record = Vec::new();
     world.logs[1].iter().for_each(|changes| push_tick(&mut record, &mut changes.clone()));
     let catalog = Catalog::of(two_pc::protocol(), 1).encode();
-    for (snapshot, records) in [(None, vec![(1, record)]), (Some(image), Vec::new())] {
+    for (snapshot, records) in [(None, vec![(1, record)]), (Some(image.into()), Vec::new())] {
         let recovered = Recovered {
             incarnation: 2,
             replaced: false,

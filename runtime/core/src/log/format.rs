@@ -1,6 +1,7 @@
 //! The bytes of records, segment headers, snapshots and the `node` file.
 
 use super::OpenError;
+use crate::data::Bytes;
 use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
 
 /// The version of all files here.
@@ -243,22 +244,19 @@ pub(super) fn snapshot_header(
 pub(super) struct Snapshot {
     pub tick: u64,
     pub catalog: Vec<u8>,
-    pub image: Vec<u8>,
+    pub image: Bytes,
 }
 
 /// The sound snapshot after record `last`; otherwise where it is damaged.
-pub(super) fn snapshot(identity: &Identity, mut file: Vec<u8>, last: u64) -> Result<Snapshot, u64> {
+pub(super) fn snapshot(identity: &Identity, file: Bytes, last: u64) -> Result<Snapshot, u64> {
     let Some(&head) = file.first_chunk::<SNAPSHOT>() else { return Err(file.len() as u64) };
     let begin = SNAPSHOT.saturating_add(u32_at(&head, 28) as usize);
-    if begin > file.len() {
-        return Err(28);
-    }
-    // In place: the image may be as long as the node's memory.
-    let catalog: Vec<u8> = file.drain(..begin).skip(SNAPSHOT).collect();
+    let (catalog, image) = file.split_at_checked(begin).ok_or(28u64)?;
+    let catalog = catalog[SNAPSHOT..].to_vec();
     let (tick, mut sum) = (u64_at(&head, 20), Sum::default());
-    sum.add(&file);
+    sum.add(image);
     match snapshot_header(identity, last, tick, &catalog, &sum).starts_with(&head) {
-        true => Ok(Snapshot { tick, catalog, image: file }),
+        true => Ok(Snapshot { tick, catalog, image: file.slice_ref(image) }),
         false => Err(0),
     }
 }
