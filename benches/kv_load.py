@@ -222,9 +222,14 @@ def large(store, counter, args):
     client, began = store.client(), time.monotonic()
     keys, value = fill(client, args)
     print(f"{keys} keys of {args.value} bytes written in {time.monotonic() - began:.1f} s; longest wait {counter.waited()} ms")
-    written, read = plain_disk(store.data, args.megabytes * 1_000_000 // MIB)
-    print(f"the disk writes as much in {written:.1f} s, and reads it in {read:.1f} s")
+
+    def disk(when):
+        written, read = map(statistics.median, zip(*(plain_disk(store.data, args.megabytes * 1_000_000 // MIB) for _ in range(3))))
+        print(f"{when}, the disk writes as much in {written:.1f} s, and reads it in {read:.1f} s; longest wait {counter.waited()} ms")
+
+    disk("before the load")
     store.load(f"-t set,get -c {args.clients} -r 10000 -n 20000")
+    disk("under the load")
 
     def returns(what, node, other):
         """From the end of its process until it has executed all that another one had when it was back."""

@@ -1,7 +1,7 @@
 //! Backups: all keys, taken while the store serves, and put back by ordinary commands. Those of one group of nodes are as of one moment.
 
 use crate::commands::Op;
-use crate::kv::{Row, Saved, rows};
+use crate::kv::{COPY_MS, NO_COPY, Row, Saved, rows};
 use crate::resp::Replies;
 use crate::slot::{SLOTS, slot};
 use anabranch::Data;
@@ -10,8 +10,9 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// What a backup begins with. It ends with the CRC-32 of what is between.
 const MARK: &[u8] = b"anabranch kv 2\n";
@@ -21,6 +22,10 @@ const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
 const AT_ONCE: usize = 4 << 20;
 /// What a restore leaves of a key that it has not finished goes after so many seconds.
 const DAY: &[u8] = b"86400";
+
+/// A backup asks again for so long what was not done: a replica that has started since may lack its copy.
+const PATIENCE: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(5);
 
 /// A connection to a store.
 pub struct Store {
@@ -73,32 +78,66 @@ impl Store {
 
     fn write(&mut self, mut out: File) -> io::Result<u64> {
         out.write_all(MARK)?;
-        let mut out = Summed(out, crc32fast::Hasher::new());
-        let groups = self.number(&[b"SHARD"], ':')?;
-        for group in 0..groups {
-            self.next.push(&[b"SHARD", group.to_string().as_bytes()]);
-            // An idle store has not noticed what has expired, and a restore would remove what has those names then.
-            self.next.push(&[b"DBSIZE"]);
-            self.settle()?;
-            let length = self.number(&[b"BACKUP"], '$')?;
-            out.write_all(&length.to_le_bytes())?;
-            if io::copy(&mut (&mut self.socket).take(length), &mut out)? < length {
-                return Err(gone(ErrorKind::UnexpectedEof.into()));
-            }
-            self.line()?;
+        let mut sum = crc32fast::Hasher::new();
+        for group in 0..number(&self.ask(&[b"SHARD"])?, ':')? {
+            self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
+            // Its length comes first, and is known last.
+            let at = out.metadata()?.len();
+            out.write_all(&[0; 8])?;
+            let of_group = self.write_group(&mut out)?;
+            let length = (out.metadata()?.len() - at - 8).to_le_bytes();
+            out.write_all_at(&length, at)?;
+            sum.update(&length);
+            sum.combine(&of_group);
         }
-        let Summed(mut out, sum) = out;
         out.write_all(&sum.finalize().to_le_bytes())?;
         out.sync_all()?;
         Ok(out.metadata()?.len())
     }
 
-    /// Asks what is answered with a number behind this mark.
-    fn number(&mut self, words: &[&[u8]], mark: char) -> io::Result<u64> {
-        self.next.push(words);
-        self.send()?;
-        let line = self.line()?;
-        line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(&line))
+    /// Has all replicas keep a copy at one place in the log, and reads that piece by piece. Gives its checksum.
+    fn write_group(&mut self, out: &mut File) -> io::Result<crc32fast::Hasher> {
+        let (name, mut sum, mut cursor) = (unique(), crc32fast::Hasher::new(), 0);
+        let (name, mut kept, mut piece, mut unsynced) = (name.as_bytes(), Instant::now(), Vec::new(), 0);
+        self.ask(&[b"BACKUPSTART", name])?;
+        loop {
+            self.ask(&[b"BACKUPREAD", name, cursor.to_string().as_bytes()])?;
+            cursor = number(&self.line()?, ':')?;
+            piece.resize(number(&self.line()?, '$')? as usize, 0);
+            self.socket.read_exact(&mut piece).map_err(gone)?;
+            self.line()?;
+            sum.update(&piece);
+            out.write_all(&piece)?;
+            if cursor == 0 {
+                return self.ask(&[b"BACKUPKEEP", name, b"0"]).map(|_| sum);
+            }
+            // Logs on the same disk would wait for all of it at the end.
+            unsynced += piece.len();
+            if unsynced > 2 * AT_ONCE {
+                out.sync_data()?;
+                unsynced = 0;
+            }
+            if kept.elapsed() > Duration::from_millis(COPY_MS / 10) {
+                self.ask(&[b"BACKUPKEEP", name, COPY_MS.to_string().as_bytes()])?;
+                kept = Instant::now();
+            }
+        }
+    }
+
+    /// The first line of the reply to a request.
+    fn ask(&mut self, words: &[&[u8]]) -> io::Result<String> {
+        let began = Instant::now();
+        loop {
+            self.next.push(words);
+            self.send()?;
+            match self.line()? {
+                line if line.starts_with("-TRYAGAIN") && began.elapsed() < PATIENCE => {
+                    std::thread::sleep(PAUSE)
+                }
+                line if line.starts_with('-') => return Err(unexpected(&line)),
+                line => return Ok(line),
+            }
+        }
     }
 
     /// Puts the keys of a backup back, each in the place of what is there under its name, and each at once. Gives how many there
@@ -253,19 +292,18 @@ fn gone(error: Error) -> Error {
     Error::new(error.kind(), "the connection to the store has ended")
 }
 
-/// A file, and the checksum of what is written.
-struct Summed(File, crc32fast::Hasher);
-
-impl Write for Summed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).inspect(|&written| self.1.update(&bytes[..written]))
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
+/// The number behind this mark.
+fn number(line: &str, mark: char) -> io::Result<u64> {
+    line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(line))
 }
 
 fn unexpected(line: &str) -> Error {
-    let help = if line.starts_with("-NOAUTH") { "\n  help: name its `--password-file`" } else { "" };
+    let help = match line.trim_start_matches('-') {
+        NO_COPY => {
+            "\n  help: begin again; the replicas have restarted, this has paused for a minute, or four later backups have begun"
+        }
+        line if line.starts_with("NOAUTH") => "\n  help: name its `--password-file`",
+        _ => "",
+    };
     Error::other(format!("the store says: {}{help}", line.trim_start_matches('-')))
 }

@@ -17,7 +17,7 @@ macro_rules! commands {
 
 // Each with its number of words as Redis counts them: exactly so many, or at least so many if negative; 0 is what no client
 // can name. Their places in this list are in logs on disk: new ones go to the end, and so does one whose effect changes.
-// `SPopByHash` is what `SPOP` was before it drew uniformly.
+// `SPopByHash` is what `SPOP` was before it drew uniformly, and `Backup` gave all keys in one reply.
 commands! {
     Exec 0, Versions 0,
     Get 2, Set -3, SetNx 3, SetEx 4, PSetEx 4, GetSet 3, GetDel 2, GetEx -2, MGet -2, MSet -3, MSetNx -3,
@@ -29,9 +29,10 @@ commands! {
     HVals 2, HIncrBy 4, HScan -3,
     SAdd -3, SRem -3, SMembers 2, SIsMember 3, SMIsMember -3, SCard 2, SPopByHash 0, SRandMember -2, SScan -3,
     SUnion -2, SInter -2, SDiff -2, SMove 4,
-    Backup 1,
+    Backup 0,
     Time 1, ExpireTime 2, PExpireTime 2, RenameNx 3, SUnionStore -3, SInterStore -3, SDiffStore -3,
     SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Say 0, SPop -2,
+    BackupStart 2, BackupKeep 3, BackupRead 3,
 }
 
 impl Op {
@@ -96,6 +97,7 @@ impl Op {
                 | SInter
                 | SDiff
                 | Backup
+                | BackupRead
                 | ExpireTime
                 | PExpireTime
                 | Say
@@ -144,8 +146,8 @@ impl Op {
     fn key_places(self) -> (usize, usize) {
         use Op::*;
         match self {
-            Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | Time
-            | SInterCard => (0, 1),
+            Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | BackupStart
+            | BackupKeep | BackupRead | Time | SInterCard => (0, 1),
             Versions | MGet | Del | Unlink | Exists | Touch | SUnion | SInter | SDiff | SUnionStore
             | SInterStore | SDiffStore => (usize::MAX, 1),
             MSet | MSetNx => (usize::MAX, 2),

@@ -27,6 +27,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::ReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// Batches under way at once: while one is put in order, the next is carried out.
@@ -79,26 +80,33 @@ impl Lane for Remote {
 
 /// Lanes to a deployment that runs, or is about to.
 pub async fn connect(
-    protocol: &dyn Protocol,
+    protocol: &'static dyn Protocol,
     deployment: &Deployment,
 ) -> Result<Lanes<Remote>, ConnectError> {
     let requests = protocol.requests();
     let tag = |name: &str| requests.iter().find(|request| request.name == name).map(|request| request.tag);
-    let lanes = async |request: Option<u16>| {
-        let mut lanes = Vec::new();
-        while let (Some(request), true) = (request, lanes.len() < LANES) {
+    let lane = |deployment: Deployment, request: u16, number: u32| async move {
+        loop {
             // Replicas share the reads.
-            match Client::connect_at(protocol, deployment, lanes.len() as u32).await {
-                Ok(client) => lanes.push(Remote { client, request }),
+            match Client::connect_at(protocol, &deployment, number).await {
                 // Nodes with much on their disks take a while. Each attempt does, too.
-                Err(error @ ConnectError::Unreachable { .. }) => tracing::warn!("{error}; trying again"),
-                Err(error) => return Err(error),
+                Err(error @ ConnectError::Unreachable { .. }) if number == 0 => {
+                    tracing::warn!("{error}; trying again")
+                }
+                Err(ConnectError::Unreachable { .. }) => {}
+                client => return client.map(|client| Remote { client, request }),
             }
         }
-        Ok(lanes)
     };
-    let submit = tag("submit").expect("it takes commands");
-    Ok(Lanes { log: lanes(Some(submit)).await?, reads: lanes(tag("read")).await? })
+    // Side by side, since each waits a second for a node that is silent.
+    let begin = |request: Option<u16>| -> JoinSet<_> {
+        (0..LANES as u32).filter_map(|number| Some(lane(deployment.clone(), request?, number))).collect()
+    };
+    let (log, reads) = (begin(Some(tag("submit").expect("it takes commands"))), begin(tag("read")));
+    Ok(Lanes {
+        log: log.join_all().await.into_iter().collect::<Result<_, _>>()?,
+        reads: reads.join_all().await.into_iter().collect::<Result<_, _>>()?,
+    })
 }
 
 /// Serves Redis clients, for ever, with lanes to each group of nodes that has a share of the keys. `durable` is what clients hear if
@@ -269,7 +277,7 @@ impl Waiting {
     fn take(&mut self) -> Vec<Job> {
         let mut bytes = 0;
         let fits = |job: &&Job| {
-            let fits = bytes < BATCH_BYTES;
+            let fits = bytes < BATCH_BYTES && job.unit.backup == self.jobs[0].unit.backup;
             bytes += if fits { job.unit.commands.len() } else { 0 };
             fits
         };

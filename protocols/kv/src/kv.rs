@@ -11,7 +11,7 @@ use crate::commands::{self, Op};
 use crate::decimal;
 use crate::glob::fits;
 use crate::resp::{REPLIES_BYTES, Replies, integer};
-use crate::sorted::{Place, Sorted};
+use crate::sorted::{Place, Rows, Sorted};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::data::StableHasher;
@@ -20,6 +20,7 @@ use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::hint::black_box;
 use std::iter::{from_fn, once};
 
 /// A batch.
@@ -76,6 +77,8 @@ pub struct Unit {
     pub commands: Vec<u8>,
     /// Whether one of them may change something.
     pub writes: bool,
+    /// Whether one of them reads a backup. That cannot go through the log, as the other reads of a batch may have to.
+    pub backup: bool,
     /// Which group of nodes has their keys.
     pub shard: usize,
 }
@@ -85,6 +88,7 @@ impl Unit {
     pub fn push(&mut self, op: Op, args: &[&[u8]]) {
         self.count += 1;
         self.writes |= !op.reads();
+        self.backup |= op == Op::BackupRead;
         commands::write(op, args, &mut self.commands);
     }
     /// How many bytes it takes in a batch.
@@ -150,7 +154,23 @@ pub struct KvStore {
     loaded_due: Vec<(u64, Bytes, ())>,
     /// For what is drawn at random: begins anew with each slot.
     dice: u64,
+    /// Of backups under way. No image has them, so nothing that goes through the log may depend on them.
+    copies: Vec<Frozen>,
 }
+
+/// The keys as they were when a backup began. They share memory with those that have not changed since.
+#[derive(Clone, Debug)]
+struct Frozen {
+    name: Bytes,
+    /// When it is dropped.
+    due: u64,
+    head: Vec<u8>,
+    keys: Sorted<Entry>,
+}
+
+/// So many are kept, each for so long after it was last asked to be.
+const COPIES: usize = 4;
+pub(crate) const COPY_MS: u64 = 60_000;
 
 static NO_FIELDS: Sorted<Bytes> = Sorted::new();
 static NO_MEMBERS: Sorted<()> = Sorted::new();
@@ -168,6 +188,7 @@ const OVERFLOW: &str = "ERR increment or decrement would overflow";
 const TOO_LONG: &str = "TRYAGAIN not done: the replies before it are too long; send fewer requests at a time";
 const UNTOLD: &str = "ERR carried out, but the replies before it are too long for its own";
 const LONG_PATTERN: &str = "ERR a pattern takes at most 1024 bytes here";
+pub(crate) const NO_COPY: &str = "TRYAGAIN this replica has no copy for the backup";
 const MALFORMED: &str = "ERR malformed command";
 
 /// A command with too few or too many arguments.
@@ -182,17 +203,23 @@ impl Machine for KvStore {
     fn apply(&mut self, slot: u64, command: &Command) -> Outcome {
         self.now = self.now.max(command.now);
         self.dice = slot;
+        self.copies.retain(|copy| copy.due > self.now);
         self.expire();
-        each(&command.batch, |op, args, out| self.run(op, args, out, false))
+        let mut ahead = self.ahead(&command.batch);
+        each(&command.batch, |op, args, out| {
+            ahead.step(&self.keys);
+            self.run(op, args, out, false);
+        })
     }
 
     /// Whether a key has expired is decided in the order of commands. So if one is due by now, this takes a place there.
     fn ask(&self, command: &Command) -> Option<Outcome> {
         let is_due = self.due.first().is_some_and(|(due, _)| due <= command.now);
-        let mut reads = true;
+        let (mut reads, mut ahead) = (true, self.ahead(&command.batch));
         let outcome = each(&command.batch, |op, args, out| {
+            ahead.step(&self.keys);
             // A backup says of each key when it goes.
-            reads &= op.reads() && (!is_due || op == Op::Backup);
+            reads &= op.reads() && (!is_due || matches!(op, Op::Backup | Op::BackupRead));
             if !reads {
                 return;
             }
@@ -225,21 +252,14 @@ impl Machine for KvStore {
     }
 
     fn pieces(&self) -> (usize, impl Pieces + use<>) {
-        let mut head = Vec::new();
-        (self.now, self.changes).encode(&mut head);
+        let head = self.head();
         let mut length = Length(head.len());
         self.keys.iter().for_each(|((_, key), entry)| entry.write(key, &mut length));
         let (keys, mut from) = (self.keys.clone(), 0);
         let piece = move || {
             let mut piece = Vec::with_capacity(PIECE.min(length.0));
-            for ((number, key), entry) in keys.rows_from(from) {
-                // A row that fits no more has the piece copied. Those with one number stay together.
-                if piece.len() >= PIECE - PIECE / 8 && number >= from {
-                    break;
-                }
-                entry.write(key, &mut piece);
-                from = number + 1;
-            }
+            // A row that fits no more has the piece copied.
+            from = write_rows(&keys, from, PIECE - PIECE / 8, &mut piece);
             (!piece.is_empty()).then(|| piece.into())
         };
         (length.0, once(head.into()).chain(from_fn(piece)))
@@ -273,6 +293,33 @@ impl Machine for KvStore {
         self.due.extend(std::mem::take(&mut self.loaded_due));
         (taken == rest.len() && at + taken > 0).then_some(self)
     }
+}
+
+/// Writes the rows of an image from a number on, until there are enough bytes. Gives the number to go on from.
+fn write_rows(keys: &Sorted<Entry>, mut from: u64, enough: usize, out: &mut Vec<u8>) -> u64 {
+    for ((number, key), entry) in prefetched(keys.rows_from(from)) {
+        // Those with one number stay together.
+        if out.len() >= enough && number >= from {
+            break;
+        }
+        entry.write(key, out);
+        from = number + 1;
+    }
+    from
+}
+
+/// The same rows. Their texts lie anywhere in memory, so those of a group are fetched at a time.
+fn prefetched<'a>(mut rows: Rows<'a, Entry>) -> impl Iterator<Item = ((u64, &'a Bytes), &'a Entry)> {
+    let group = move || {
+        let group: Vec<_> = rows.by_ref().take(Ahead::GROUP).collect();
+        for (_, entry) in &group {
+            if let Value::Text(text) = &entry.value {
+                black_box((text.first().copied(), text.last().copied()));
+            }
+        }
+        (!group.is_empty()).then_some(group)
+    };
+    from_fn(group).flatten()
 }
 
 /// What a row of an image is written to.
@@ -396,6 +443,30 @@ fn unit<'a>(
     Ok(())
 }
 
+/// So many keys stay in the processor's cache by themselves.
+const CACHED_KEYS: usize = 20_000;
+
+/// The hashes of keys that will be used one after the other.
+#[derive(Default)]
+struct Ahead {
+    numbers: Vec<u64>,
+    used: usize,
+}
+
+impl Ahead {
+    const GROUP: usize = 32;
+
+    /// Before each use: prefetches the next group when it begins.
+    fn step(&mut self, keys: &Sorted<Entry>) {
+        if self.used.is_multiple_of(Ahead::GROUP)
+            && let Some(group @ [_, _, ..]) = self.numbers.chunks(Ahead::GROUP).nth(self.used / Ahead::GROUP)
+        {
+            keys.prefetch(group);
+        }
+        self.used += 1;
+    }
+}
+
 type Found<'a, V> = Vec<(&'a Bytes, &'a V)>;
 
 /// What SCAN and its kin look for.
@@ -483,6 +554,10 @@ fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> 
     })
 }
 
+fn natural(text: &[u8]) -> Done<u64> {
+    Ok(integer(text).and_then(|n| u64::try_from(n).ok()).ok_or(NOT_POSITIVE)?)
+}
+
 /// A key that is absent is as good as an empty text.
 fn bytes(text: Option<&Bytes>) -> &[u8] {
     match text {
@@ -510,6 +585,22 @@ impl KvStore {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
+    }
+
+    /// What an image has before its rows.
+    fn head(&self) -> Vec<u8> {
+        let mut head = Vec::new();
+        (self.now, self.changes).encode(&mut head);
+        head
+    }
+
+    /// The first argument of each command, which is nearly always its key.
+    fn ahead(&self, batch: &[u8]) -> Ahead {
+        let mut ahead = Ahead::default();
+        if self.len() > CACHED_KEYS {
+            each(batch, |_, args, _| ahead.numbers.push(args.first().map_or(0, |key| place(key).0)));
+        }
+        ahead
     }
 
     /// All that is `within` a transaction is done, also if not all can be told: nobody is to try that again.
@@ -573,6 +664,13 @@ impl KvStore {
     }
     fn put_text(&mut self, key: &[u8], text: &[u8], due: u64) {
         self.put(key, Value::Text(own(text)), due);
+    }
+    fn put_texts(&mut self, pairs: &[&[u8]]) {
+        let mut ahead = Ahead { numbers: pairs.chunks(2).map(|pair| place(pair[0]).0).collect(), used: 0 };
+        for pair in pairs.chunks(2) {
+            ahead.step(&self.keys);
+            self.put_text(pair[0], pair[1], 0);
+        }
     }
     /// Writes a text that keeps the time when it goes.
     fn change_text(&mut self, key: &[u8], text: Bytes) {
@@ -813,6 +911,21 @@ impl KvStore {
     /// Carries out one command. Either it refuses and has done nothing, or it replies.
     fn execute(&mut self, op: Op, args: &[&[u8]], out: &mut Replies) -> Done {
         match (op, args) {
+            (Op::BackupStart, [name]) => {
+                let due = self.now.saturating_add(COPY_MS);
+                self.copies.retain(|copy| copy.name != *name);
+                self.copies
+                    .insert(0, Frozen { name: own(name), due, head: self.head(), keys: self.keys.clone() });
+                self.copies.truncate(COPIES);
+                out.ok();
+            }
+            (Op::BackupKeep, [name, ms]) => {
+                let due = self.now.saturating_add(natural(ms)?.min(COPY_MS));
+                self.copies.iter_mut().filter(|copy| copy.name == *name).for_each(|copy| copy.due = due);
+                self.copies.retain(|copy| copy.due > self.now);
+                out.ok();
+            }
+            (Op::BackupRead, _) => return Err("TRYAGAIN not done: send BACKUPREAD by itself".into()),
             _ if op.reads() => self.read(op, args, out)?,
             (Op::Exec, [watched, commands @ ..]) => self.transact(watched, commands, out)?,
             (Op::Set, [key, value]) => {
@@ -854,13 +967,13 @@ impl KvStore {
                 }
             }
             (Op::MSet, pairs) if pairs.len() % 2 == 0 => {
-                pairs.chunks(2).for_each(|pair| self.put_text(pair[0], pair[1], 0));
+                self.put_texts(pairs);
                 out.ok();
             }
             (Op::MSetNx, pairs) if pairs.len() % 2 == 0 => {
                 let free = pairs.chunks(2).all(|pair| self.entry(pair[0]).is_none());
                 if free {
-                    pairs.chunks(2).for_each(|pair| self.put_text(pair[0], pair[1], 0));
+                    self.put_texts(pairs);
                 }
                 out.int(free.into());
             }
@@ -1005,7 +1118,7 @@ impl KvStore {
             }
             (Op::SPop | Op::SPopByHash, [key]) => out.maybe(self.pop(op, key)?.as_ref()),
             (Op::SPop | Op::SPopByHash, [key, count]) => {
-                let count = integer(count).and_then(|n| usize::try_from(n).ok()).ok_or(NOT_POSITIVE)?;
+                let count = natural(count)? as usize;
                 self.members(key)?;
                 let mut popped = Vec::new();
                 while popped.len() < count
@@ -1021,7 +1134,7 @@ impl KvStore {
                 out.maybe(shuffled(self.members(key)?, dice).next());
             }
             (Op::SRandMember, [key, count]) => {
-                let count = integer(count).and_then(|n| usize::try_from(n).ok()).ok_or(NOT_POSITIVE)?;
+                let count = natural(count)? as usize;
                 let dice = roll(&mut self.dice);
                 let members = self.members(key)?;
                 out.array(count.min(members.len()));
@@ -1091,6 +1204,15 @@ impl KvStore {
                 found.iter().for_each(|(key, _)| out.bulk(key));
             }
             (Op::Backup, []) => out.bulk(&self.save()),
+            (Op::BackupRead, [name, cursor]) => {
+                let copy = self.copies.iter().find(|copy| copy.name == *name).ok_or(NO_COPY)?;
+                let from = natural(cursor)?;
+                let mut piece = if from == 0 { copy.head.clone() } else { Vec::new() };
+                let next = write_rows(&copy.keys, from, 4 * PIECE, &mut piece);
+                out.array(2);
+                out.int(if next == from { 0 } else { next as i64 });
+                out.bulk(&piece);
+            }
             (Op::DbSize, []) => out.count(self.keys.len()),
             (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(place(field))),
             (Op::HMGet, [key, names @ ..]) => {

@@ -2,7 +2,7 @@
 //!
 //! Of a codec, a server needs the reading of one kind of frame. The crate `redis-protocol` (6.0) is not safe for that: it begins a
 //! request anew with each packet (ten seconds for one of 2 MB), and 256 KiB of `*1\r\n` overflow its stack. It also takes eight times as
-//! long over a `SET`.
+//! long over a `SET`. `resp-rs` (0.3) limits the depth, and begins anew as well (eight seconds).
 
 use std::borrow::Cow;
 use std::io::Write;

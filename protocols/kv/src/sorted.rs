@@ -4,7 +4,8 @@
 //! changes a row first copies those on the way to it. A node goes when it is empty; none are merged.
 
 use anabranch::Bytes;
-use std::slice::Iter;
+use std::hint::black_box;
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 /// The most rows of a node.
@@ -24,12 +25,13 @@ pub struct Sorted<V> {
 /// None is empty.
 #[derive(Clone, Debug)]
 enum Node<V> {
-    Leaf(Vec<Row<V>>),
+    Leaf(Page<V>),
     /// Each child has its least possible place, which says nothing for the first. With the number of rows below them.
-    Inner(Vec<Child<V>>, usize),
+    Inner(Children<V>, usize),
 }
 
 type Child<V> = Row<Arc<Node<V>>>;
+type Children<V> = Page<Arc<Node<V>>>;
 
 #[derive(Clone, Debug)]
 struct Row<T> {
@@ -44,43 +46,113 @@ impl<T> Row<T> {
     }
 }
 
-/// Where a row is, or would be. One after the other: the processor then fetches several at a time, which it cannot in a binary search.
-fn find<T>(rows: &[Row<T>], (number, name): Place) -> Result<usize, usize> {
-    let less = rows.iter().take_while(|row| row.number < number).count();
-    let same = rows[less..].iter().take_while(|row| row.number == number).count();
-    let found = rows[less..less + same].binary_search_by(|row| row.name[..].cmp(name));
-    found.map(|at| less + at).map_err(|at| less + at)
+/// The rows of a node. In a large map each line of memory that is read is a cache miss, and a row is longer than one. So rows stay
+/// where they were put, and a search reads their slots.
+#[derive(Clone, Debug)]
+struct Page<T> {
+    /// In the order of the rows: the [`prefix`] of each, plus its index in `rows`.
+    slots: [u32; FULL],
+    rows: Vec<Row<T>>,
 }
 
-/// The child that has a place, if any has.
-fn child<V>(children: &[Child<V>], place: Place) -> usize {
-    find(&children[1..], place).map_or_else(|at| at, |at| at + 1)
+/// As much of a number as a slot has room for: nearly all of a key's hash.
+fn prefix(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX) / FULL as u32 * FULL as u32
 }
 
-/// Adds a row, and gives the upper half of the rows if they have become too many.
-fn add<T>(rows: &mut Vec<Row<T>>, at: usize, row: Row<T>) -> Option<Vec<Row<T>>> {
-    // Most memory of a store with short values is in rows: so they do not grow by doubling.
-    if rows.len() == rows.capacity() {
-        rows.reserve_exact(rows.len().clamp(1, FULL / 4));
+impl<T> Page<T> {
+    fn of(sorted: Vec<Row<T>>) -> Page<T> {
+        let slot = |at| sorted.get(at).map_or(0, |row: &Row<T>| prefix(row.number) + at as u32);
+        Page { slots: std::array::from_fn(slot), rows: sorted }
     }
-    rows.insert(at, row);
-    (rows.len() >= FULL).then(|| {
-        let upper = rows.split_off(FULL / 2);
-        rows.shrink_to(FULL * 3 / 4);
+
+    fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    fn get(&self, at: usize) -> Option<&Row<T>> {
+        (at < self.len()).then(|| &self[at])
+    }
+
+    fn iter(&self) -> impl DoubleEndedIterator<Item = &Row<T>> {
+        (0..self.len()).map(|at| &self[at])
+    }
+
+    /// How many rows from `first` on have a lesser prefix.
+    fn below(&self, first: usize, number: u64) -> usize {
+        self.slots[first..self.len()].iter().map(|slot| u32::from(*slot < prefix(number))).sum::<u32>()
+            as usize
+    }
+
+    /// Where a row is, or would be, among those from `first` on.
+    fn find(&self, first: usize, place: Place) -> Result<usize, usize> {
+        let (slots, prefix) = (&self.slots[first..self.len()], prefix(place.0));
+        let less = self.below(first, place.0);
+        let same = slots[less..].iter().take_while(|slot| **slot - prefix < FULL as u32).count();
+        let compare = |slot: &u32| self.rows[*slot as usize % FULL].place().cmp(&place);
+        let found = slots[less..less + same].binary_search_by(compare);
+        found.map(|at| first + less + at).map_err(|at| first + less + at)
+    }
+
+    /// The child that has a place, if any has.
+    fn child(&self, place: Place) -> usize {
+        self.find(1, place).unwrap_or_else(|at| at - 1)
+    }
+
+    /// Adds a row, and gives the upper half of the rows if they have become too many.
+    fn add(&mut self, at: usize, row: Row<T>) -> Option<Page<T>> {
+        let len = self.len();
+        // Most memory of a store with short values is in rows: so they do not grow by doubling.
+        if len == self.rows.capacity() {
+            self.rows.reserve_exact(len.clamp(1, FULL / 4));
+        }
+        self.slots.copy_within(at..len, at + 1);
+        self.slots[at] = prefix(row.number) + len as u32;
+        self.rows.push(row);
+        (self.len() == FULL).then(|| self.split())
+    }
+
+    fn split(&mut self) -> Page<T> {
+        let mut rows: Vec<_> = std::mem::take(&mut self.rows).into_iter().map(Some).collect();
+        let mut half = |slots: &[u32]| {
+            let mut half = Vec::with_capacity(LOADED);
+            half.extend(slots.iter().filter_map(|slot| rows[*slot as usize % FULL].take()));
+            Page::of(half)
+        };
+        let upper = half(&self.slots[FULL / 2..]);
+        *self = half(&self.slots[..FULL / 2]);
         upper
-    })
+    }
+
+    fn take(&mut self, at: usize) -> T {
+        let (index, last) = (self.slots[at] as usize % FULL, self.len() - 1);
+        self.slots.copy_within(at + 1..=last, at);
+        if let Some(moved) = self.slots[..last].iter_mut().find(|slot| **slot as usize % FULL == last) {
+            *moved -= (last - index) as u32;
+        }
+        let row = self.rows.swap_remove(index);
+        if self.len() < self.rows.capacity() / 4 {
+            self.rows.shrink_to_fit();
+        }
+        row.value
+    }
 }
 
-fn take<T>(rows: &mut Vec<Row<T>>, at: usize) -> T {
-    let row = rows.remove(at);
-    if rows.len() < rows.capacity() / 4 {
-        rows.shrink_to_fit();
+impl<T> Index<usize> for Page<T> {
+    type Output = Row<T>;
+    fn index(&self, at: usize) -> &Row<T> {
+        &self.rows[self.slots[at] as usize % FULL]
     }
-    row.value
+}
+
+impl<T> IndexMut<usize> for Page<T> {
+    fn index_mut(&mut self, at: usize) -> &mut Row<T> {
+        &mut self.rows[self.slots[at] as usize % FULL]
+    }
 }
 
 impl<V> Node<V> {
-    fn above(children: Vec<Child<V>>) -> Node<V> {
+    fn above(children: Children<V>) -> Node<V> {
         let len = children.iter().map(|child| child.value.len()).sum();
         Node::Inner(children, len)
     }
@@ -96,7 +168,7 @@ impl<V> Node<V> {
         match self {
             Node::Leaf(rows) => Some(&rows.get(n)?.name),
             Node::Inner(children, _) => {
-                for child in children {
+                for child in children.iter() {
                     match n.checked_sub(child.value.len()) {
                         Some(rest) => n = rest,
                         None => return child.value.nth(n),
@@ -118,23 +190,28 @@ impl<V: Clone> Node<V> {
     }
 
     /// Gives the value before; or else the node that was split off, if one was.
-    fn insert(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Result<V, Option<Node<V>>> {
+    fn insert(
+        &mut self,
+        place: Place,
+        name: impl FnOnce() -> Bytes,
+        value: V,
+    ) -> Result<V, Option<Child<V>>> {
         match self {
-            Node::Leaf(rows) => match find(rows, place) {
+            Node::Leaf(rows) => match rows.find(0, place) {
                 Ok(at) => Ok(std::mem::replace(&mut rows[at].value, value)),
                 Err(at) => {
                     let row = Row { number: place.0, name: name(), value };
-                    Err(add(rows, at, row).map(Node::Leaf))
+                    Err(rows.add(at, row).map(|upper| Node::Leaf(upper).into_child()))
                 }
             },
             Node::Inner(children, len) => {
-                let at = child(children, place);
+                let at = children.child(place);
                 let inserted = Arc::make_mut(&mut children[at].value).insert(place, name, value);
                 inserted.map_err(|upper| {
                     *len += 1;
-                    let upper = Node::above(add(children, at + 1, upper?.into_child())?);
+                    let upper = Node::above(children.add(at + 1, upper?)?);
                     *len -= upper.len();
-                    Some(upper)
+                    Some(upper.into_child())
                 })
             }
         }
@@ -142,8 +219,8 @@ impl<V: Clone> Node<V> {
 
     fn last(&self) -> Option<Place<'_>> {
         match self {
-            Node::Leaf(rows) => Some(rows.last()?.place()),
-            Node::Inner(children, _) => children.last()?.value.last(),
+            Node::Leaf(rows) => Some(rows.iter().next_back()?.place()),
+            Node::Inner(children, _) => children.iter().next_back()?.value.last(),
         }
     }
 
@@ -153,9 +230,9 @@ impl<V: Clone> Node<V> {
         let (rows, last) = (leaf.len(), children.len() - 1);
         if let Some(next) = Arc::make_mut(&mut children[last].value).append(leaf) {
             if children.len() >= LOADED {
-                return Some(Node::above(vec![next.into_child()]));
+                return Some(Node::above(Page::of(vec![next.into_child()])));
             }
-            children.push(next.into_child());
+            children.add(last + 1, next.into_child());
         }
         *len += rows;
         None
@@ -165,17 +242,17 @@ impl<V: Clone> Node<V> {
     fn remove(&mut self, place: Place) -> Option<(V, bool)> {
         match self {
             Node::Leaf(rows) => {
-                let at = find(rows, place).ok()?;
-                Some((take(rows, at), rows.is_empty()))
+                let at = rows.find(0, place).ok()?;
+                Some((rows.take(at), rows.len() == 0))
             }
             Node::Inner(children, len) => {
-                let at = child(children, place);
+                let at = children.child(place);
                 let (value, was_last) = Arc::make_mut(&mut children[at].value).remove(place)?;
                 *len -= 1;
                 if was_last {
-                    take(children, at);
+                    children.take(at);
                 }
-                Some((value, children.is_empty()))
+                Some((value, children.len() == 0))
             }
         }
     }
@@ -198,6 +275,35 @@ impl<V> Sorted<V> {
     pub fn is_empty(&self) -> bool {
         self.root.is_none()
     }
+    /// Brings the ways to some numbers into the cache. A search waits for memory twice at each level; here the waits of all overlap,
+    /// since each loop has few instructions between its reads (Chen et al.: *Improving hash join performance through prefetching*, ICDE 2004).
+    pub fn prefetch(&self, numbers: &[u64]) {
+        let Some(root) = self.root.as_deref() else { return };
+        let mut ways = vec![(root, 0); numbers.len()];
+        while !ways.is_empty() {
+            black_box(ways.iter().fold(0, |all, (node, _)| match node {
+                Node::Leaf(Page { slots, .. }) | Node::Inner(Page { slots, .. }, _) => {
+                    all ^ slots[FULL / 2] ^ slots[FULL - 1]
+                }
+            }));
+            for ((node, at), number) in ways.iter_mut().zip(numbers) {
+                *at = match node {
+                    Node::Leaf(rows) => rows.below(0, *number).min(rows.len() - 1),
+                    Node::Inner(children, _) => children.below(1, *number),
+                };
+            }
+            ways.retain_mut(|(node, at)| match node {
+                Node::Leaf(rows) => {
+                    black_box(rows[*at].number ^ rows.rows[rows.len() - 1].number);
+                    false
+                }
+                Node::Inner(children, _) => {
+                    *node = &children[*at].value;
+                    true
+                }
+            });
+        }
+    }
 }
 
 impl<V> Default for Sorted<V> {
@@ -212,8 +318,8 @@ impl<V: Clone> Sorted<V> {
         let mut node = self.root.as_deref()?;
         loop {
             match node {
-                Node::Leaf(rows) => return Some(&rows[find(rows, place).ok()?].value),
-                Node::Inner(children, _) => node = &children[child(children, place)].value,
+                Node::Leaf(rows) => return Some(&rows[rows.find(0, place).ok()?].value),
+                Node::Inner(children, _) => node = &children[children.child(place)].value,
             }
         }
     }
@@ -222,9 +328,9 @@ impl<V: Clone> Sorted<V> {
         let mut node = self.root.as_mut()?;
         loop {
             match Arc::make_mut(node) {
-                Node::Leaf(rows) => return find(rows, place).ok().map(|at| &mut rows[at].value),
+                Node::Leaf(rows) => return rows.find(0, place).ok().map(|at| &mut rows[at].value),
                 Node::Inner(children, _) => {
-                    let at = child(children, place);
+                    let at = children.child(place);
                     node = &mut children[at].value;
                 }
             }
@@ -239,7 +345,7 @@ impl<V: Clone> Sorted<V> {
         self.insert_named((number, name), || name.clone(), value)
     }
     fn insert_named(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Option<V> {
-        let root = self.root.get_or_insert_with(|| Arc::new(Node::Leaf(Vec::new())));
+        let root = self.root.get_or_insert_with(|| Arc::new(Node::Leaf(Page::of(Vec::new()))));
         match Arc::make_mut(root).insert(place, name, value) {
             Ok(old) => return Some(old),
             Err(None) => {}
@@ -248,27 +354,28 @@ impl<V: Clone> Sorted<V> {
         None
     }
     /// Puts a node beside the root.
-    fn grow(&mut self, upper: Node<V>) {
-        self.root = Some(Arc::new(match self.root.take() {
+    fn grow(&mut self, upper: Child<V>) {
+        self.root = Some(match self.root.take() {
             Some(value) => {
-                Node::above(vec![Row { number: 0, name: Bytes::new(), value }, upper.into_child()])
+                Arc::new(Node::above(Page::of(vec![Row { number: 0, name: Bytes::new(), value }, upper])))
             }
-            None => upper,
-        }));
+            None => upper.value,
+        });
     }
     fn append(&mut self, rows: Vec<Row<V>>) {
+        let leaf = Node::Leaf(Page::of(rows));
         let upper = match &mut self.root {
-            Some(root) => Arc::make_mut(root).append(Node::Leaf(rows)),
-            None => Some(Node::Leaf(rows)),
+            Some(root) => Arc::make_mut(root).append(leaf),
+            None => Some(leaf),
         };
-        upper.into_iter().for_each(|upper| self.grow(upper));
+        upper.into_iter().for_each(|upper| self.grow(upper.into_child()));
     }
     /// Takes a row out.
     pub fn remove(&mut self, place: Place) -> Option<V> {
         let (value, was_last) = Arc::make_mut(self.root.as_mut()?).remove(place)?;
         self.root.take_if(|_| was_last);
         while let Some(Node::Inner(children, _)) = self.root.as_deref()
-            && let [only] = &children[..]
+            && let [only] = &children.rows[..]
         {
             self.root = Some(only.value.clone());
         }
@@ -290,7 +397,7 @@ impl<V: Clone> Sorted<V> {
     }
     /// The rows from a number on.
     pub fn rows_from(&self, number: u64) -> Rows<'_, V> {
-        let mut rows = Rows { above: Vec::new(), leaf: [].iter() };
+        let mut rows = Rows { path: Vec::new() };
         self.root.iter().for_each(|root| rows.descend(root, number));
         rows
     }
@@ -298,18 +405,17 @@ impl<V: Clone> Sorted<V> {
 
 /// Rows in order.
 pub struct Rows<'a, V> {
-    /// On the way to the leaf: the children that come later.
-    above: Vec<Iter<'a, Child<V>>>,
-    leaf: Iter<'a, Row<V>>,
+    /// The nodes on the way to the next row, and where each goes on.
+    path: Vec<(&'a Node<V>, usize)>,
 }
 
 impl<'a, V> Rows<'a, V> {
     fn descend(&mut self, node: &'a Node<V>, number: u64) {
         match node {
-            Node::Leaf(rows) => self.leaf = rows[find(rows, (number, &[])).unwrap_or_else(|at| at)..].iter(),
+            Node::Leaf(rows) => self.path.push((node, rows.find(0, (number, &[])).unwrap_or_else(|at| at))),
             Node::Inner(children, _) => {
-                let at = child(children, (number, &[]));
-                self.above.push(children[at + 1..].iter());
+                let at = children.child((number, &[]));
+                self.path.push((node, at + 1));
                 self.descend(&children[at].value, number);
             }
         }
@@ -321,12 +427,20 @@ impl<'a, V> Iterator for Rows<'a, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(row) = self.leaf.next() {
-                return Some(((row.number, &row.name), &row.value));
-            }
-            match self.above.last_mut()?.next() {
-                Some(child) => self.descend(&child.value, 0),
-                None => drop(self.above.pop()),
+            let (node, next) = self.path.last_mut()?;
+            let at = std::mem::replace(next, *next + 1);
+            match node {
+                Node::Leaf(rows) if let Some(row) = rows.get(at) => {
+                    return Some(((row.number, &row.name), &row.value));
+                }
+                Node::Inner(children, _) if let Some(child) = children.get(at) => {
+                    // Memory is read faster from front to back than in the order of the slots.
+                    if let Node::Leaf(page) = &*child.value {
+                        black_box(page.rows.iter().fold(0, |all, row| all ^ row.number));
+                    }
+                    self.path.push((&child.value, 0));
+                }
+                _ => drop(self.path.pop()),
             }
         }
     }

@@ -162,7 +162,12 @@ fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
 
 /// In the order of the numbers. Some leaves have one number, and some numbers several leaves.
 fn place(n: u64) -> Place<'static> {
-    (n / 50, &[b'x'; 50][..n as usize % 50])
+    // Equal numbers, numbers that differ in their last bits or in more, and those beyond 32 bits.
+    match n {
+        ..2000 => (n / 50, &[b'x'; 50][..n as usize % 50]),
+        2000..4000 => (n * 20, b""),
+        _ => (n << 20, b""),
+    }
 }
 
 fn row<'a>((place, value): (&Place<'a>, &'a u64)) -> (Place<'a>, &'a u64) {
@@ -319,6 +324,7 @@ fn a_sorted_map_is_as_a_btree_map() {
                 assert_eq!(map.remove(key), twin.remove(&key));
             }
         }
+        map.prefetch(&[0, key.0, u64::MAX]);
         assert_eq!((map.len(), map.get(key)), (twin.len(), twin.get(&key)));
         if let Some(value) = map.get_mut(key) {
             *value += 1;
@@ -432,4 +438,49 @@ fn a_value_that_is_named_many_times_makes_no_endless_reply() {
     assert!(ask(&mut store, 0, Op::MGet, &["a"; 3]).starts_with("*3\r\n$1048576"));
     ask(&mut store, 0, Op::SAdd, &["s", "1"]);
     assert_eq!(ask(&mut store, 0, Op::SDiff, &["s", "s", "s"]), "*0\r\n");
+}
+
+/// So many keys that they are prefetched.
+fn large() -> KvStore {
+    let (mut store, value) = (KvStore::default(), "x".repeat(100));
+    let keys: Vec<String> = (0..30_000).map(|n| n.to_string()).collect();
+    let pairs: Vec<&str> = keys.iter().flat_map(|key| [key.as_str(), &value]).collect();
+    ask(&mut store, 0, Op::MSet, &pairs);
+    store
+}
+
+#[test]
+fn a_backup_is_the_image_of_its_beginning() {
+    let mut store = large();
+    ask(&mut store, 1, Op::BackupStart, &["b"]);
+    let (image, mut backup, mut cursors) = (store.save(), Vec::new(), vec!["0".to_string()]);
+    while let Some(cursor) = cursors.last().filter(|cursor| *cursor != "0" || backup.is_empty()) {
+        store
+            .apply(0, &batch(2, &[(Op::Del, &["7"]), (Op::Append, &["8", "y"]), (Op::PExpire, &["9", "1"])]));
+        let read =
+            store.ask(&batch(9, &[(Op::BackupRead, &["b", cursor])])).expect("though a key is due").replies;
+        let lines: Vec<&[u8]> = read.splitn(4, |byte| *byte == b'\n').collect();
+        backup.extend_from_slice(&lines[3][..lines[3].len() - 2]);
+        cursors.push(String::from_utf8_lossy(&lines[1][1..]).trim().to_string());
+    }
+    assert!(image == backup[..] && cursors.len() > 3);
+}
+
+#[test]
+fn copies_for_backups_go_and_change_no_outcome() {
+    let has = |store: &KvStore, name| {
+        store.ask(&batch(0, &[(Op::BackupRead, &[name, "0"])])).expect("it reads").replies.starts_with(b"*")
+    };
+    let mut store = KvStore::default();
+    KEYS[..5].iter().for_each(|name| drop(ask(&mut store, 0, Op::BackupStart, &[name])));
+    assert!(!has(&store, "a") && has(&store, "b"), "four are kept");
+    let mut restarted = KvStore::load(&store.save()).expect("an image");
+    let uses = batch(
+        50_000,
+        &[(Op::BackupRead, &["b", "0"]), (Op::BackupKeep, &["b", "60000"]), (Op::BackupKeep, &["c", "0"])],
+    );
+    assert_eq!(store.apply(0, &uses), restarted.apply(0, &uses));
+    assert!(!has(&store, "c") && has(&store, "d"));
+    ask(&mut store, 60_000, Op::Time, &[]);
+    assert!(has(&store, "b") && !has(&store, "d"));
 }
