@@ -376,6 +376,9 @@ pub struct Kv {
     /// Be one of its nodes, and take orders over standard input
     #[arg(long, hide = true)]
     pub launched: bool,
+    /// The group that such a node names in its log
+    #[arg(long, hide = true)]
+    pub group: Option<String>,
 }
 
 /// The verbs of `anabranch kv`

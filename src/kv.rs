@@ -9,6 +9,7 @@ use crate::node;
 use anabranch::client::ConnectError;
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of};
+use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::launch::Supervised;
@@ -35,6 +36,7 @@ pub fn run(args: &Kv) -> Result {
     }
     node::start_logs(args.log)?;
     if args.launched {
+        args.group.iter().for_each(|group| anabranch::logs::name_deployment(group));
         node::launched(&protocols);
     }
     let protocol = anabranch_kv::protocol(args.scaled);
@@ -100,7 +102,8 @@ pub fn run(args: &Kv) -> Result {
     new.try_for_each(|group| std::fs::create_dir(group.join(FIRST_NODE)))
         .and_then(|()| keep(dir, &file, format!("{} --spare {}\n", options(args), args.spare)))
         .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
-    let (mut crew, mut nodes) = (Crew { args, groups, who: Vec::new() }, Vec::new());
+    let known = vec![None; groups.len()];
+    let (mut crew, mut nodes) = (Crew { args, groups, known, who: Vec::new() }, Vec::new());
     crew.muster(&mut nodes)?;
     let (mut edge, mut opened, mut mustered) = (Some(edge), Ok(()), Instant::now());
     let ended = keep_all(nodes, &mut |nodes, last| {
@@ -146,7 +149,8 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
     // Nodes of a launcher that was killed take a moment to end.
     let until = Instant::now() + Duration::from_secs(10);
     for (node, address) in (0..).map(NodeIndex).zip(group.addresses().unwrap_or_default()) {
-        while Control::connect(protocol, &group, node).is_ok() {
+        // One that hangs serves nobody, and must not keep the others from starting.
+        while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
                 return Err(CommandError::failure(format!(
                     "{} of such a store runs at {address} already: is {} a copy?\n  help: stop the other one, or remove \
@@ -166,6 +170,8 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
 struct Crew<'a> {
     args: &'a Kv,
     groups: Vec<Deployment>,
+    /// By group: all that its folder has said of who is there. If the folder goes, a node that has left must not begin a new one.
+    known: Vec<Option<Directory>>,
     /// In the order of those that run: their group, and the first node of those that share fate.
     who: Vec<(usize, NodeIndex)>,
 }
@@ -177,9 +183,11 @@ impl Crew<'_> {
         let protocol = anabranch_kv::protocol(self.args.scaled);
         for (number, group) in self.groups.iter_mut().enumerate() {
             let (layout, infos) = (group.layout(), protocol.role_infos());
-            let known = group.directory().map_err(|error| CommandError::failure(error.to_string()))?;
+            let read = group.directory().map_err(|error| CommandError::failure(error.to_string()))?;
+            let known = self.known[number].get_or_insert_with(|| read.clone());
+            known.merge(&read);
             let before = group.addresses().unwrap_or_default();
-            group.follow(&known);
+            group.follow(known);
             let has_moved =
                 |node: &NodeIndex| known.address(node.0).is_some_and(|at| at != before[node.0 as usize]);
             for node in (0..layout.nodes()).map(NodeIndex) {
@@ -189,9 +197,12 @@ impl Crew<'_> {
                     _ if together[0] != node => {}
                     (None, false) => {
                         let file = group.data_dir.join(DEPLOYMENT);
-                        let report = Report::new(self.args.format, &file, group, &together).of_some();
-                        let report = if self.args.shards == 1 { report } else { report.among_others() };
-                        let program = this_program("kv", self.args.log)?;
+                        let mut report = Report::new(self.args.format, &file, group, &together).of_some();
+                        let mut program = this_program("kv", self.args.log)?;
+                        if self.args.shards > 1 {
+                            report = report.among_others();
+                            program.args.push(format!("--group={}", group.name).into());
+                        }
                         let nodes = Supervised::some(shared(protocol), group.clone(), program, &together)
                             .map_err(|error| CommandError::usage(error.to_string()))?;
                         all.push((nodes, report));
@@ -237,7 +248,15 @@ fn keep_file(
     let known = match file.is_file() {
         true => {
             let known = Deployment::load(&file, protocol);
-            known.map_err(|error| CommandError::usage(error.to_string()))?.roles
+            let damaged = |error| {
+                let error = format!("{error}");
+                let why = error.lines().next().unwrap_or_default();
+                format!(
+                    "{} is damaged: {why}\n  help: remove it; it is written again, with other ports",
+                    file.display()
+                )
+            };
+            known.map_err(|error| CommandError::usage(damaged(error)))?.roles
         }
         false => Vec::new(),
     };
@@ -278,10 +297,8 @@ fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
     if std::fs::read_to_string(file).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    let new = file.with_extension("new");
     std::fs::create_dir_all(folder)?;
-    std::fs::write(&new, text)?;
-    std::fs::rename(new, file)
+    anabranch::storage::write_whole(file, &text)
 }
 
 /// A port below those that the system gives to outgoing connections: a node that starts again finds it free.
@@ -370,18 +387,22 @@ const CLUSTER: &str = "cluster";
 /// Those options, if there are any.
 fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let file = dir.join(CLUSTER);
-    let failed = |why: String| CommandError::failure(format!("{}: {why}", file.display()));
+    let help =
+        "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`";
+    let failed = |why: &str| CommandError::failure(format!("{}: {why}\n  help: {help}", file.display()));
     let options = match std::fs::read_to_string(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let has_run = has_nodes(dir) || has_nodes(&dir.join("0"));
-            let help = "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`";
-            return if has_run { Err(failed(format!("{error}\n  help: {help}"))) } else { Ok(None) };
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound && !has_nodes(dir) && !has_nodes(&dir.join("0")) =>
+        {
+            return Ok(None);
         }
-        options => options.map_err(|error| failed(error.to_string()))?,
+        options => options.map_err(|error| failed(&error.to_string()))?,
     };
     let command = Kv::augment_args(clap::Command::new("kv").no_binary_name(true));
-    let found = command.try_get_matches_from(options.split_whitespace());
-    found.and_then(|found| Kv::from_arg_matches(&found)).map(Some).map_err(|error| failed(error.to_string()))
+    let found = command
+        .try_get_matches_from(options.split_whitespace())
+        .and_then(|found| Kv::from_arg_matches(&found));
+    found.ok().filter(|_| !options.trim().is_empty()).map(Some).ok_or_else(|| failed("it is damaged"))
 }
 
 /// A node that every group begins with.

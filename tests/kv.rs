@@ -209,6 +209,8 @@ fn other_groups_than_those_of_the_store_are_refused() {
     let cluster = std::fs::read(dir.join("cluster")).expect("it was written");
     std::fs::write(dir.join("cluster"), "--nodes 1").expect("written");
     assert!(refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"])).contains("write the `--shards`"));
+    std::fs::write(dir.join("cluster"), "").expect("written");
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("it is damaged"));
     std::fs::write(dir.join("cluster"), cluster).expect("written");
 
     std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
@@ -216,6 +218,29 @@ fn other_groups_than_those_of_the_store_are_refused() {
     std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
     let (_running, port, _) = start_with(&dir, &options);
     ask(&mut connect(port), "SHARD 1\r\nDBSIZE\r\n", "+OK\r\n:0\r\n");
+}
+
+#[test]
+fn a_node_that_has_left_begins_no_folder_in_the_place_of_a_lost_one() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-left");
+    let _ = std::fs::remove_dir_all(&dir);
+    let data = dir.join("data");
+    let (mut running, ..) = start(&data);
+    let mut remove = Command::new(BIN);
+    remove.args(["member", "remove"]).arg(data.join("kv.toml")).arg("proposer.2");
+    assert!(remove.output().expect("it starts").status.success());
+    kill("-TERM", &running.0.id().to_string());
+    running.0.wait().expect("it ends");
+
+    let (mut running, ..) = start(&data);
+    let status = Command::new(BIN).arg("status").arg(data.join("kv.toml")).args(["--wait", "60s"]).output();
+    assert!(status.expect("it starts").status.success());
+    std::fs::rename(&data, dir.join("lost")).expect("it is there");
+    // The launcher reads the folder once a second. On a slow machine this tests less, and does not fail.
+    std::thread::sleep(Duration::from_secs(3));
+    kill("-TERM", &running.0.id().to_string());
+    running.0.wait().expect("it ends");
+    assert!(!data.join("proposer.2").exists());
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Control {
     }
 
     /// The same, with a node that may take so long for each answer.
-    pub(crate) fn connect_within(
+    pub fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         node: NodeIndex,

@@ -241,10 +241,10 @@ impl Cluster {
     pub fn stop(mut self, grace: Duration) -> Vec<Ended> {
         self.end(grace);
         let mut ended = self.take_ended();
-        let left = self.nodes.iter().zip(0..).filter(|(slot, _)| slot.process.is_some());
+        let left = self.nodes.drain(..).zip(0..).filter(|(slot, _)| slot.process.is_some());
         ended.extend(left.map(|(slot, node)| Ended {
             node: NodeIndex(node),
-            name: slot.name.clone(),
+            name: slot.name,
             orderly: false,
             how: "was killed, and is still there: look at its disk, which may hang".into(),
         }));

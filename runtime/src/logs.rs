@@ -38,6 +38,8 @@ pub enum LogFormat {
 
 /// The node that this process is.
 static NODE: OnceLock<String> = OnceLock::new();
+/// Its deployment, if others write to the same place.
+static DEPLOYMENT: OnceLock<String> = OnceLock::new();
 /// Lines on their way out.
 static QUEUE: LazyLock<SyncSender<Entry>> = LazyLock::new(|| {
     let (sender, entries) = sync_channel(LINES);
@@ -94,6 +96,11 @@ pub fn print(to: Stream, line: String) {
 /// Says which node this process is: its lines carry the name.
 pub(crate) fn name(node: &str) {
     let _ = NODE.set(node.to_string());
+}
+
+/// Has the lines of this process name their deployment: nodes of several have the same names.
+pub fn name_deployment(name: &str) {
+    let _ = DEPLOYMENT.set(name.to_string());
 }
 
 /// Waits for the lines so far, but not for long.
@@ -172,6 +179,7 @@ fn line(format: LogFormat, time: SystemTime, metadata: &Metadata<'_>, mut fields
     // A process with several nodes names them in each event.
     let node = fields.take("node").or_else(|| NODE.get().cloned());
     let message = fields.take("message").unwrap_or_default();
+    fields.0.extend(DEPLOYMENT.get().map(|name| ("deployment", name.clone())));
     if format == LogFormat::Json {
         let known = [("time", time), ("level", level), ("target", metadata.target().to_string())];
         let known = known.into_iter().chain(node.map(|node| ("node", node))).chain([("message", message)]);

@@ -12,6 +12,8 @@ pub(crate) use fs::LOCK;
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
@@ -466,6 +468,16 @@ pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Re
     disk.sync(&new)?;
     disk.rename(&new, name)?;
     disk.sync_dir()
+}
+
+/// Writes a file that no log owns: whole or not at all, and on the disk when this returns.
+pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
+    let path = file.with_added_extension("new");
+    let mut new = File::create(&path)?;
+    new.write_all(text.as_bytes())?;
+    new.sync_all()?;
+    std::fs::rename(path, file)?;
+    File::open(file.with_file_name("."))?.sync_all()
 }
 
 /// A text behind a line with its checksum: for files of which a wrong line would have healthy nodes refused.

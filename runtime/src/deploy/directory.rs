@@ -5,12 +5,12 @@
 //! by name: their numbers are others when the deployment has grown.
 
 use super::{Deployment, Durability};
-use crate::storage::{summed, unsummed};
+use crate::storage::{summed, unsummed, write_whole};
 use anabranch_core::node::{NodeIndex, Seat};
 use anabranch_core::session::directory::Directory;
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -109,18 +109,13 @@ impl DirectoryFile {
     }
 
     fn write(&self, directory: &Directory) -> io::Result<()> {
-        let new = self.path.with_extension("directory.new");
         let mut text = String::new();
         for line in directory.changes().to_string().lines() {
             let (number, rest) = line.split_once(' ').expect("an entry has several words");
             let number: usize = number.parse().expect("an entry begins with a number");
             text += &format!("{} {rest}\n", self.names[number]);
         }
-        let mut file = File::create(&new)?;
-        file.write_all(summed(&text).as_bytes())?;
-        file.sync_all()?;
-        fs::rename(new, &self.path)?;
-        File::open(self.path.parent().expect("a file in a folder"))?.sync_all()
+        write_whole(&self.path, &summed(&text))
     }
 }
 

@@ -40,7 +40,7 @@ fn launched(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     let deployment = spec.deployment(protocol.as_ref()).ok_or("the launcher is of another version")?;
     let seat = deployment.find_seat(&spec.seat).ok_or("the launcher is of another version")?;
     let address = start::address_of(&deployment, &deployment.layout(), seat);
-    let patience = Duration::from_secs(if spec.incarnation > 1 { 5 } else { 0 });
+    let patience = Duration::from_secs(if spec.has_run { 5 } else { 0 });
     logs::name(&spec.seat);
     // What `top` shows, where the system lets a process choose.
     let _ = std::fs::write("/proc/self/comm", &spec.seat);
