@@ -6,7 +6,8 @@ use crate::deploy::runtime;
 use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::Bytes;
-use anabranch_log::{Batch, LogError, Logs, log};
+use anabranch::deploy::Deployment;
+use anabranch_log::{Batch, LogError, Logs, batch_bytes, log};
 use serde_json::json;
 use std::io::{BufRead, ErrorKind, Write, stdin, stdout};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -22,18 +23,25 @@ pub fn run(args: &Log, protocols: &Protocols) -> Result {
 async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
     match verb {
         LogVerb::Append { name, records, epoch } => {
-            let logs = connect(name, protocols).await?;
+            let deployment = deployment(name, protocols)?;
+            let logs = connect_to(&deployment).await?;
             if !records.is_empty() {
                 let records = records.iter().map(|record| Bytes::from(record.clone())).collect();
                 println!("{}", logs.append(&name.log, *epoch, records).await.map_err(failed)?);
                 return Ok(Exit::Ok);
             }
-            let mut lines = lines();
-            while let Some(line) = lines.recv().await {
+            let (mut lines, mut left) = (lines(), None);
+            while let Some(line) = if left.is_some() { left.take() } else { lines.recv().await } {
                 let mut batch = vec![line?];
+                let mut bytes = batch[0].len();
                 while batch.len() < LINES
                     && let Ok(line) = lines.try_recv()
                 {
+                    bytes += line.as_ref().map_or(0, |line| line.len() + 1);
+                    if bytes > batch_bytes(&deployment) {
+                        left = Some(line);
+                        break;
+                    }
                     batch.push(line?);
                 }
                 println!("{}", logs.append(&name.log, *epoch, batch).await.map_err(failed)?);
@@ -74,6 +82,14 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
 }
 
 async fn connect(name: &LogName, protocols: &Protocols) -> Result<Logs> {
+    connect_to(&deployment(name, protocols)?).await
+}
+
+async fn connect_to(deployment: &Deployment) -> Result<Logs> {
+    Logs::connect(deployment).await.map_err(|e| CommandError::failure(e.to_string()))
+}
+
+fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
     let (protocol, deployment) = running(&name.deployment, protocols)?;
     if protocol.name() != log::protocol().name() {
         let message = format!(
@@ -83,7 +99,7 @@ async fn connect(name: &LogName, protocols: &Protocols) -> Result<Logs> {
         );
         return Err(CommandError::usage(message));
     }
-    Logs::connect(&deployment).await.map_err(|e| CommandError::failure(e.to_string()))
+    Ok(deployment)
 }
 
 fn failed(error: LogError) -> CommandError {

@@ -23,6 +23,11 @@ fn longer(wait: Duration) -> Duration {
     (2 * wait).min(PATIENCE / 3)
 }
 
+/// For whoever gathers records: a batch of so many bytes is taken by this deployment, and holds nobody up for long.
+pub fn batch_bytes(deployment: &Deployment) -> usize {
+    (deployment.limits.frame_bytes / 2).min(4 << 20)
+}
+
 /// The logs of a deployment.
 #[derive(Clone)]
 pub struct Logs {

@@ -7,7 +7,7 @@
 //! A file's changes are needed for as long as the file. So the log is trimmed up to the beginning of the oldest file that is
 //! there: snapshots replace files, and the log stays as short as the folder is small.
 
-use crate::client::{LogError, Logs, Writer};
+use crate::client::{LogError, Logs, Writer, batch_bytes};
 use crate::log;
 use anabranch::core::data::StableHasher;
 use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
@@ -21,12 +21,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Bytes of a file that one record holds at most.
-const PIECE: usize = 1 << 20;
-/// Bytes of one append, about: far below what a request may have.
-const APPEND: usize = 4 << 20;
-/// The log is trimmed when so many entries are needed no more.
-const TRIM: u64 = 1000;
+/// Bytes of a record beside those of a file, at most.
+const RECORD: usize = 80;
+/// The log is trimmed when so many entries are needed no more, or any are and so many bytes were appended since the last time.
+const TRIM_ENTRIES: u64 = 1000;
+const TRIM_BYTES: usize = 16 << 20;
 /// How long it waits when no majority of the log's stores is there.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -80,6 +79,8 @@ pub struct LogDisk {
     /// What was done since the last sync of this handle.
     changes: Vec<Change>,
     jobs: UnboundedSender<Job>,
+    /// Of one append, at most.
+    batch_bytes: usize,
 }
 
 fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError {
@@ -92,7 +93,7 @@ impl LogDisk {
     pub fn open(logs: Deployment, name: &str, cache: FsDisk) -> Result<LogDisk, DiskError> {
         let (jobs, queue) = unbounded_channel();
         let (report, opened) = mpsc::channel();
-        let (copy, log) = (cache.beside()?, name.to_string());
+        let (copy, log, batch_bytes) = (cache.beside()?, name.to_string(), batch_bytes(&logs));
         // The client lives on a thread of its own: its connections go on while the node has nothing to write.
         let live = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -113,17 +114,17 @@ impl LogDisk {
         let thread = std::thread::Builder::new().name("log-disk".into()).spawn(live);
         thread.map_err(|error| fault("open", name, &error))?;
         opened.recv().map_err(|_| fault("open", name, &"its thread ended"))??;
-        Ok(LogDisk { seen: cache.beside()?, cache: Box::new(cache), changes: Vec::new(), jobs })
+        Ok(LogDisk { seen: cache.beside()?, cache: Box::new(cache), changes: Vec::new(), jobs, batch_bytes })
     }
 
     fn flush(&mut self, op: &'static str, name: &str) -> Result<(), DiskError> {
         let mut changes = std::mem::take(&mut self.changes).into_iter().peekable();
         while changes.peek().is_some() {
             let (mut group, mut bytes) = (Vec::new(), 0);
-            while bytes < APPEND
+            while bytes < self.batch_bytes / 2
                 && let Some(change) = changes.next()
             {
-                bytes += if let Change::Write(_, _, piece) = &change { piece.len() } else { 0 };
+                bytes += RECORD + if let Change::Write(_, _, piece) = &change { piece.len() } else { 0 };
                 group.push(change);
             }
             let (done, outcome) = mpsc::channel();
@@ -235,7 +236,7 @@ async fn serve(
     mut born: Born,
     mut queue: UnboundedReceiver<Job>,
 ) {
-    let mut kept = 0;
+    let (mut kept, mut appended) = (0, 0);
     while let Some((changes, done)) = queue.recv().await {
         let record = |change: &Change| {
             let mut record = Vec::new();
@@ -257,7 +258,9 @@ async fn serve(
         // Nobody may wait any more.
         let _ = done.send(seen(offset, &records));
         let needed = born.values().min().copied().unwrap_or(writer.next());
-        if needed >= kept + TRIM {
+        appended += records.iter().map(|record| record.len()).sum::<usize>();
+        if needed >= kept + TRIM_ENTRIES || needed > kept && appended >= TRIM_BYTES {
+            appended = 0;
             // If it fails, the log is longer than it must be, until the next time.
             kept = logs.trim(log, needed).await.unwrap_or(kept);
         }
@@ -278,8 +281,9 @@ impl Disk for LogDisk {
     }
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.cache.write(name, at, bytes)?;
-        for (i, piece) in bytes.chunks(PIECE).enumerate() {
-            let at = at + (i * PIECE) as u64;
+        let most = self.batch_bytes / 4;
+        for (i, piece) in bytes.chunks(most).enumerate() {
+            let at = at + (i * most) as u64;
             self.changes.push(Change::Write(name.to_string(), at, Bytes::copy_from_slice(piece)));
         }
         Ok(())
@@ -306,7 +310,7 @@ impl Disk for LogDisk {
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (cache, jobs) = (self.cache.beside()?, self.jobs.clone());
-        Ok(Box::new(LogDisk { seen: cache.beside()?, cache, changes: Vec::new(), jobs }))
+        Ok(Box::new(LogDisk { seen: cache.beside()?, cache, changes: Vec::new(), jobs, ..*self }))
     }
     fn nonce(&mut self) -> u64 {
         self.cache.nonce()

@@ -8,7 +8,7 @@ pub mod groups;
 pub mod rules;
 pub mod steps;
 
-pub use client::{Batch, LogError, Logs, Page, Tail, Writer};
+pub use client::{Batch, LogError, Logs, Page, Tail, Writer, batch_bytes};
 pub use groups::Consumer;
 pub use rules::log;
 pub use steps::Stands;

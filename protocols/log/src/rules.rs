@@ -287,6 +287,8 @@ anabranch::protocol! {
         late(log, b) <= write(b, log, _, _, _);
         late(log, b) <= commit(b, log, ..);
         outbid(log, t) @ b.1 <~ late(log, b), promised(log, t), if b < t;
+        // Else a leader that comes into charge again would learn it by a client's append, whose outcome is unknown then.
+        outbid(log, t) @ b.1 <~ new promised(log, t), old promised(log, b), if b.1 != t.1;
 
         // Below `low` this store has all that was decided, and so had a majority. A new leader hears of everything from there on.
         // A ballot is promised once: a leader that has lost its disk may come with it again.
@@ -433,7 +435,7 @@ anabranch::protocol! {
         floor(log, below.min(sure[log].unwrap_or(0))) <= trim(_, log, below);
         table trims(req: Req => log: String, below: u64);
         table discards(req: Req, by: store);
-        trims(req, log, floor[log].unwrap_or(0)) <+ trim(req, log, _), !trims(req, ..);
+        trims(req, log, floor[log].unwrap_or(0)) <+ trim(req, log, _), !trims(req, ..), !absent(_);
         timer urge(req: Req) every 300ms..3s while trims(req, ..);
         discard(req, log, f, me, begun[log].unwrap_or_default()) @ s <~ new trims(req, log, f), store(s);
         discard(req, log, f, me, begun[log].unwrap_or_default()) @ s <~ urge(req), trims(req, log, f),
@@ -453,11 +455,12 @@ anabranch::protocol! {
         }
         entry(log, o, ..) <- new floor(log, high), old oldest(log, low), for o in low..high;
 
-        // Reads: at once, or when there is something.
+        // Reads: at once, or when there is something. Readers count stores that have nothing more, so one that has forgotten is silent.
         table readers(req: Req => log: String, from: u64);
-        readers(req, log, from) <= read(req, log, from, _);
+        readers(req, log, from) <= read(req, log, from, _), !absent(_);
+        on read(..), absent(_) {} // the client asks another store
         event serve(req: Req, log: String, from: u64);
-        serve(req, log, from) <= read(req, log, from, false);
+        serve(req, log, from) <= read(req, log, from, false), !absent(_);
         serve(req, log, from) <= new (readers(req, log, from), sure(log, n), if n > from);
         timer enough(req: Req) after patience while readers(req, ..);
         serve(req, log, from) <= enough(req), readers(req, log, from);

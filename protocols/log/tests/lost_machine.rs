@@ -106,6 +106,21 @@ fn a_copy_stays_whose_log_is_lost() {
 }
 
 #[test]
+fn writes_fit_the_frames_of_the_log() {
+    let folder = folder("frames");
+    let mut deployment = Deployment::local(log::protocol(), &[1, 1]);
+    deployment.limits.frame_bytes = 1024;
+    let cluster = LocalCluster::start(Arc::new(log::protocol()), deployment).expect("start");
+    let open =
+        |machine| LogDisk::open(cluster.deployment().clone(), "node", FsDisk::open(&folder.join(machine))?);
+    let (mut disk, bytes) = (open("here").unwrap(), (0..5000).map(|n| n as u8).collect::<Vec<_>>());
+    disk.create("node").unwrap();
+    disk.write("node", 0, &bytes).and_then(|()| disk.sync("node")).unwrap();
+    assert_eq!(open("there").unwrap().read("node"), Ok(bytes));
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn a_copy_stays_whose_log_has_gone_back() {
     let folder = folder("back");
     let cluster = logs(&folder);

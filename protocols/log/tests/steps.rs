@@ -74,3 +74,8 @@ fn a_repeated_trim_waits_for_a_majority_with_its_own_floor() {
 fn what_only_a_lost_disk_was_sure_of_is_decided_again() {
     anabranch::transcript::check(anabranch_log::log::protocol(), "tests/unsure.transcript");
 }
+
+#[test]
+fn a_store_answers_no_reads_while_it_recovers() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/forgotten.transcript");
+}
