@@ -207,7 +207,7 @@ fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
 /// Whether a table is empty at the end of each macro-step, as that of the module `turns` is: while it has rows, some of them are new in a view, and a
 /// rule deletes these, which causes another tick.
 pub fn drains(p: &Protocol, table: RelId) -> bool {
-    let writers = |rel: RelId| p.rules.iter().filter(move |rule| rule.head.relation() == Some(rel));
+    let writers = |rel: RelId| walk::writers(p, rel).into_iter().map(|id| &p.rules[id.index()]);
     let deletes = |rule: &Rule| {
         let (mut rule, mut edge) = (rule, false);
         for _ in &p.rules {

@@ -732,12 +732,16 @@ fn block(c: &Cutting<'_>) -> Result<(), Against> {
 
 /// A literal in the prefix of a block has the type that any of its rules gives it. So such a block must stay whole.
 pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Against> {
+    let binds = |literal: &Literal| matches!(literal, Literal::Let(..) | Literal::For(..));
     // A block is known again by what its prefix binds, and by its size: its events may have other names.
     let block = |p: &Protocol, rule: &Rule| {
         let mut bindings = rule.body[..rule.on?.1].to_vec();
-        bindings.retain(|literal| matches!(literal, Literal::Let(..) | Literal::For(..)));
+        bindings.retain(binds);
         Some((body_text(p, &bindings), p.rules.iter().filter(|other| other.on == rule.on).count()))
     };
+    if !before.rules.iter().any(|rule| rule.on.is_some_and(|on| rule.body[..on.1].iter().any(binds))) {
+        return Ok(());
+    }
     let mut apart = before.clone();
     apart.rules.iter_mut().for_each(|rule| rule.on = None);
     anabranch_dsl::resolve::number_leaves(&mut apart);

@@ -703,6 +703,9 @@ macro_rules! as_said_by {
         fn name(&$this) -> &'static str {
             $to.name()
         }
+        fn module(&$this) -> &'static str {
+            $to.module()
+        }
         fn text(&$this) -> &'static str {
             $to.text()
         }
