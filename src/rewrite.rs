@@ -4,8 +4,10 @@ use crate::args::{Effort, Rewrite};
 use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
+use anabranch::deploy::parse_duration;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Protocol, Relation, Role};
+use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role, Tokens};
+use anabranch_dsl::print::reread;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
@@ -90,9 +92,9 @@ pub fn run(args: &Rewrite) -> Result {
         };
         return Err(CommandError::usage(format!("`[roles.{name}]` of the plan: {wrong}")));
     }
-    let checked = check(args, &text, &base, &derivation)?;
+    let params: Option<toml::Table> = deployment.and_then(|mut file| file.remove("params")?.try_into().ok());
+    let checked = check(args, &text, &base, &derivation, params.as_ref())?;
     if let Some(out) = &args.out {
-        let params = deployment.and_then(|mut file| file.remove("params")?.try_into().ok());
         write(out, &derivation, &plan, params, &checked, args.steps)?;
     }
     if chosen {
@@ -121,9 +123,32 @@ fn deployment_of(file: &Path, base: &Protocol) -> Option<toml::Table> {
     (table.get("protocol")?.as_str()? == base.name).then_some(table)
 }
 
+/// A param of the deployment as its default would be written: the result is checked as it will run.
+fn deployed(base: &Protocol, name: &str, value: &toml::Value) -> Option<(String, Constant)> {
+    let rust = |text: String| Some(Constant::Rust(Tokens(text.parse().ok()?)));
+    let constant = match (&*base.params.iter().find(|param| param.name == name)?.ty.0.to_string(), value) {
+        ("Duration", toml::Value::String(text)) => parse_duration(text).map(Constant::Millis),
+        (ty @ ("String" | "Bytes"), toml::Value::String(text)) => rust(format!("{ty}::from({text:?})")),
+        ("bool", toml::Value::Boolean(_)) => rust(value.to_string()),
+        ("u8" | "u16" | "u32" | "u64" | "i8" | "i16" | "i32" | "i64", toml::Value::Integer(n)) => {
+            rust(n.to_string())
+        }
+        _ => None,
+    };
+    let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
+    println!("{how} `{name} = {value}` of the crate's deployment.toml");
+    Some((name.into(), constant?))
+}
+
 /// Compares the result with its base; a sentence for the emitted header. An error if they differ, or if nothing could be
 /// compared: then nothing is written.
-fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -> Result<String> {
+fn check(
+    args: &Rewrite,
+    text: &str,
+    base: &Protocol,
+    derivation: &Derivation,
+    params: Option<&toml::Table>,
+) -> Result<String> {
     let derived = &derivation.protocol;
     let budget = match args.check {
         Effort::None => return Ok("Not compared with its base: `--check none`.".into()),
@@ -133,7 +158,10 @@ fn check(args: &Rewrite, text: &str, base: &Protocol, derivation: &Derivation) -
     let trusted = || derivation.steps.iter().flat_map(|step| &step.justification.assumptions);
     // The base has no run in which only some keys crash.
     let apart = trusted().any(|on_trust| matches!(on_trust, Assumption::Crashes { .. }));
-    let wanted = Wanted { budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
+    let defaults =
+        params.into_iter().flatten().filter_map(|(name, value)| deployed(base, name, value)).collect();
+    let wanted =
+        Wanted { defaults, budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
     let mut items = if source::is_bare(text) { Items::default() } else { Items::of_file(text) };
     // The crate's root, and the modules beside it from which the protocol imports.
     let mut modules = ["lib", "main"].map(String::from).into();
@@ -269,8 +297,8 @@ impl Key<'_> {
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
         let wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
         let mut had_rows = false;
-        let mut search = |more: String, wanted: Wanted, hint: &str| {
-            let p = parse(&format!("{text} {more}"))?;
+        let with = |more: &str| parse(&format!("{text} {more}"));
+        let mut search = |p: Protocol, wanted: Wanted, hint: &str| {
             let checked = of_sources(&p, &p, items, &wanted)?;
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
@@ -279,9 +307,17 @@ impl Key<'_> {
         // The search at one node, without crashes, gets further.
         let hint = if once { " (the last column tells the two times apart)" } else { "" };
         let own = format!("at {role} {{ {keeps} {body}; }}");
-        let alone = search(own.clone(), Wanted { crashes: Some(0), ..wanted.clone() }, hint);
-        if alone != Ok(None) {
-            return alone;
+        let own = with(&own)?;
+        // A key must not rest on a `forget`, which may never happen.
+        let mut keeping = own.clone();
+        keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
+        let keeping = reread(&keeping).ok().filter(|keeping| keeping.rules.len() < own.rules.len());
+        for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
+            let Some(p) = p else { continue };
+            let alone = search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"));
+            if alone != Ok(None) {
+                return alone;
+            }
         }
         let across = format!(
             "role {witness}; message {told}({first}, {values}) to {witness};
@@ -289,7 +325,9 @@ impl Key<'_> {
         );
         let apart = " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)";
         let found = match once {
-            true => search(across, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?,
+            true => {
+                search(with(&across)?, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
+            }
             false => search(own, wanted, hint)?,
         };
         if had_rows { Ok(found) } else { Err(format!("no run had a row of `{relation}`")) }

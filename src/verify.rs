@@ -410,6 +410,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         repeats: args.repeats,
         together: args.together,
         asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
+        defaults: BTreeMap::new(),
     };
     let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
     let checked = check::of_compiled(base, protocol, &params(args, base, BTreeMap::new())?, &wanted)

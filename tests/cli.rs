@@ -208,8 +208,20 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
         let said = text(&out.stderr);
         assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{rules}\n{said}");
     }
-    let out = rewrite(&alone(with(&format!("durable {first}"))));
-    assert!(out.status.success(), "{}", text(&out.stderr));
+    let token = format!("durable {first}").replace("e(k, 1) <=", "table token(k: u64); token(k) <=")
+        + "; e(k, 1) <= put(_, k, _), token(k); forget token(k) <- put(_, k, _)";
+    let said = text(&rewrite(&alone(with(&token))).stderr);
+    assert!(said.contains("when no `forget` happened"), "{said}");
+
+    // It holds with the default of a param, and not with what is deployed.
+    let rules = alone(with(&format!("durable {first}; e(k, 1) <= put(_, k, _), if again")));
+    let rules = rules.replace("role s;", "role s; param again: bool = false;");
+    file(&dir, "Cargo.toml", "");
+    for again in [true, false] {
+        file(&dir, "deployment.toml", &format!("protocol = 'p'\nparams.again = {again}"));
+        let out = rewrite(&rules);
+        assert_eq!(out.status.success(), !again, "{}", text(&out.stderr));
+    }
 }
 
 /// With one instance the two would be alike, and nobody may run that.

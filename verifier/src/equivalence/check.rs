@@ -39,7 +39,7 @@ use crate::world::system::{plain, rules_of};
 use crate::world::{Call, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Head, Protocol};
+use anabranch_dsl::ir::{Constant, Head, Protocol};
 use stages::Stages;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,6 +87,8 @@ pub struct Wanted {
     pub scripts: Option<usize>,
     /// If there are any, these requests alone: of one client, unless there are to be more.
     pub asks: Vec<Call>,
+    /// For sources: other defaults of params.
+    pub defaults: BTreeMap<String, Constant>,
 }
 
 /// Looked at in passing, as after each rewrite: some five seconds.
@@ -111,6 +113,7 @@ impl Default for Wanted {
             repeats: 1,
             together: 1,
             scripts: None,
+            defaults: BTreeMap::new(),
             asks: Vec::new(),
         }
     }
@@ -127,6 +130,8 @@ pub struct Checked {
     pub named: bool,
     /// Stages that options have switched off.
     pub left_out: Option<&'static str>,
+    /// See [`System::unmodelled`].
+    pub unmodelled: Vec<&'static str>,
     /// The most requests in one of them.
     pub longest: usize,
     /// Of the others: why the first was not.
@@ -533,6 +538,9 @@ impl fmt::Display for Checked {
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
             self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
+            if !self.unmodelled.is_empty() {
+                writeln!(f, "  left to random runs of `verify`: {}", self.unmodelled.join("; "))?;
+            }
             if self.pause > 0 {
                 writeln!(f, "  `now_ms()` went on between requests only, by up to {} ms", self.pause)?;
             }
@@ -607,6 +615,7 @@ pub fn check(
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, wanted)?;
     let mut checked = Checked { named: !wanted.asks.is_empty(), ..Checked::default() };
+    checked.unmodelled = read(0).derived.unmodelled();
     if requests.all.is_empty() {
         return Ok(checked);
     }
@@ -755,7 +764,13 @@ pub fn of_sources(
     items: &Items,
     wanted: &Wanted,
 ) -> Result<Checked, String> {
-    let (base, derived) = (plain(Arc::new(base.clone()))?, plain(Arc::new(derived.clone()))?);
+    let deployed = |mut p: Protocol| {
+        for param in &mut p.params {
+            param.default = wanted.defaults.get(&param.name).cloned().or(param.default.take());
+        }
+        plain(Arc::new(p))
+    };
+    let (base, derived) = (deployed(base.clone())?, deployed(derived.clone())?);
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
     let shapes = items.shapes(&base);
     let all = Request::of_columns(&base, &|column| schema(&Ty::parse(&column.ty, &base), &shapes));

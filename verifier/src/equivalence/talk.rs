@@ -169,7 +169,7 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
             let (fact, client) =
                 (world.facts.get(message.fact), (message.from as usize).checked_sub(world.seats.len()));
             let (Some(client), Some(Value::Req(req))) = (client, fact.row.first()) else { continue };
-            let op = req.number as usize - 1;
+            let op = world.op_of(req.number as u32 - 1) as usize;
             if before.0[world.offsets[client] + op].taken {
                 continue;
             }

@@ -189,6 +189,9 @@ impl Wanted {
         if !spared.is_empty() && code != 1 {
             text += &format!("not tried: {}\n", spared.join(", "));
         }
+        if code != 1 && !system.unmodelled().is_empty() {
+            text += &format!("left to random runs: {}\n", system.unmodelled().join("; "));
+        }
         if let Some(asked) = skipped {
             text += &format!(
                 "not tried: further lists (a greater --max-states, or --ask), of which the next is: {asked}\n"
@@ -196,6 +199,7 @@ impl Wanted {
         }
         let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
         json["searches"] = all.iter().map(|searched| searched.json(&searched.report)).collect();
+        json["left_to_random_runs"] = system.unmodelled().into();
         json["all_choices"] =
             (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
         Ok(Told { text, json, code })

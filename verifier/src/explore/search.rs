@@ -294,7 +294,9 @@ impl Search<'_> {
                         if let Some(step) = moved.step.filter(|_| next.answers(&state, chosen)) {
                             let all = step.ticks.iter().flat_map(|tick| &tick.answered);
                             let given = all.filter(|(.., answer)| !self.world.answers.get(*answer).refused);
-                            self.report.answered.extend(given.map(|(client, op, _)| (*client, *op)));
+                            self.report.answered.extend(
+                                given.map(|(client, attempt, _)| (*client, self.world.op_of(*attempt))),
+                            );
                         }
                         let (to, new) = self.note(&next);
                         // Breadth first, states are followed up in the order of their numbers.

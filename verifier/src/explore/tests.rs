@@ -198,6 +198,25 @@ fn whoever_waits_asks_again() {
     }
 }
 
+#[test]
+fn a_redirect_is_followed_under_a_new_req_also_to_the_same_node() {
+    let text = "protocol cold; role server;
+        request ask() -> () at server;
+        message later(req: Req) to server;
+        at server {
+            table seen(req: Req);
+            seen(req) <= ask(req);
+            view tries(count(req)) <= seen(req);
+            later(req) @ me <~ ask(req);
+            redirect ask(req, me) <~ ask(req), tries(n), if n < 4;
+            reply ask(req) <~ later(req);
+        }
+        eventually warm() <= tries(4) at _;";
+    let ask = Call { request: "ask".into(), at: 0, args: vec![] };
+    let report = run(text, &[1], Scope { clients: vec![vec![ask]], ..Scope::default() }, Options::default());
+    assert!(report.passed(), "{report}");
+}
+
 /// What counts its firings goes on for ever, unless the scope says how many there are.
 #[test]
 fn firings_may_be_limited() {

@@ -144,7 +144,16 @@ impl Properties {
         let mut go_on = |found| self.search(body, next + 1, done, states, found, enough);
         match literal {
             _ if done == Some(next) => go_on(found),
-            Literal::Atom(atom) if atom.negated => go_on(found),
+            Literal::Atom(atom) if atom.negated => {
+                // It guards the expressions behind it, unless it has to wait for a variable of theirs.
+                let is_bound = |pattern: &Pattern| match pattern {
+                    Pattern::Var(var) => found.get(&var.name).is_some(),
+                    Pattern::Nested(nested) => nested.vars.iter().all(|var| found.get(&var.name).is_some()),
+                    Pattern::Wild(_) | Pattern::Value(_) => true,
+                };
+                !(atom.args.iter().chain(&atom.at).all(is_bound) && self.any(atom, states, &found))
+                    && go_on(found)
+            }
             Literal::Atom(atom) => {
                 self.instances(atom).iter().enumerate().any(|(i, row)| {
                     let mut more = found.clone();

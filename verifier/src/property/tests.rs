@@ -106,6 +106,15 @@ fn instances_and_items_count_like_rows() {
     assert!(["two", "ten"].iter().all(|name| names(&states, &p).contains(&name.to_string())));
 }
 
+#[test]
+fn a_negated_atom_guards_what_follows_it() {
+    let p = properties_of(
+        &TEXT.replace("never both", "never odd(x) <= s(x) at _, !s(0) at _, if 10 / x > 1; never both"),
+    );
+    let states = [Facts::new(), Facts::new(), [(rel(&p, "s"), [vec![Value::Int(0)]].into())].into()];
+    assert!(!names(&states, &p).contains(&"odd".to_string()));
+}
+
 /// What a property cannot say is an error, not silence.
 #[test]
 fn what_a_property_cannot_say_is_an_error() {

@@ -10,14 +10,14 @@ use std::sync::Arc;
 /// Atomic commitment, seen from outside: what was answered "committed" every node applies, what was answered
 /// "aborted" none does, and of what nobody knows either all do or none.
 ///
-/// Requests and applications are matched by a column (the payload), so the workload must not ask for the same
-/// twice. Applications are durable events: they count once stable, and survive crashes.
+/// Requests and applications are matched by a column (the payload). Those with equal ones are counted, for which another column must tell
+/// them apart. Applications are durable events: they count once stable, and survive crashes.
 pub struct AtomicCommit {
     request: &'static str,
     event: &'static str,
     column: usize,
     role: &'static str,
-    applied: BTreeMap<Value, BTreeSet<u32>>,
+    applied: BTreeMap<Value, BTreeSet<(u32, Vec<Value>)>>,
 }
 
 impl AtomicCommit {
@@ -44,45 +44,45 @@ impl Check for AtomicCommit {
 
     fn told(&mut self, node: u32, event: &str, row: &[Value]) {
         if event == self.event {
-            self.applied.entry(row[self.column].clone()).or_default().insert(node);
+            self.applied.entry(row[self.column].clone()).or_default().insert((node, row.to_vec()));
         }
     }
 
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
         end.has_requests(&[self.request])?;
-        let none = BTreeSet::new();
         let role = end.shapes.roles().iter().position(|r| *r == self.role);
         let role = role.ok_or_else(|| format!("there is no role `{}` to check", self.role))?;
         let nodes = end.plan.layout.roles[role].instances;
-        for call in end.calls {
-            if end.shapes.request(call.tag).name != self.request {
+        // By payload: who asked first, and how often it was committed, aborted, and unknown.
+        let mut outcomes: BTreeMap<Value, (_, [u32; 3])> = BTreeMap::new();
+        for call in end.calls.iter().filter(|call| end.shapes.request(call.tag).name == self.request) {
+            let outcome = match (&call.end, end.reply(call)) {
+                (End::Ok(_), Some(reply)) => usize::from(reply.first() != Some(&Value::Bool(true))),
+                (End::Fail(_), _) => 1,
+                _ => 2,
+            };
+            outcomes.entry(end.args(call).remove(0)).or_insert((call.client, [0; 3])).1[outcome] += 1;
+        }
+        for (payload, (client, [committed, aborted, unknown])) in outcomes {
+            let by = self.applied.get(&payload).map_or(0, BTreeSet::len) as u32;
+            if by.is_multiple_of(nodes) && (committed * nodes..=(committed + unknown) * nodes).contains(&by) {
                 continue;
             }
-            let payload = end.args(call).remove(0);
-            let by = self.applied.get(&payload).unwrap_or(&none).len() as u32;
-            let said = match (&call.end, end.reply(call)) {
-                (End::Ok(_), Some(reply)) => reply.first() == Some(&Value::Bool(true)),
-                (End::Fail(_), _) => false,
-                _ if by == 0 || by == nodes => continue,
-                _ => {
-                    return Err(format!(
-                        "{payload:?} is applied by {by} of {} nodes, though nothing was in their way any more",
-                        nodes
-                    ));
-                }
+            let told = |what| {
+                format!(
+                    "client.{client} was told that {payload:?} is {what}, but {by} of {nodes} nodes applied it"
+                )
             };
-            if said && by < nodes {
-                return Err(format!(
-                    "client.{} was told that {payload:?} is committed, but {by} of {} nodes applied it",
-                    call.client, nodes
-                ));
-            }
-            if !said && by > 0 {
-                return Err(format!(
-                    "client.{} was told that {payload:?} is aborted, but {by} of {} nodes applied it",
-                    call.client, nodes
-                ));
-            }
+            return Err(match (committed, aborted, unknown) {
+                (1, 0, 0) => told("committed"),
+                (0, 1, 0) => told("aborted"),
+                (0, 0, 1) => format!(
+                    "{payload:?} is applied by {by} of {nodes} nodes, though nothing was in their way any more"
+                ),
+                _ => format!(
+                    "{payload:?} was committed {committed} times and perhaps {unknown} more, but the {nodes} nodes applied it {by} times in all"
+                ),
+            });
         }
         Ok(())
     }

@@ -227,12 +227,15 @@ pub(crate) fn ids_are_opaque(p: &Protocol) -> bool {
 /// an equality of two, or a size of a role is taken to look inside.
 fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool) -> bool {
     let holds = |ty: &Tokens| holds(&ty.0.to_string().replace(' ', ""));
-    // Lattices order; a variable of an address begins with instance 0; machines keep what nobody sees.
+    // Lattices order; a variable of an address begins with instance 0; machines keep what nobody sees; a param names one.
     let lattice = |r: &Relation| {
         let var = matches!(r.kind, RelationKind::Var(_));
         r.columns.iter().any(|c| (var || c.lattice.is_some()) && holds(&c.ty))
     };
-    if p.relations.iter().any(lattice) || !p.machines.is_empty() {
+    if p.relations.iter().any(lattice)
+        || !p.machines.is_empty()
+        || p.params.iter().any(|param| holds(&param.ty))
+    {
         return false;
     }
     let timers = p
@@ -299,7 +302,11 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
                     return false;
                 }
             }
-            if looks && !innocent(&e.tokens.0) {
+            // A function that is given the role can take any instance of it.
+            let text = e.tokens.0.to_string().replace(' ', "");
+            let is_passed =
+                |role: &String| [',', ')'].iter().any(|end| text.contains(&format!("{role}{end}")));
+            if words.iter().any(|word| own(word) && is_passed(word)) || looks && !innocent(&e.tokens.0) {
                 return false;
             }
         }
@@ -380,6 +387,9 @@ mod tests {
             super::interchangeable(&anabranch_dsl::reparse(&text).unwrap(), 0)
         };
         assert!(swaps(""));
+        assert!(swaps("at b { view all(k) <= first(k, _), if k >= w.len(); }"));
+        assert!(!swaps("param boss: w; never bad() <= first(_, x) at _, if x == boss;"));
+        assert!(!swaps("message go() to w; at b { go() @ crate::home(w, k) <~ hi(k, _); }"));
         assert!(!swaps("never bad() <= b(_), if count(<= first(_, x) at _, if x.index() == 1) > 0;"));
         assert!(!swaps("at b { timer t(k: u64) after 1s while first(k, x), if x.index() == 1; }"));
         assert!(!swaps("at b { view less(k) <= first(k, _), if first[1] < first[2]; }"));

@@ -104,9 +104,9 @@ pub(crate) struct Step {
 pub(crate) struct TickOut {
     /// The first copy of each message arrives; others may.
     pub sent: Vec<Flight>,
-    /// Client, operation, and what it is told.
+    /// Client, [attempt](World::op_of), and what it is told.
     pub answered: Vec<(u32, u32, u32)>,
-    /// Client, operation, and the instance that it is sent to instead.
+    /// Client, attempt, and the instance that it is sent to instead.
     pub redirected: Vec<(u32, u32, u32)>,
 }
 
@@ -410,11 +410,11 @@ impl World {
     /// number of ways.
     fn send_away(&self, out: &mut TickOut, order: &mut u32) -> u32 {
         let mut ways = 1;
-        for &(client, op, _) in &out.redirected {
-            let name = &self.scope.clients[client as usize][op as usize].request;
+        for &(client, attempt, _) in &out.redirected {
+            let name = &self.scope.clients[client as usize][self.op_of(attempt) as usize].request;
             let once =
                 |r: &Relation| r.name == *name && matches!(&r.kind, RelationKind::Request(r) if !r.resend);
-            let rival = |answer: &(u32, u32, u32)| (answer.0, answer.1) == (client, op);
+            let rival = |answer: &(u32, u32, u32)| (answer.0, answer.1) == (client, attempt);
             if out.answered.iter().any(rival) && self.system.protocol.relations.iter().any(once) {
                 ways *= 2;
                 if turned(order, 2) == 1 {
@@ -436,22 +436,23 @@ impl World {
             }
         }
         for answered in &outcome.answered {
-            let (client, op) = (super::system::client_of(answered.req), answered.req.number.wrapping_sub(1));
+            let (client, attempt) =
+                (super::system::client_of(answered.req), answered.req.number.wrapping_sub(1));
             let script = self.calls.get(client).map_or(0, Vec::len) as u64;
-            if op >= script {
+            if attempt >= script * u64::from(self.attempts) {
                 continue;
             }
-            let (client, op) = (client as u32, op as u32);
+            let (client, attempt) = (client as u32, attempt as u32);
             let given = match &answered.answer {
                 Answer::Reply(row) => Given { refused: false, values: row.clone() },
                 Answer::Refuse(error) => Given { refused: true, values: vec![error.clone()] },
                 Answer::Redirect(to) => {
-                    out.redirected.push((client, op, *to));
+                    out.redirected.push((client, attempt, *to));
                     continue;
                 }
             };
             self.facts.pin(&given.values);
-            out.answered.push((client, op, self.answers.number(given)));
+            out.answered.push((client, attempt, self.answers.number(given)));
         }
         out
     }

@@ -37,7 +37,7 @@
 //!
 //! Streams are put into plain rules first, as when a program is compiled; `logged` messages outlive crashes.
 //!
-//! Omitted: clocks that differ; duplicates and corruption, which the session
+//! Omitted: what [`System::unmodelled`] names; clocks that differ; duplicates and corruption, which the session
 //! layer keeps away and the byte-level simulator tests.
 //!
 //! [`Engine`]: crate::engine::Engine
@@ -91,6 +91,8 @@ pub struct World {
     pub(crate) histories: Histories,
     /// Number of each client's first operation.
     pub(crate) offsets: Vec<usize>,
+    /// See [`System::attempts`].
+    attempts: u32,
     /// What each client asks.
     pub(crate) calls: Vec<Vec<Ask>>,
     /// Nodes that crash together, by node.
@@ -135,6 +137,7 @@ impl World {
         let (facts, locals) = (Facts::new(&system), Locals::new(&system, &seats));
         let fates = system.fates(&seats);
         let mut world = World {
+            attempts: system.attempts(),
             system,
             scope: Scope::default(),
             seats,
@@ -200,6 +203,11 @@ impl World {
     /// How often an engine ran a macro-step, and how many different states of nodes there are.
     pub fn effort(&self) -> (usize, usize) {
         (self.locals.runs, self.locals.len())
+    }
+
+    /// The operation that an attempt of a client is for: one less than the number of its `Req`.
+    pub(crate) fn op_of(&self, attempt: u32) -> u32 {
+        attempt / self.attempts
     }
 
     /// A client's peer number: clients come after the nodes.

@@ -522,7 +522,7 @@ impl World {
         let Some(client) = from.checked_sub(self.seats.len()) else { return };
         let fact = self.messages.get(message).fact;
         let Some(Value::Req(req)) = self.facts.get(fact).row.first() else { return };
-        let op = req.number as usize - 1;
+        let op = self.op_of(req.number as u32 - 1) as usize;
         if state.clients[client].op as usize == op {
             state.clients[client].taken |= 1 << node;
         }
@@ -554,33 +554,14 @@ impl World {
         let ticks = crash.map_or(step.ticks.len(), |k| k as usize + 1);
         for tick in step.ticks.get(..ticks)? {
             tick.sent.iter().for_each(|flight| next.send(*flight));
-            for (client, op, answer) in &tick.answered {
-                self.answered(&mut next, node, *client as usize, *op, *answer);
-            }
-            for (client, op, to) in &tick.redirected {
-                // It goes there, unless it was there already: then the client waits, and asks again.
-                let (client, asking) = (*client as usize, &mut next.clients[*client as usize]);
-                if asking.op != *op {
-                    // It may overtake the answer, and a client that does not repeat would have its request taken anew.
-                    let number = self.offsets[client] + *op as usize;
-                    let told =
-                        self.scope.histories && self.histories.get(next.history).0[number].told.is_some();
-                    let request = &self.scope.clients[client][*op as usize].request;
-                    let once = |r: &Relation| {
-                        r.name == *request && matches!(&r.kind, RelationKind::Request(r) if !r.resend)
-                    };
-                    if told && self.system.protocol.relations.iter().any(once) {
-                        self.contradicted.get_or_insert_with(|| request.clone());
-                    }
-                    continue;
+            for &(client, attempt, answer) in &tick.answered {
+                if !self.is_superseded(&next.clients[client as usize], attempt) {
+                    self.answered(&mut next, node, client as usize, self.op_of(attempt), answer);
                 }
-                asking.repeats = asking.repeats.saturating_sub(1);
-                let (taken, number) = (asking.taken, asking.fact);
-                let fact = self.facts.get(number);
-                for to in self.system.receivers(fact.rel, *to, &fact.row) {
-                    if taken >> to & 1 == 0 {
-                        self.ask_at(&mut next, client, to, number);
-                    }
+            }
+            for &(client, attempt, to) in &tick.redirected {
+                if !self.is_superseded(&next.clients[client as usize], attempt) {
+                    self.redirected(&mut next, client as usize, attempt, to);
                 }
             }
         }
@@ -596,6 +577,44 @@ impl World {
                 Ok(next)
             }
         })
+    }
+
+    /// Whether the client has made a later attempt at the same operation.
+    fn is_superseded(&self, asking: &Asking, attempt: u32) -> bool {
+        let Some(Value::Req(req)) = self.facts.get(asking.fact).row.first() else { return false };
+        let last = req.number as u32 - 1;
+        attempt < last && self.op_of(attempt) == self.op_of(last)
+    }
+
+    fn redirected(&mut self, state: &mut State, client: usize, attempt: u32, to: u32) {
+        let (op, asking) = (self.op_of(attempt), &mut state.clients[client]);
+        if asking.op != op {
+            // It may overtake the answer, and a client that does not repeat would have its request taken anew.
+            let number = self.offsets[client] + op as usize;
+            let told = self.scope.histories && self.histories.get(state.history).0[number].told.is_some();
+            let request = &self.scope.clients[client][op as usize].request;
+            let once =
+                |r: &Relation| r.name == *request && matches!(&r.kind, RelationKind::Request(r) if !r.resend);
+            if told && self.system.protocol.relations.iter().any(once) {
+                self.contradicted.get_or_insert_with(|| request.clone());
+            }
+            return;
+        }
+        asking.repeats = asking.repeats.saturating_sub(1);
+        let fact = self.facts.get(asking.fact);
+        let (rel, mut row) = (fact.rel, fact.row.clone());
+        if self.system.is_asked_once(rel) {
+            if self.op_of(attempt + 1) != op {
+                return;
+            }
+            row[0] = Value::Req(self.system.req(client, attempt + 1));
+            (asking.fact, asking.taken) = (self.facts.number(rel, &row), 0);
+        }
+        // Under one `Req` it goes where it has not been; else the client waits, and asks again.
+        let (taken, fact) = (asking.taken, asking.fact);
+        for to in self.system.receivers(rel, to, &row).into_iter().filter(|to| taken >> to & 1 == 0) {
+            self.ask_at(state, client, to, fact);
+        }
     }
 
     fn answered(&mut self, state: &mut State, node: u32, client: usize, op: u32, answer: u32) {
@@ -626,7 +645,7 @@ impl World {
             p.family(rule.role) == whole
                 && matches!(rule.head, Head::Reply { rel, .. } | Head::Refuse { rel, .. } if rel == asked)
         };
-        matches!(request.kind, RelationKind::Request(Request { resend: false, .. }))
+        self.system.is_asked_once(asked)
             && request.role.is_some_and(|role| p.family(role) != whole)
             && p.rules.iter().any(answers)
     }

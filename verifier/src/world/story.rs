@@ -102,11 +102,11 @@ impl World {
                             None => writeln!(out, "       sends {fact} to {to}"),
                         };
                     }
-                    for (client, op, answer) in &tick.answered {
+                    for (client, attempt, answer) in &tick.answered {
                         let given = self.answers.get(*answer);
                         let values: Vec<String> = given.values.iter().map(|v| self.show(v)).collect();
                         let verb = if given.refused { "refuses" } else { "answers" };
-                        let req = self.system.req(*client as usize, *op as usize);
+                        let req = self.system.req(*client as usize, *attempt);
                         let _ = writeln!(
                             out,
                             "       {verb} {req:?} of client.{client}: {}",

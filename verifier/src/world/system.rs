@@ -57,6 +57,9 @@ pub struct System {
     pub(crate) mirrored: bool,
 }
 
+/// A client that was redirected so often waits: there would be no end of states.
+const ATTEMPTS: u32 = 4;
+
 /// Whose request this is; a great number if it is nobody's.
 pub(super) fn client_of(req: Req) -> usize {
     (req.session as u32).wrapping_sub(1) as usize
@@ -470,16 +473,46 @@ impl System {
 
     /// A client's session: [`client_of`] reads it. A mirrored one has its first requests at the other one of two partitions.
     fn session(&self, client: usize) -> u64 {
-        let usual = client as u64 + 1;
+        let (usual, attempts) = (client as u64 + 1, u64::from(self.attempts()));
         let partition = |session, number| (Value::Req(Req { session, number }).route() >> self.parting) & 1;
-        let fits =
-            |other: &u64| !self.mirrored || (1..=4).all(|n| partition(*other, n) != partition(usual, n));
+        let fits = |other: &u64| {
+            !self.mirrored
+                || (1..=4)
+                    .map(|n| (n - 1) * attempts + 1)
+                    .all(|n| partition(*other, n) != partition(usual, n))
+        };
         (0..1000).map(|high| high << 32 | usual).find(fits).unwrap_or(usual)
     }
 
-    /// That of a client's operation.
-    pub(super) fn req(&self, client: usize, op: usize) -> Req {
-        Req { session: self.session(client), number: op as u64 + 1 }
+    /// How many `Req`s each operation has: without `resend`, a redirect is followed under a new one.
+    pub(super) fn attempts(&self) -> u32 {
+        let renews = |rule: &Rule| matches!(rule.head, Head::Redirect { rel, .. } if self.is_asked_once(rel));
+        if self.protocol.rules.iter().any(renews) { ATTEMPTS } else { 1 }
+    }
+
+    /// Whether this is a request without `resend`.
+    pub(super) fn is_asked_once(&self, rel: RelId) -> bool {
+        matches!(self.protocol.relation(rel).kind, RelationKind::Request(Request { resend: false, .. }))
+    }
+
+    /// What the language permits this protocol, and no scope of this world has. Verdicts name it.
+    pub fn unmodelled(&self) -> Vec<&'static str> {
+        let p = &self.protocol;
+        let early = |r: &Relation| matches!(r.kind, RelationKind::Request(Request { early: true, .. }));
+        let forgets = |rule: &Rule| matches!(rule.head, Head::Delete { forget: true, .. });
+        let all = [
+            (p.rules.iter().any(forgets), "a `forget` that does not happen"),
+            (p.relations.iter().any(early), "a crash between an `early` answer and its write"),
+            (p.roles.iter().any(|role| role.replaced.is_some()), "lost disks"),
+            (!self.repeated().is_empty(), "more than two copies of a message from one tick"),
+            (self.attempts() > 1, "more than three redirects of a request without `resend`"),
+        ];
+        all.into_iter().filter_map(|(has, what)| has.then_some(what)).collect()
+    }
+
+    /// That of a client's attempt, counted from 0 over all its operations.
+    pub(super) fn req(&self, client: usize, attempt: u32) -> Req {
+        Req { session: self.session(client), number: u64::from(attempt) + 1 }
     }
 
     /// A call as its node and fact.
@@ -501,7 +534,7 @@ impl System {
         if columns != call.args.len() {
             return Err(format!("`{name}` has {columns} arguments, not {}", call.args.len()));
         }
-        let req = self.req(client, op);
+        let req = self.req(client, op as u32 * self.attempts());
         facts.pin(&call.args);
         let row: Vec<Value> = std::iter::once(Value::Req(req)).chain(call.args.iter().cloned()).collect();
         let relation = self.protocol.relation(rel);

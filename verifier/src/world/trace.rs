@@ -199,7 +199,8 @@ impl World {
             if was == is {
                 continue;
             }
-            let mine = told.iter().find(|(c, op, _)| *c as usize == client && *op == was);
+            let mine =
+                told.iter().find(|(c, attempt, _)| *c as usize == client && self.op_of(*attempt) == was);
             if let Some((_, _, answer)) = mine {
                 let given = self.answers.get(*answer);
                 let text = given.values.iter().map(|v| self.show(v)).collect::<Vec<_>>().join(", ");
@@ -297,7 +298,7 @@ impl World {
         });
         let replies = outcome.answered.iter().map(|answered| {
             let first = self.offsets.get(super::system::client_of(answered.req));
-            let op = first.map(|first| *first as u64 + answered.req.number - 1);
+            let op = first.map(|first| *first as u64 + u64::from(self.op_of(answered.req.number as u32 - 1)));
             let values = |row: &Row| row.iter().map(|v| self.show(v)).collect::<Vec<_>>().join(", ");
             let name = &self.system.protocol.relation(answered.rel).name;
             let text = match &answered.answer {
