@@ -19,7 +19,13 @@
 //!
 //! **A lost disk** makes somebody else of a member: it leaves the chain and joins at its end. While the copy travels, writes wait.
 //! If all who are whole in the latest epoch lose their disks, the service waits for ever, whatever those have who were left out. The
-//! keeper may lose his, but not together with a server: he could go back to an earlier epoch.
+//! keeper may lose his, but not together with a server: he could go back to an earlier epoch. Then, as at the first start, he waits for all
+//! servers that the deployment has room for, with an alarm: so have no spare ones.
+//!
+//! ```text
+//! anabranch deploy protocols/craq/craq.toml
+//! anabranch call protocols/craq/craq.toml put colour green
+//! ```
 
 use anabranch::core::id::Req;
 
@@ -70,7 +76,7 @@ anabranch::protocol! {
     message copy(epoch: Epoch, objects: Vec<(Bytes, (Version, Bytes))>,
             open: Vec<(Version, Bytes, Bytes, Req)>, done: Vec<(u64, Req, Version)>) to server;
 
-    use module configuration(keeper, server, config, full);
+    use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
 
     at server {
         durable table object(key: Bytes, last: Max<(Version, Bytes)>);
@@ -78,12 +84,6 @@ anabranch::protocol! {
         durable table known(until: u64, req: Req => version: Version);
         durable var newest(version: Max<Version>);
         durable var full(epoch: Epoch) = (0, 0);     // the last one in which this member took a copy
-
-        // So `status` fails, and `replace` refuses to give up the disk that this server waits for.
-        view whole(e) <= config(e, _, s, true), if s == me;
-        view alarm(why: String);
-        alarm(String::from("it does not serve before the keeper has taken it in, and it has all data from a server that served last: if their disks are all lost, it waits for ever")) <=
-            full(_), !whole(_);
 
         // The place in the chain. Who joins takes no part before the copy is there.
         view stands(epoch: Epoch, place: u64);
@@ -181,13 +181,14 @@ anabranch::protocol! {
             if has_reached(object[k].map(|o| o.0), w);
 
         // The last whole member copies all that it has to the one that joins.
-        view lends(e, s) <= stands(e, _), next(s), config(e, _, s, false);
-        timer lend(epoch: Epoch, to: server) every 100ms..10s while lends(epoch, to);
+        table lent(to: server, last: Max<(Epoch, u64)>);
+        event lend(e, s, n) <= wants(e, s, n), stands(e, _), next(s), if lent[s] < Some((e, n));
+        lent(s, (e, n)) <+ lend(e, s, n);
         event all_clean(=> collect((k, o))) <= lend(..), object(k, o);
         event all_dirty(=> collect((w, k, v, req))) <= lend(..), dirty(w, k, v, req);
         event all_known(=> collect((t, req, w))) <= lend(..), known(t, req, w);
         copy(e, all_clean[].unwrap_or_default(), all_dirty[].unwrap_or_default(),
-                all_known[].unwrap_or_default()) @ s <~ lend(e, s);
+                all_known[].unwrap_or_default()) @ s <~ lend(e, s, _);
         on copy(e, objects, open, done), config(e, _, s, false), if s == me, full(f), if f < e {
             full(e) <+;
             object(k, o) <= for (k, o) in objects;

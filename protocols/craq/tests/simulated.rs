@@ -11,7 +11,7 @@ use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-mod disks;
+mod faults;
 
 /// The rules as shipped, over the functions of this crate.
 #[path = "../src/lib.rs"]
@@ -103,7 +103,9 @@ fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
         found.smallest().1,
     )
     .text();
-    let renamed = rerun(rules::craq::protocol(), &[], &text.replace("\"found\"", "\"other\"")).map(drop);
+    let names = rules::craq::protocol().messages().into_iter().map(|message| format!("{:?}", message.name));
+    let text = names.fold(text, |text, name| text.replace(&name, "\"other\""));
+    let renamed = rerun(rules::craq::protocol(), &[], &text).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
     let shipped = storms(anabranch_craq::craq::protocol(), Options { first: found.seed, ..options(5) });
     assert!(shipped.failure.is_none(), "{shipped}");
@@ -112,7 +114,13 @@ fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
 #[test]
 fn disks_may_be_lost_one_after_the_other() {
     let shipped = anabranch_craq::craq::protocol();
-    disks::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
+    faults::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
+}
+
+#[test]
+fn it_serves_while_servers_do_not_reach_each_other() {
+    let shipped = anabranch_craq::craq::protocol();
+    faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 
 /// One mistake at a time, for as long as this is kept.

@@ -12,9 +12,15 @@
 //!
 //! **Clients** repeat a command until it is answered. It may get several numbers; `Sessions` carries it out once.
 //!
-//! **Who joins**, also after a lost disk, stores from the first moment, and is whole with the primary's image.
+//! **Who joins**, also after a lost disk, stores from the first moment, and is whole with the primary's image. While that travels, commands wait.
 //! If all who are whole in the latest epoch lose their disks, the service waits for ever, whatever those have who were left out. The
-//! keeper may lose his, but not together with a server: he could go back to an earlier epoch.
+//! keeper may lose his, but not together with a server: he could go back to an earlier epoch. Then, as at the first start, he waits for all
+//! servers that the deployment has room for, with an alarm: so have no spare ones.
+//!
+//! ```text
+//! anabranch deploy protocols/primary_backup/primary_backup.toml
+//! anabranch call protocols/primary_backup/primary_backup.toml submit 'Put("colour", "green")'
+//! ```
 //!
 //! Commands and their machine are what `crate::kv` has.
 
@@ -49,7 +55,7 @@ anabranch::protocol! {
     message executed(epoch: Epoch, upto: u64) to server;
     message image(epoch: Epoch, upto: u64, state: Bytes) to server;
 
-    use module configuration(keeper, server, config, full);
+    use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
 
     at server {
         durable machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
@@ -58,15 +64,9 @@ anabranch::protocol! {
         view newest(=> max(slot)) <= log(slot, _);
         view oldest(min(slot)) <= log(slot, _);
 
-        // So `status` fails, and `replace` refuses to give up the disk that this server waits for.
-        view whole(e) <= config(e, _, s, true), if s == me;
-        view alarm(why: String);
-        alarm(String::from("it does not serve before the keeper has taken it in, and it has all data from a server that served last: if their disks are all lost, it waits for ever")) <=
-            full(_), !whole(_);
-
         // The primary takes over what it finds in its log.
         view first(=> min(p => s)) <= config(_, p, s, _);
-        view heads(e) <= whole(e), first(s), if s == me;
+        view heads(e) <= config(e, _, s, true), first(s), if s == me;
         var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // lost in a crash: then it takes over from itself
         var inherited(upto: u64) = 0;                    // an earlier primary may have answered all below
         view serves(e, n) <= heads(e), turn(e, n);
@@ -134,10 +134,13 @@ anabranch::protocol! {
         }
 
         // Who joins gets an image, once all that was ever answered is in it.
-        view lends(e, s) <= serves(e, _), config(e, _, s, false);
-        timer lend(epoch: Epoch, to: server) every 100ms..10s while lends(epoch, to);
-        kv.save(s) <= lend(_, s), inherited(high), old kv.next(n), if n >= high;
-        image(e, n, state) @ s <~ kv.saved(s, n, state), lends(e, s);
+        table lent(to: server, last: Max<(Epoch, u64)>);
+        on wants(e, s, life), serves(e, _), if lent[s] < Some((e, life)), inherited(high), old kv.next(n),
+            if n >= high {
+            kv.save(s) <=;
+            lent(s, (e, life)) <+;
+        }
+        image(e, n, state) @ s <~ kv.saved(s, n, state), serves(e, _);
         on image(e, n, state), config(e, _, s, false), if s == me, full(f), if f < e {
             kv.load(n, state) <=;
             full(e) <+;

@@ -8,8 +8,8 @@ use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-#[path = "../../craq/tests/disks/mod.rs"]
-mod disks;
+#[path = "../../craq/tests/faults/mod.rs"]
+mod faults;
 
 /// The rules as shipped, over the functions of this crate.
 #[path = "../src/lib.rs"]
@@ -67,7 +67,13 @@ fn it_is_linearizable_under_all_faults() {
 #[test]
 fn disks_may_be_lost_one_after_the_other() {
     let shipped = anabranch_primary_backup::primary_backup::protocol();
-    disks::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
+    faults::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
+}
+
+#[test]
+fn it_serves_while_servers_do_not_reach_each_other() {
+    let shipped = anabranch_primary_backup::primary_backup::protocol();
+    faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 
 fn noticed(mistake: Mistake) {

@@ -1,4 +1,4 @@
-//! Disks that are lost one after the other. Other protocols with one keeper and three servers include this file.
+//! Disks that are lost one after the other, and links that are cut. Other protocols with one keeper and three servers include this file.
 
 use anabranch_verifier::sim::{End, Fault, FaultKind, Faults, Kind, Shape, Tester, Workload};
 
@@ -22,5 +22,24 @@ pub fn are_lost_one_after_the_other(tester: &Tester, workload: &Workload) {
         assert_eq!(outcome.faults.0[&Kind::Replace], 5);
         let answered = outcome.calls.iter().filter(|call| matches!(call.end, End::Ok(_))).count();
         assert!(answered > 550, "seed {seed}: {answered} of 600 answered");
+    }
+}
+
+/// All of them reach the keeper all the while.
+pub fn links_are_cut(tester: &Tester, workload: &Workload) {
+    let shape = Shape { clients: 6, requests: 180, faults: Faults::none(), ..Shape::default() };
+    for (seed, (from, to)) in (0..).zip([(vec![1], vec![2]), (vec![1], vec![2, 3]), (vec![3], vec![1, 2])]) {
+        let mut plan = tester.plan(&shape, workload, seed);
+        plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 360_000);
+        plan.vary.uneven = false;
+        let what = FaultKind::Partition { from, to, both: true, broken: false, for_us: 28_000_000 };
+        (plan.faults, plan.calm_us) = (vec![Fault { at_us: 2_000_000, what }], 30_000_000);
+        let outcome = tester.run(&plan);
+        assert!(outcome.violation.is_none(), "seed {seed}: {:?}", outcome.violation);
+        let answered = outcome
+            .calls
+            .iter()
+            .filter(|call| matches!(call.end, End::Ok(_)) && call.ended_us < plan.calm_us);
+        assert_eq!(answered.count(), 180, "seed {seed}");
     }
 }
