@@ -49,12 +49,17 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
         }
         LogVerb::Read { name, from, format } => {
             let logs = connect(name, protocols).await?;
-            let mut next = *from;
-            loop {
-                let page = logs.read_on(&name.log, next).await.map_err(failed)?;
+            // Without a majority it shows what one store has, and fails then.
+            let (mut next, end) = (*from, logs.end(&name.log).await);
+            while next < *end.as_ref().unwrap_or(&u64::MAX) {
+                let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
                 page.batches.iter().try_for_each(|batch| print(batch, *format))?;
-                if page.next == page.first {
-                    break;
+                if page.next == next {
+                    let why = end.map_or_else(
+                        |why| why.to_string(),
+                        |_| "the stores that have more do not answer".into(),
+                    );
+                    return Err(CommandError::failure(format!("the log may go on at offset {next}: {why}")));
                 }
                 next = page.next;
             }

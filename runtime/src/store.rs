@@ -578,16 +578,14 @@ impl Store {
         }
         let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
         let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
-        let options = WalOptions {
-            // What is written ahead, or again to an old file, would cost a log the same once more.
-            log: match contested {
-                true => LogOptions { reserve_bytes: 0, ..LogOptions::default() },
-                false => LogOptions::default(),
-            },
-            snapshot_bytes: deployment.limits.snapshot_bytes,
-            incarnation,
-            delay: deployment.syncs.delay,
-        };
+        let (mut log, mut snapshot_bytes) = (LogOptions::default(), deployment.limits.snapshot_bytes);
+        if contested {
+            // A log's stores have each record in memory until its segment goes, with much around it. And what is written ahead, or again to
+            // an old file, would cost them the same once more.
+            snapshot_bytes = snapshot_bytes.min(2 << 20);
+            log = LogOptions { segment_bytes: 2 * snapshot_bytes, reserve_bytes: 0 };
+        }
+        let options = WalOptions { log, snapshot_bytes, incarnation, delay: deployment.syncs.delay };
         let identity = identity(protocol, deployment, seat);
         let folder = disk.beside()?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;

@@ -11,12 +11,15 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 /// How long a writer waits before it asks again what was not done.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long it waits for an answer at first: the others miss a leader sooner. Each further try waits twice as long.
 const FIRST_TRY: Duration = Duration::from_secs(1);
-/// For how long it asks again.
+/// How long a reader waits for a majority of the stores.
+const MAJORITY: Duration = Duration::from_secs(3);
+/// For how long a writer asks again.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn longer(wait: Duration) -> Duration {
@@ -137,28 +140,40 @@ impl Logs {
     /// What lies at an offset and behind it, as much as one answer brings. With `wait`, waits for a moment if there is nothing
     /// yet.
     ///
-    /// Any store answers, so what was acknowledged a moment ago may be missing. [`Logs::writer`] says where a log ends.
+    /// Any store answers, so what was acknowledged a moment ago may be missing. [`Logs::end`] says how far to read.
     pub async fn read(&self, log: &str, from: u64, wait: bool) -> Result<Page, LogError> {
-        let (first, next, entries) = self.client.read(log.to_string(), from, wait).await?;
+        let mut found = self.client.read(log.to_string(), from, wait).await?;
+        // That store may be cut off from the others. The client stays with whichever answers last.
+        if wait
+            && found.0 == found.1
+            && let Ok((end, store)) = self.furthest(log).await
+            && end > found.1
+        {
+            found = self.client.at(store).read(log.to_string(), from, false).await.unwrap_or(found);
+        }
+        let (first, next, entries) = found;
         let batch =
             |(offset, entry): (u64, Entry)| Batch { offset, epoch: entry.epoch, records: entry.records };
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
     }
 
-    /// The same without waiting. Where it finds nothing, a majority of the stores has said so: one may be cut off from the others.
-    pub async fn read_on(&self, log: &str, from: u64) -> Result<Page, LogError> {
-        let (mut page, mut asked) = (self.read(log, from, false).await?, 0);
-        let mut stores = 0..self.stores;
-        while page.next == page.first && 2 * asked <= self.stores {
-            let few =
-                || format!("the log may go on at offset {}: no majority of the stores answers", page.next);
-            let store = stores.next().ok_or_else(|| LogError::NotDone(few()))?;
-            let one = Logs { client: self.client.at(store).with_timeout(FIRST_TRY), ..*self };
-            if let Ok(found) = one.read(log, page.next, false).await {
-                (page, asked) = (found, asked + 1);
-            }
+    /// Where a log ends, as far as a majority of the stores knows.
+    pub async fn end(&self, log: &str) -> Result<u64, LogError> {
+        Ok(self.furthest(log).await?.0)
+    }
+
+    /// That, and a store which has all below.
+    async fn furthest(&self, log: &str) -> Result<(u64, u32), LogError> {
+        let ask = |store| {
+            let (client, log) = (self.client.at(store).with_timeout(MAJORITY), log.to_string());
+            async move { Some((client.end(log).await.ok()?, store)) }
+        };
+        let (mut asked, mut ends): (JoinSet<_>, _) = ((0..self.stores).map(ask).collect(), Vec::new());
+        while 2 * ends.len() <= self.stores as usize {
+            let few = || LogError::NotDone("no majority of the stores says where the log ends".into());
+            ends.extend(asked.join_next().await.ok_or_else(few)?.ok().flatten());
         }
-        Ok(page)
+        Ok(ends.into_iter().max().expect("a majority is somebody"))
     }
 
     /// Follows a log, whoever leads it.

@@ -31,6 +31,7 @@ anabranch::protocol! {
     param absence: Duration = 2s;                   // the same for a store, which may wait for its disk
     param patience: Duration = 1s;                  // how long a read waits for something new
     param page: u64 = 256;                          // entries that one answer brings at most
+    require page > 0;
     type Ballot = (u64, leader);                    // round 0 is nobody's
     type Value = Option<Entry>;                     // None fills a hole
     type Since = (Ballot, u64);                     // a leader's ballot, and the first offset that it gave out itself
@@ -45,6 +46,8 @@ anabranch::protocol! {
         -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store, resend;
     /// Drops what is below an offset, and says from where on the log is kept.
     request trim(log: String, below: u64) -> (first: u64) at store, resend;
+    /// How far this store knows the log to be decided.
+    request end(log: String) -> (upto: u64) at store, resend;
 
     message alive(by: leader, beat: u64, round: u64) to leader;
     message ping(by: leader, beat: u64) to store;
@@ -455,10 +458,12 @@ anabranch::protocol! {
         }
         entry(log, o, ..) <- new floor(log, high), old oldest(log, low), for o in low..high;
 
-        // Reads: at once, or when there is something. Readers count stores that have nothing more, so one that has forgotten is silent.
+        // Reads: at once, or when there is something. Readers believe a majority that has nothing more, so one that has forgotten is silent.
         table readers(req: Req => log: String, from: u64);
         readers(req, log, from) <= read(req, log, from, _), !absent(_);
         on read(..), absent(_) {} // the client asks another store
+        on end(..), absent(_) {}
+        reply end(req, sure[log].unwrap_or(0)) <~ end(req, log), !absent(_);
         event serve(req: Req, log: String, from: u64);
         serve(req, log, from) <= read(req, log, from, false), !absent(_);
         serve(req, log, from) <= new (readers(req, log, from), sure(log, n), if n > from);

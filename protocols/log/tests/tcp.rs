@@ -45,6 +45,7 @@ fn a_tail_follows_while_each_node_dies_once() {
                 assert_eq!(*batch.records, record(n), "in order, each once");
                 n += 1;
             }
+            assert_eq!(logs.end("events").await, Ok(writer.next()), "one of the two has told the tail");
             cluster.restart(NodeIndex(down)).expect("restart");
             cluster.restart(NodeIndex(LEADERS + down)).expect("restart");
         }
