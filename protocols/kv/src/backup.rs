@@ -4,8 +4,8 @@ use crate::commands::Op;
 use crate::kv::{COPY_MS, NO_COPY, Row, Saved, rows};
 use crate::resp::Replies;
 use crate::slot::{SLOTS, slot};
-use anabranch::Data;
 use anabranch::core::wire::Reader;
+use anabranch::{Bytes, Data};
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
@@ -23,9 +23,9 @@ const AT_ONCE: usize = 4 << 20;
 /// What a restore leaves of a key that it has not finished goes after so many seconds.
 const DAY: &[u8] = b"86400";
 
-/// A backup asks again for so long what was not done: a replica that has started since may lack its copy.
+/// A backup asks again for so long what was not done.
 const PATIENCE: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection to a store.
 pub struct Store {
@@ -144,23 +144,18 @@ impl Store {
     /// were that have not expired since.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
         let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or a damaged one");
-        let image = fs::read(file)?;
+        let image = Bytes::from(fs::read(file)?);
         let summed = image.strip_prefix(MARK).and_then(<[u8]>::split_last_chunk);
         let sound = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
-        let mut rest =
-            sound.map(|(rest, _)| rest).or(image.strip_prefix(FIRST_MARK)).ok_or_else(malformed)?;
-        let mut groups = Vec::new();
+        let rest = sound.map(|(rest, _)| rest).or(image.strip_prefix(FIRST_MARK)).ok_or_else(malformed)?;
+        let rest = image.slice_ref(rest);
+        let (mut rest, mut groups) = (Reader::shared(&rest), Vec::new());
         while !rest.is_empty() {
-            let (length, behind) = rest.split_first_chunk::<8>().ok_or_else(malformed)?;
-            let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| malformed())?;
-            let (group, others) = behind.split_at_checked(length).ok_or_else(malformed)?;
-            let mut input = Reader::new(group);
+            let length = rest.array().map(u64::from_le_bytes);
+            let mut group = length.and_then(|length| rest.part(length as usize)).map_err(|_| malformed())?;
             // The time and the number of changes are the store's own.
-            for _ in 0..2 {
-                u64::decode(&mut input).map_err(|_| malformed())?;
-            }
-            groups.push(input);
-            rest = others;
+            <(u64, u64)>::decode(&mut group).map_err(|_| malformed())?;
+            groups.push(group);
         }
         let all = || groups.iter().cloned().flat_map(rows).map(|row| row.map_err(|_| malformed()));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
@@ -182,9 +177,15 @@ impl Store {
         })
     }
 
-    fn put_back(&mut self, rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
+    fn put_back(&mut self, mut rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
         let (tags, own, mut keys) = (tags(), unique(), 0);
-        for (number, row) in rows.enumerate() {
+        // A pipeline waits whenever it comes to a key of another group.
+        let by_slot = std::iter::from_fn(|| {
+            let mut some: Vec<_> = rows.by_ref().take(SLOTS).collect();
+            some.sort_by_cached_key(|row| row.as_ref().map(|row| slot(&row.key)).ok());
+            (!some.is_empty()).then_some(some)
+        });
+        for (number, row) in by_slot.flatten().enumerate() {
             let row = row?;
             let aside = format!("{{{}}}restoring:{own}:{number}", tags[slot(&row.key)]);
             commands(&row, aside.as_bytes(), now, |turn, op, args| {

@@ -47,6 +47,8 @@ const SHORT_BYTES: usize = 4 << 10;
 /// What all clients may have here, in requests that are not taken and replies that are not sent. Beyond it, those go who have more than
 /// their share; so there is never twice as much.
 const ALL_BYTES: usize = 1 << 30;
+/// A replica that may have the copy for a backup is waited for so long.
+const OTHER_REPLICA: Duration = Duration::from_secs(1);
 /// The most clients at a time.
 const CLIENTS: usize = 10_000;
 
@@ -68,13 +70,26 @@ pub struct Lanes<L> {
 pub struct Remote {
     client: Client,
     request: u16,
+    /// How many seats there are for them.
+    replicas: u32,
 }
 
 impl Lane for Remote {
     async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
-        let answer = self.client.call_raw(self.request, command, None).await?;
-        Outcome::decode(&mut Reader::shared(&answer))
-            .map_err(|error| CallError::Unknown(format!("the answer is malformed: {error}")))
+        let ask = async |client: &Client| {
+            let answer = client.call_raw(self.request, command.clone(), None).await?;
+            Outcome::decode(&mut Reader::shared(&answer))
+                .map_err(|error| CallError::Unknown(format!("the answer is malformed: {error}")))
+        };
+        let (mut outcome, mut replicas) = (ask(&self.client).await?, 0..self.replicas);
+        // A client stays with the replica that answered last.
+        while outcome.lacks_copy()
+            && let Some(replica) = replicas.next()
+        {
+            outcome =
+                ask(&self.client.clone().at(replica).with_timeout(OTHER_REPLICA)).await.unwrap_or(outcome);
+        }
+        Ok(outcome)
     }
 }
 
@@ -85,6 +100,8 @@ pub async fn connect(
 ) -> Result<Lanes<Remote>, ConnectError> {
     let requests = protocol.requests();
     let tag = |name: &str| requests.iter().find(|request| request.name == name).map(|request| request.tag);
+    let replicas =
+        deployment.roles.iter().find(|role| role.name == "replica").map_or(0, |role| role.instances);
     let lane = |deployment: Deployment, request: u16, number: u32| async move {
         loop {
             // Replicas share the reads.
@@ -94,7 +111,7 @@ pub async fn connect(
                     tracing::warn!("{error}; trying again")
                 }
                 Err(ConnectError::Unreachable { .. }) => {}
-                client => return client.map(|client| Remote { client, request }),
+                client => return client.map(|client| Remote { client, request, replicas }),
             }
         }
     };
@@ -277,7 +294,7 @@ impl Waiting {
     fn take(&mut self) -> Vec<Job> {
         let mut bytes = 0;
         let fits = |job: &&Job| {
-            let fits = bytes < BATCH_BYTES && job.unit.backup == self.jobs[0].unit.backup;
+            let fits = bytes < BATCH_BYTES && (bytes == 0 || !job.unit.backup && !self.jobs[0].unit.backup);
             bytes += if fits { job.unit.commands.len() } else { 0 };
             fits
         };

@@ -66,6 +66,13 @@ pub struct Outcome {
     pub ends: Vec<u64>,
 }
 
+impl Outcome {
+    /// Whether it is that of a `BACKUPREAD` which another replica may be able to answer.
+    pub(crate) fn lacks_copy(&self) -> bool {
+        self.replies.strip_prefix(b"-").is_some_and(|why| why.starts_with(NO_COPY.as_bytes()))
+    }
+}
+
 /// Commands of one client that are carried out in a row.
 #[derive(Clone, Debug, Default)]
 pub struct Unit {
@@ -77,7 +84,7 @@ pub struct Unit {
     pub commands: Vec<u8>,
     /// Whether one of them may change something.
     pub writes: bool,
-    /// Whether one of them reads a backup. That cannot go through the log, as the other reads of a batch may have to.
+    /// Whether one of them reads a backup. It goes in a batch of its own, since other reads may have to go through the log.
     pub backup: bool,
     /// Which group of nodes has their keys.
     pub shard: usize,
@@ -188,7 +195,7 @@ const OVERFLOW: &str = "ERR increment or decrement would overflow";
 const TOO_LONG: &str = "TRYAGAIN not done: the replies before it are too long; send fewer requests at a time";
 const UNTOLD: &str = "ERR carried out, but the replies before it are too long for its own";
 const LONG_PATTERN: &str = "ERR a pattern takes at most 1024 bytes here";
-pub(crate) const NO_COPY: &str = "TRYAGAIN this replica has no copy for the backup";
+pub(crate) const NO_COPY: &str = "TRYAGAIN no replica within reach has the copy for this backup";
 const MALFORMED: &str = "ERR malformed command";
 
 /// A command with too few or too many arguments.
