@@ -142,7 +142,7 @@ impl PeerStats {
                 "; it is the arbiter, so answers that rest on changes of nodes which speculate wait for it"
             }
             PeerStats { cut_off: true, stuck: true, .. } => {
-                "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder"
+                "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder, or at the logs of its `storage`"
             }
             PeerStats { cut_off: true, .. } => {
                 "; it was cut off, and the others go on from what it had last reported"

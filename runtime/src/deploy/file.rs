@@ -223,12 +223,15 @@ impl Parser<'_> {
         self.duplicates(top, &deployment);
         if self.errors.is_empty() {
             for message in deployment.check(protocol) {
-                let mentions = |name: &str| message.contains(&format!("`{name}`"));
-                let params = table_of(top, "params");
-                let place = params.and_then(|t| t.iter().find(|(name, _)| mentions(name.get_ref())));
+                let mention = |name: &str| message.find(&format!("`{name}`"));
+                let sections = ["params", "roles"].into_iter().filter_map(|section| table_of(top, section));
+                let named = sections.flat_map(|section| section.iter());
+                let place = named
+                    .filter_map(|(name, _)| Some((mention(name.get_ref())?, name.span())))
+                    .min_by_key(|(at, _)| *at);
                 let address = addresses(top).find(|(_, text)| message.contains(text));
                 let span = place
-                    .map(|(name, _)| name.span())
+                    .map(|(_, span)| span)
                     .or(address.map(|(span, _)| span))
                     .or(top.get("roles").map(Spanned::span))
                     .unwrap_or(0..0);

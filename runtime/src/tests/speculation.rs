@@ -126,7 +126,7 @@ fn roles_speculate_unless_a_majority_is_asked() {
     assert_eq!(nodes("group-commit", ""), Ok(vec![false; 3]));
     let problem =
         nodes("group-commit", "durability = \"speculative\"").expect_err("it contradicts the deployment");
-    assert!(problem.to_string().contains("`back` has a durability of its own"), "{problem}");
+    assert!(problem.to_string().contains(":5:8: `back` has a durability of its own"), "{problem}");
 }
 
 /// A decision of the arbiter's must not take what was answered in a time without it.
