@@ -15,6 +15,9 @@ use tokio::sync::mpsc::{Receiver, channel};
 /// Lines that are appended together at most.
 const LINES: usize = 1000;
 
+/// Reads that may wait in vain, a second each: stores remind leaders of undecided entries within ten.
+const WAITS: u32 = 12;
+
 /// Runs the command.
 pub fn run(args: &Log, protocols: &Protocols) -> Result {
     runtime()?.block_on(carry_out(&args.verb, protocols))
@@ -50,14 +53,15 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
         LogVerb::Read { name, from, format } => {
             let logs = connect(name, protocols).await?;
             // Without a majority it shows what one store has, and fails then.
-            let (mut next, end) = (*from, logs.end(&name.log).await);
+            let (mut next, mut waits, end) = (*from, 0, logs.end(&name.log).await);
             while next < *end.as_ref().unwrap_or(&u64::MAX) {
                 let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
                 page.batches.iter().try_for_each(|batch| print(batch, *format))?;
-                if page.next == next {
+                waits = if page.next == next { waits + 1 } else { 0 };
+                if waits > if end.is_ok() { WAITS } else { 0 } {
                     let why = end.map_or_else(
                         |why| why.to_string(),
-                        |_| "the stores that have more do not answer".into(),
+                        |_| "no leader has said what is decided there; see `anabranch status`".into(),
                     );
                     return Err(CommandError::failure(format!("the log may go on at offset {next}: {why}")));
                 }

@@ -146,8 +146,8 @@ impl Logs {
         // That store may be cut off from the others. The client stays with whichever answers last.
         if wait
             && found.0 == found.1
-            && let Ok((end, store)) = self.furthest(log).await
-            && end > found.1
+            && let Some(((decided, _), store)) = self.ends(log).await.into_iter().flatten().max()
+            && decided > found.1
         {
             found = self.client.at(store).read(log.to_string(), from, false).await.unwrap_or(found);
         }
@@ -157,13 +157,17 @@ impl Logs {
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
     }
 
-    /// Where a log ends, as far as a majority of the stores knows.
+    /// An offset below which all lies that was acknowledged so far. The last of that can be read once a leader has said that it is decided.
     pub async fn end(&self, log: &str) -> Result<u64, LogError> {
-        Ok(self.furthest(log).await?.0)
+        Ok(self
+            .ends(log)
+            .await?
+            .into_iter()
+            .fold(0, |end, ((decided, voted), _)| end.max(decided).max(voted)))
     }
 
-    /// That, and a store which has all below.
-    async fn furthest(&self, log: &str) -> Result<(u64, u32), LogError> {
+    /// What a majority of the stores answers to `end`, each with its number.
+    async fn ends(&self, log: &str) -> Result<Vec<((u64, u64), u32)>, LogError> {
         let ask = |store| {
             let (client, log) = (self.client.at(store).with_timeout(MAJORITY), log.to_string());
             async move { Some((client.end(log).await.ok()?, store)) }
@@ -173,7 +177,7 @@ impl Logs {
             let few = || LogError::NotDone("no majority of the stores says where the log ends".into());
             ends.extend(asked.join_next().await.ok_or_else(few)?.ok().flatten());
         }
-        Ok(ends.into_iter().max().expect("a majority is somebody"))
+        Ok(ends)
     }
 
     /// Follows a log, whoever leads it.

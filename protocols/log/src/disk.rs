@@ -160,16 +160,16 @@ async fn begin(
         }
         (_, None) => None,
     };
-    if let Some(amiss) = amiss
-        && !is_new(&mut copy)?
-    {
+    let has_state = !is_new(&mut copy)?;
+    let refuse = |amiss: &str| {
         let why = format!(
             "that log is {amiss}, and the node's copy in `data_dir` may be all that is left. See that `storage` names the right deployment, \
              and that its stores have their last folders. If they are lost, take `storage` out and remove the files `*.copy` to go on from the copies; \
              to give them up, empty `data_dir`"
         );
-        return Err(fault("open", log, &why));
-    }
+        if has_state { Err(fault("open", log, &why)) } else { Ok(()) }
+    };
+    amiss.map_or(Ok(()), refuse)?;
     let (mut next, mut born, mut changes) = (0, Born::new(), Vec::new());
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
@@ -182,6 +182,9 @@ async fn begin(
                 changes.push(change);
             }
         }
+    }
+    if !born.contains_key("node") {
+        refuse("trimmed too far")?;
     }
     // Only now: the stores may fail for good while they are read.
     clear(copy.as_mut())?;
@@ -299,7 +302,8 @@ impl Disk for LogDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.cache.remove(name)?;
         self.changes.push(Change::Remove(name.to_string()));
-        Ok(())
+        // Nobody syncs after it, and the log is kept for as long as it has the file.
+        self.flush("remove", name)
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         self.flush("sync", "the folder")

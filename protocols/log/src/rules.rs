@@ -46,8 +46,8 @@ anabranch::protocol! {
         -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store, resend;
     /// Drops what is below an offset, and says from where on the log is kept.
     request trim(log: String, below: u64) -> (first: u64) at store, resend;
-    /// How far this store knows the log to be decided.
-    request end(log: String) -> (upto: u64) at store, resend;
+    /// How far this store knows the log to be decided, and how far it has voted.
+    request end(log: String) -> (decided: u64, voted: u64) at store, resend;
 
     message alive(by: leader, beat: u64, round: u64) to leader;
     message ping(by: leader, beat: u64) to store;
@@ -463,7 +463,7 @@ anabranch::protocol! {
         readers(req, log, from) <= read(req, log, from, _), !absent(_);
         on read(..), absent(_) {} // the client asks another store
         on end(..), absent(_) {}
-        reply end(req, sure[log].unwrap_or(0)) <~ end(req, log), !absent(_);
+        reply end(req, sure[log].unwrap_or(0), newest[log].map_or(0, |o| o + 1)) <~ end(req, log), !absent(_);
         event serve(req: Req, log: String, from: u64);
         serve(req, log, from) <= read(req, log, from, false), !absent(_);
         serve(req, log, from) <= new (readers(req, log, from), sure(log, n), if n > from);

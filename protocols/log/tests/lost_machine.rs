@@ -106,6 +106,27 @@ fn a_copy_stays_whose_log_is_lost() {
 }
 
 #[test]
+fn the_log_of_a_running_node_is_trimmed_and_still_has_all() {
+    let (folder, logs, mut deployment) = in_logs("trims", till::protocol(), &[1]);
+    deployment.limits.snapshot_bytes = 2048;
+    let name = format!("disks/{}/clerk.0", deployment.name);
+    let mut cluster = LocalCluster::start(Arc::new(till::protocol()), deployment).expect("start");
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(PATIENCE);
+        let (logs, mut total) = (Logs::connect(logs.deployment()).await.unwrap(), 0);
+        while total % 100 != 0 || logs.read(&name, 0, false).await.unwrap().first < 500 {
+            total = client.add(1).await.unwrap();
+            assert!(total < 3000, "nothing is trimmed");
+        }
+        cluster.restart(NodeIndex(0)).unwrap();
+        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(PATIENCE);
+        assert_eq!(client.look().await, Ok(total));
+    });
+    drop((cluster, logs));
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn writes_fit_the_frames_of_the_log() {
     let folder = folder("frames");
     let mut deployment = Deployment::local(log::protocol(), &[1, 1]);
