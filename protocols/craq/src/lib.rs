@@ -75,6 +75,7 @@ anabranch::protocol! {
     message found(req: Req, key: Bytes, version: Option<Version>) to server;
     message copy(epoch: Epoch, objects: Vec<(Bytes, (Version, Bytes))>,
             open: Vec<(Version, Bytes, Bytes, Req)>, done: Vec<(u64, Req, Version)>) to server;
+    message arrived(by: server) to server, once;
 
     use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
 
@@ -181,9 +182,14 @@ anabranch::protocol! {
             if has_reached(object[k].map(|o| o.0), w);
 
         // The last whole member copies all that it has to the one that joins.
+        table travels(to: server, life: u64);        // one at a time: epochs may change faster than copies arrive
+        travels(s, _) <- arrived(s);
+        arrived(me) @ s <~ copy(..), server(s), if s != me;
         table lent(to: server, last: Max<(Epoch, u64)>);
-        event lend(e, s, n) <= wants(e, s, n), stands(e, _), next(s), if lent[s] < Some((e, n));
+        event lend(e, s, n) <= wants(e, s, n), stands(e, _), next(s), !travels(s, n),
+            if lent[s] < Some((e, n));
         lent(s, (e, n)) <+ lend(e, s, n);
+        travels(s, n) <+ lend(_, s, n);
         event all_clean(=> collect((k, o))) <= lend(..), object(k, o);
         event all_dirty(=> collect((w, k, v, req))) <= lend(..), dirty(w, k, v, req);
         event all_known(=> collect((t, req, w))) <= lend(..), known(t, req, w);

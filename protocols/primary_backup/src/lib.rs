@@ -54,6 +54,7 @@ anabranch::protocol! {
     message stored(epoch: Epoch, slot: u64, by: server) to server;
     message executed(epoch: Epoch, upto: u64) to server;
     message image(epoch: Epoch, upto: u64, state: Bytes) to server;
+    message arrived(by: server) to server, once;
 
     use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
 
@@ -134,11 +135,15 @@ anabranch::protocol! {
         }
 
         // Who joins gets an image, once all that was ever answered is in it.
+        table travels(to: server, life: u64);        // one at a time: epochs may change faster than copies arrive
+        travels(s, _) <- arrived(s);
+        arrived(me) @ s <~ image(..), server(s), if s != me;
         table lent(to: server, last: Max<(Epoch, u64)>);
-        on wants(e, s, life), serves(e, _), if lent[s] < Some((e, life)), inherited(high), old kv.next(n),
-            if n >= high {
+        on wants(e, s, life), serves(e, _), !travels(s, life), if lent[s] < Some((e, life)), inherited(high),
+            old kv.next(n), if n >= high {
             kv.save(s) <=;
             lent(s, (e, life)) <+;
+            travels(s, life) <+;
         }
         image(e, n, state) @ s <~ kv.saved(s, n, state), serves(e, _);
         on image(e, n, state), config(e, _, s, false), if s == me, full(f), if f < e {
