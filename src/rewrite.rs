@@ -37,7 +37,7 @@ pub fn run(args: &Rewrite) -> Result {
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let base = source::one(&args.file, &text, wanted)?;
     let mut plan = plan.unwrap_or_else(|| plan::auto::choose(&base));
-    let deployment = deployment_of(&args.file, &base);
+    let deployment = deployment_of(&args.file, &base)?;
     if let Some(deployment) = &deployment {
         for role in base.roles.iter().filter(|role| role.part_of.is_none()) {
             let deployed =
@@ -117,22 +117,28 @@ pub fn run(args: &Rewrite) -> Result {
 }
 
 /// The `deployment.toml` of a file's crate, if it is one of this protocol: what is replicated shall stay so when it is scaled.
-fn deployment_of(file: &Path, base: &Protocol) -> Option<toml::Table> {
-    let root = file.ancestors().find(|folder| folder.join("Cargo.toml").exists())?;
-    let table: toml::Table = std::fs::read_to_string(root.join("deployment.toml")).ok()?.parse().ok()?;
-    (table.get("protocol")?.as_str()? == base.name).then_some(table)
+fn deployment_of(file: &Path, base: &Protocol) -> Result<Option<toml::Table>> {
+    let file = file.canonicalize().unwrap_or_default();
+    let root = file.ancestors().find(|folder| folder.join("Cargo.toml").exists());
+    let Some(path) = root.map(|root| root.join("deployment.toml")).filter(|path| path.exists()) else {
+        return Ok(None);
+    };
+    let table: toml::Table = source::read(&path)?
+        .parse()
+        .map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))?;
+    Ok((table.get("protocol").and_then(toml::Value::as_str) == Some(&base.name)).then_some(table))
 }
 
 /// A param of the deployment as its default would be written: the result is checked as it will run.
 fn deployed(base: &Protocol, name: &str, value: &toml::Value) -> Option<(String, Constant)> {
     let rust = |text: String| Some(Constant::Rust(Tokens(text.parse().ok()?)));
-    let constant = match (&*base.params.iter().find(|param| param.name == name)?.ty.0.to_string(), value) {
+    let ty = base.params.iter().find(|param| param.name == name).map(|param| param.ty.0.to_string());
+    let constant = match (ty.as_deref().unwrap_or_default(), value) {
         ("Duration", toml::Value::String(text)) => parse_duration(text).map(Constant::Millis),
         (ty @ ("String" | "Bytes"), toml::Value::String(text)) => rust(format!("{ty}::from({text:?})")),
         ("bool", toml::Value::Boolean(_)) => rust(value.to_string()),
-        ("u8" | "u16" | "u32" | "u64" | "i8" | "i16" | "i32" | "i64", toml::Value::Integer(n)) => {
-            rust(n.to_string())
-        }
+        ("u8" | "u16" | "u32" | "u64", toml::Value::Integer(n @ 0..))
+        | ("i8" | "i16" | "i32" | "i64", toml::Value::Integer(n)) => rust(n.to_string()),
         _ => None,
     };
     let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
@@ -302,7 +308,8 @@ impl Key<'_> {
             let checked = of_sources(&p, &p, items, &wanted)?;
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
-            Ok(why.map(|why| (why.replace(&table, relation) + hint, checked.symbols.is_empty())))
+            let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
+            Ok(why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())))
         };
         // The search at one node, without crashes, gets further.
         let hint = if once { " (the last column tells the two times apart)" } else { "" };

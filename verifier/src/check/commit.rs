@@ -13,7 +13,7 @@
 use super::{Verdict, Violation, operations};
 use crate::history::{History, Operation, Outcome};
 use anabranch_core::value::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 struct Txn<'a> {
@@ -29,11 +29,14 @@ pub fn atomic_commit(history: &History) -> Verdict {
         Err(verdict) => return verdict,
     };
     let mut txns: BTreeMap<&Value, Txn> = BTreeMap::new();
-    for op in ops.iter().filter(|op| ["commit", "vote", "decide"].contains(&op.f.as_str())) {
-        let name = match &op.args {
-            Value::Tuple(items) if !items.is_empty() => &items[0],
-            other => other,
-        };
+    let known = Vec::from_iter(ops.iter().filter(|op| ["commit", "vote", "decide"].contains(&op.f.as_str())));
+    if known.is_empty() && !ops.is_empty() {
+        return Verdict::undecided("no operation is called `commit`, `vote` or `decide`");
+    }
+    let names: BTreeSet<&Value> = known.iter().map(|op| first(&op.args)).collect();
+    for op in known {
+        // A name may be a tuple itself, and the only argument.
+        let name = if names.contains(&op.args) { &op.args } else { first(&op.args) };
         let txn = txns.entry(name).or_default();
         match (&op.outcome, op.f.as_str()) {
             (Outcome::Ok(Value::Bool(true)), "vote") => {}
@@ -74,6 +77,13 @@ pub fn atomic_commit(history: &History) -> Verdict {
         }
     }
     Verdict::Ok
+}
+
+fn first(args: &Value) -> &Value {
+    match args {
+        Value::Tuple(items) => items.first().unwrap_or(args),
+        other => other,
+    }
 }
 
 fn bad(anomaly: &str, because: Vec<String>, ops: &[&Operation]) -> Verdict {

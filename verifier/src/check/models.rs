@@ -62,6 +62,16 @@ impl Builtin {
     fn splits(self) -> bool {
         matches!(self, Builtin::Map | Builtin::Lock | Builtin::AppendList)
     }
+
+    /// A tuple is several arguments, unless the operation takes one.
+    fn arguments<'a>(self, f: &str, args: &'a Value) -> &'a [Value] {
+        let takes_one = if self.splits() { matches!(f, "get" | "delete" | "read") } else { f == "write" };
+        match args {
+            Value::Tuple(items) if !takes_one || items.len() < 2 => items,
+            Value::Unit => &[],
+            one => std::slice::from_ref(one),
+        }
+    }
 }
 
 fn some(value: &Value) -> Value {
@@ -81,23 +91,15 @@ impl Model for Builtin {
         }
     }
 
-    fn key(&self, _: &str, args: &Value) -> Option<Value> {
-        match args {
-            Value::Tuple(items) if self.splits() => items.first().cloned(),
-            other if self.splits() => Some(other.clone()),
-            _ => None,
-        }
+    fn key(&self, f: &str, args: &Value) -> Option<Value> {
+        self.splits().then(|| self.arguments(f, args).first().unwrap_or(args).clone())
     }
 
     fn apply(&self, state: &Value, f: &str, args: &Value) -> Option<(Value, Value)> {
         let stay = |reply: Value| Some((state.clone(), reply));
         let done = |state: Value| Some((state, Value::Unit));
         // Where the model splits, the first argument is the key, and the state is that of the key.
-        let items: &[Value] = match args {
-            Value::Tuple(items) => items,
-            Value::Unit => &[],
-            one => std::slice::from_ref(one),
-        };
+        let items = self.arguments(f, args);
         let items = if self.splits() { items.get(1..)? } else { items };
         match (self, f, items) {
             (Builtin::Register | Builtin::CasRegister, "write", [v]) => done(some(v)),

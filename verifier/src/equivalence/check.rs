@@ -156,6 +156,8 @@ pub struct Checked {
     pub lockstep: usize,
     /// Params that had other values than their own where it was found.
     pub params: BTreeMap<String, Value>,
+    /// All values that params had.
+    pub values: BTreeMap<String, BTreeSet<Value>>,
     /// What the difference rests on.
     pub evidence: Evidence,
     /// Rules of the derived protocol that never gave anything: role and text.
@@ -218,6 +220,17 @@ pub enum Judgement {
 }
 
 impl Checked {
+    /// The values that params had, in words, if there are params.
+    pub fn params_text(&self) -> Option<String> {
+        let one = |(name, values): (&String, &BTreeSet<Value>)| {
+            format!(
+                "{name} = {}",
+                Vec::from_iter(values.iter().map(|value| format!("{value:?}"))).join(" or ")
+            )
+        };
+        (!self.values.is_empty()).then(|| Vec::from_iter(self.values.iter().map(one)).join(", "))
+    }
+
     /// What it comes to.
     pub fn judgement(&self) -> Judgement {
         let answered = self.requests.values().any(|(_, answered)| *answered > 0);
@@ -538,6 +551,7 @@ impl fmt::Display for Checked {
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
             self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
+            self.params_text().iter().try_for_each(|text| writeln!(f, "  params: {text}"))?;
             if !self.unmodelled.is_empty() {
                 writeln!(f, "  left to random runs of `verify`: {}", self.unmodelled.join("; "))?;
             }
@@ -638,6 +652,9 @@ pub fn check(
         let breaks = |system: &System| system.breaks.lock().expect("nothing panics with it").clone();
         checked.breaks.extend([base].into_iter().chain(late).flat_map(breaks));
         checked.derived_breaks.extend(breaks(derived));
+        for (name, value) in &base.params {
+            checked.values.entry(name.clone()).or_default().insert(value.clone());
+        }
     }
     let (differs, own) = (checked.different.is_some(), &read(0).base.params);
     checked.params.retain(|name, value| differs && own.get(name) != Some(value));

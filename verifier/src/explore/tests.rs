@@ -211,7 +211,7 @@ fn a_redirect_is_followed_under_a_new_req_also_to_the_same_node() {
             redirect ask(req, me) <~ ask(req), tries(n), if n < 4;
             reply ask(req) <~ later(req);
         }
-        eventually warm() <= tries(4) at _;";
+        eventually warm() within 1s <= tries(4) at _;";
     let ask = Call { request: "ask".into(), at: 0, args: vec![] };
     let report = run(text, &[1], Scope { clients: vec![vec![ask]], ..Scope::default() }, Options::default());
     assert!(report.passed(), "{report}");

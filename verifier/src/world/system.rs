@@ -500,12 +500,15 @@ impl System {
         let p = &self.protocol;
         let early = |r: &Relation| matches!(r.kind, RelationKind::Request(Request { early: true, .. }));
         let forgets = |rule: &Rule| matches!(rule.head, Head::Delete { forget: true, .. });
+        let repeats =
+            |rule: &Rule| matches!(rule.head, Head::Redirect { rel, .. } if !self.is_asked_once(rel));
         let all = [
             (p.rules.iter().any(forgets), "a `forget` that does not happen"),
             (p.relations.iter().any(early), "a crash between an `early` answer and its write"),
             (p.roles.iter().any(|role| role.replaced.is_some()), "lost disks"),
             (!self.repeated().is_empty(), "more than two copies of a message from one tick"),
             (self.attempts() > 1, "more than three redirects of a request without `resend`"),
+            (p.rules.iter().any(repeats), "a client with `resend` that redirects keep going round"),
         ];
         all.into_iter().filter_map(|(has, what)| has.then_some(what)).collect()
     }

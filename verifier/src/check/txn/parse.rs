@@ -25,6 +25,17 @@ pub(super) fn parse(ops: Vec<Operation>) -> Result<(Shape, Vec<Txn>), Verdict> {
         registers |= steps.iter().any(|s| matches!(s, Micro::Write(..)));
         txns.push(Txn { op, steps });
     }
+    let all = || txns.iter().flat_map(|t| &t.steps);
+    if all().any(|step| *asked(step).0 == Value::Unit) && all().any(|step| *asked(step).0 != Value::Unit) {
+        return Err(Verdict::undecided(
+            "operations with and without a key in one history: give all of them one",
+        ));
+    }
+    if all().any(|step| matches!(step, Micro::Write(_, Value::Option(_) | Value::Unit))) {
+        return Err(Verdict::undecided(
+            "an option or nothing is written, which is how reads say whether a key is there: write plain values",
+        ));
+    }
     if lists && registers {
         return Err(Verdict::undecided("appends and writes in one history: a key is a list or a register"));
     }

@@ -307,7 +307,9 @@ impl<'a> Stages<'a> {
                     continue 'scripts;
                 }
                 // Scripts in one size and under one reading share what is known of single nodes.
-                let variant = (size, step % self.readings);
+                // Counted round in step, each size would always meet the same reading.
+                let shift = if sizes.len().is_multiple_of(self.readings) { step / sizes.len() } else { 0 };
+                let variant = (size, (step + shift) % self.readings);
                 let same = (variant, plan.crashes > 0);
                 if known.values().map(|worlds| worlds.derived.effort().1).sum::<usize>() > MOST {
                     known.clear();
