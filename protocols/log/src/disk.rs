@@ -103,9 +103,9 @@ impl LogDisk {
             };
             runtime.block_on(async {
                 match begin(&logs, &log, copy).await {
-                    Ok((logs, writer, born)) => {
+                    Ok((logs, writer, born, bytes)) => {
                         let _ = report.send(Ok(()));
-                        serve(&logs, &log, writer, born, queue).await;
+                        serve(&logs, &log, writer, born, bytes, queue).await;
                     }
                     Err(error) => drop(report.send(Err(error))),
                 }
@@ -136,12 +136,12 @@ impl LogDisk {
     }
 }
 
-/// Fences the writer before, and brings the copy to where it was.
+/// Fences the writer before, and brings the copy to where it was. Gives how many bytes the log has, too.
 async fn begin(
     logs: &Deployment,
     log: &str,
     mut copy: Box<dyn Disk>,
-) -> Result<(Logs, Writer, Born), DiskError> {
+) -> Result<(Logs, Writer, Born, usize), DiskError> {
     tracing::info!("reading {log} from its storage, which takes a majority of the stores there");
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
@@ -170,7 +170,7 @@ async fn begin(
         if has_state { Err(fault("open", log, &why)) } else { Ok(()) }
     };
     amiss.map_or(Ok(()), refuse)?;
-    let (mut next, mut born, mut changes) = (0, Born::new(), Vec::new());
+    let (mut next, mut born, mut changes, mut bytes) = (0, Born::new(), Vec::new(), 0);
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
         next = page.next;
@@ -180,6 +180,7 @@ async fn begin(
                 let change = change.map_err(|error| fault("read", log, &error))?;
                 note(&mut born, &change, batch.offset);
                 changes.push(change);
+                bytes += record.len();
             }
         }
     }
@@ -193,7 +194,7 @@ async fn begin(
     if let Some(last) = last {
         copy.write(SEEN, 0, seen(last.offset, &last.records).as_flattened())?;
     }
-    Ok((logs, writer, born))
+    Ok((logs, writer, born, bytes))
 }
 
 fn clear(copy: &mut dyn Disk) -> Result<(), DiskError> {
@@ -237,9 +238,10 @@ async fn serve(
     log: &str,
     mut writer: Writer,
     mut born: Born,
+    mut appended: usize,
     mut queue: UnboundedReceiver<Job>,
 ) {
-    let (mut kept, mut appended) = (0, 0);
+    let mut kept = logs.read(log, 0, false).await.map_or(0, |page| page.first);
     while let Some((changes, done)) = queue.recv().await {
         let record = |change: &Change| {
             let mut record = Vec::new();
