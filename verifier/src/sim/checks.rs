@@ -64,7 +64,10 @@ impl Check for AtomicCommit {
             outcomes.entry(end.args(call).remove(0)).or_insert((call.client, [0; 3])).1[outcome] += 1;
         }
         for (payload, (client, [committed, aborted, unknown])) in outcomes {
-            let by = self.applied.get(&payload).map_or(0, BTreeSet::len) as u32;
+            let applied = self.applied.get(&payload).into_iter().flatten();
+            let appliers = applied.clone().map(|(node, _)| node).collect::<BTreeSet<_>>().len() as u32;
+            // A node that applies twice does not make up for one that never does.
+            let by = if appliers < nodes { appliers } else { applied.count() as u32 };
             if by.is_multiple_of(nodes) && (committed * nodes..=(committed + unknown) * nodes).contains(&by) {
                 continue;
             }
@@ -78,6 +81,9 @@ impl Check for AtomicCommit {
                 (0, 1, 0) => told("aborted"),
                 (0, 0, 1) => format!(
                     "{payload:?} is applied by {by} of {nodes} nodes, though nothing was in their way any more"
+                ),
+                _ if by < nodes => format!(
+                    "{payload:?} was committed {committed} times and perhaps {unknown} more, but {by} of {nodes} nodes applied it"
                 ),
                 _ => format!(
                     "{payload:?} was committed {committed} times and perhaps {unknown} more, but the {nodes} nodes applied it {by} times in all"
