@@ -318,7 +318,7 @@ impl Key<'_> {
         // A key must not rest on a `forget`, which may never happen.
         let mut keeping = own.clone();
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
-        let keeping = reread(&keeping).ok().filter(|keeping| keeping.rules.len() < own.rules.len());
+        let keeping = if keeping.rules.len() < own.rules.len() { reread(&keeping).ok() } else { None };
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
             let Some(p) = p else { continue };
             let alone = search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"));

@@ -208,6 +208,8 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
         let said = text(&out.stderr);
         assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{rules}\n{said}");
     }
+    let out = rewrite(&alone(with(&format!("durable {first}"))));
+    assert!(out.status.success(), "{}", text(&out.stderr));
     let token = format!("durable {first}").replace("e(k, 1) <=", "table token(k: u64); token(k) <=")
         + "; e(k, 1) <= put(_, k, _), token(k); forget token(k) <- put(_, k, _)";
     let said = text(&rewrite(&alone(with(&token))).stderr);
