@@ -84,6 +84,14 @@ impl<M: Machine> Sessions<M> {
     fn horizon(&self) -> u64 {
         self.latest.saturating_sub(REMEMBERED_FOR.as_micros() as u64)
     }
+    /// If a request is taken for a repeat: its outcome, unless that was dropped.
+    fn recorded(&self, req: &Req) -> Option<Option<M::Output>> {
+        let session = self.sessions.get(&req.session).filter(|session| session.used >= self.horizon())?;
+        match session.outcomes.binary_search_by_key(&req.number, |(n, _)| *n) {
+            Ok(at) => Some(session.outcomes[at].1.clone()),
+            Err(_) => (req.number < session.outcomes.back()?.0.saturating_sub(REMEMBERED)).then_some(None),
+        }
+    }
     /// Counts a new outcome if it is long, and drops older ones that it leaves no room for.
     fn weigh(&mut self, req: Req, outcome: &M::Output) {
         outcome.encode(&mut self.scratch);
@@ -175,10 +183,15 @@ impl<M: Machine> Machine for Sessions<M> {
         Some((*req, outcome))
     }
 
-    /// A question needs no record: whoever repeats it asks anew. `Some(None)` says that the command may change something.
+    /// A request that was executed has its recorded outcome. A question leaves no record: whoever repeats it asks anew. `Some(None)` says
+    /// that the command may change something.
     fn ask(&self, command: &Self::Command) -> Option<Self::Output> {
         let (req, command) = command.as_ref()?;
-        Some(self.machine.ask(command).map(|outcome| (*req, outcome)))
+        let outcome = match self.recorded(req) {
+            Some(recorded) => Some(recorded?),
+            None => self.machine.ask(command),
+        };
+        Some(outcome.map(|outcome| (*req, outcome)))
     }
 
     fn knows(command: &Self::Command) -> bool {
@@ -363,6 +376,7 @@ mod tests {
         let mut again = Sessions::<Adder>::load(&m.save()).expect("an image that was saved");
         assert_eq!(again.apply(3, &Some((req(2), 5))), Some((req(2), 5)));
         assert_eq!(again.machine().0, 6);
+        assert_eq!(again.ask(&Some((req(2), 5))), Some(Some((req(2), 5))));
         assert!(Sessions::<Adder>::load(&m.save()[1..]).is_none());
     }
 
@@ -374,6 +388,7 @@ mod tests {
         }
         assert!(m.sessions[&7].outcomes.len() as u64 <= REMEMBERED + 1);
         assert_eq!(m.apply(0, &Some((req(1), 1))), None, "too old to tell: not executed again");
+        assert_eq!(m.ask(&Some((req(1), 1))), None);
     }
 
     const LONG: u64 = REMEMBERED_FOR.as_micros() as u64;

@@ -91,6 +91,21 @@ fn a_request_to_a_silent_node_is_repeated_soon() {
     assert!(done.outcome.is_ok() && (500..750).contains(&ms), "{done:?} after {ms} ms");
 }
 
+#[test]
+fn a_long_request_is_repeated_later_than_a_short_one() {
+    let answered_after = |bytes: usize| {
+        let mut town = Town::new(Mock { resend: true, ..Mock::new(Echo, &["front"]) }.shared(), &[2]);
+        (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        let client = town.client(7);
+        town.pass(50);
+        // It is heard, and its answers wait for a disk that does nothing.
+        let desk = &mut town.host(0).outside;
+        (desk.contested, desk.log) = (true, Some(Vec::new()));
+        town.ask(client, &vec![0; bytes], 3000).expect("an answer").1
+    };
+    assert_eq!([10, 500_000].map(|bytes| answered_after(bytes) / 100), [3, 10]);
+}
+
 /// A node that may have been replaced unnoticed says nothing, though it has nothing to store, until its log has taken a record.
 #[test]
 fn a_contested_node_waits_for_its_log() {

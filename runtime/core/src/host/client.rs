@@ -32,6 +32,8 @@ const SILENT: Duration = Duration::from_secs(5);
 /// A request that may be repeated goes to another instance after this time without an answer, or after four times what
 /// answers take; and again after twice as long.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
+/// Nor sooner than so long for each of its bytes, within half of the time that it has left.
+const PER_BYTE: Duration = Duration::from_micros(2);
 /// Redirects followed at once; later ones wait a little, since nobody seems to know.
 const QUICK_REDIRECTS: u32 = 3;
 /// How long they wait, and those to the node that was just asked.
@@ -585,14 +587,18 @@ impl<S: Sock> Client<S> {
         };
         self.queue(fresh);
         if resend {
-            self.retry_at(number, now + self.patience(0));
+            self.repeat_later(number, now);
         }
         self.send(number);
     }
 
-    /// How long to wait for an answer after so many repeats.
-    fn patience(&self, repeats: u32) -> Duration {
-        RETRY_AFTER.max(4 * self.usual) * (1 << repeats.min(4))
+    /// Has a request repeated if its answer is late. A long one may take longer, and costs more to repeat.
+    fn repeat_later(&mut self, number: u64, now: Duration) {
+        let usual = self.usual;
+        let Some(pending) = self.pending_mut(number) else { return };
+        let travel = (PER_BYTE * pending.args.len() as u32).min(pending.deadline.saturating_sub(now) / 2);
+        let patience = RETRY_AFTER.max(4 * usual) * (1 << pending.repeats.min(4));
+        self.retry_at(number, now + patience.max(travel));
     }
 
     /// The number of the next request.

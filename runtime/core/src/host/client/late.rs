@@ -173,8 +173,7 @@ impl<S: Sock> Client<S> {
             pending.sent = false;
         }
         self.send(number);
-        let repeats = self.pending_mut(number).map_or(0, |pending| pending.repeats);
-        self.retry_at(number, now + self.patience(repeats));
+        self.repeat_later(number, now);
     }
 
     /// When [`Client::alarms`] must be called next, or [`Client::dials`].
