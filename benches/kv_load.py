@@ -5,12 +5,15 @@
     benches/kv_load.py large --megabytes 1000   # a replica starts from its disk, and one without it, while the store serves
     benches/kv_load.py large-redis              # the same of Redis (Debian's package redis-server), on ports 7391 and 7392
     benches/kv_load.py steady --minutes 60      # memory and disk of each role
+    benches/kv_load.py overload --value 8000000 # more is asked than it can do: how much of its work is done twice?
 
 Wants a release build, redis-benchmark (Debian's package redis-tools) and redis-py (`pip install redis`); Linux. One client counts all the
 while, and each fails if a number is skipped, comes twice or does not come.
 """
 
 import argparse
+import collections
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -293,12 +296,42 @@ def steady(store, counter, args):
         print(f"{period * args.minutes / 12:>6.0f} {slot - before:>9} {counter.waited():>10} ms", *figures, flush=True)
 
 
+def overload(store, counter, args):
+    """A value has to be sent six times: to each acceptor, and to each replica."""
+    written, errors, value = [], [], os.urandom(args.value)
+
+    def write(key):
+        client = store.client()
+        while time.monotonic() - began < args.seconds:
+            try:
+                written.append(client.set(key, value))
+            except redis.RedisError as error:
+                errors.append(error)
+
+    def ballots():
+        return max(row["ballot"][1] for node in store.nodes("proposer") for row in store.rows(node, "top"))
+
+    counter.waited()
+    first, began = ballots(), time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(args.clients) as threads:
+        list(threads.map(write, range(args.clients)))
+    took, total, sent = time.monotonic() - began, len(written) * args.value, collections.Counter()
+    for said in store.ask("inspect"):
+        sent[said["node"].split(".")[0]] += said["counters"]["bytes_out"] / max(total, 1)
+    print(f"{total / took / 1e6:.1f} MB a second, {len(errors)} errors, {ballots() - first} ballots; each value was sent",
+          f"{sent.total():.1f} times:", ", ".join(f"{role} {times:.1f}" for role, times in sent.items()), flush=True)
+    print(f"longest wait {counter.waited()} ms")
+    if errors:
+        sys.exit(errors[0])
+
+
 def main():
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("what", choices=["failover", "large", "large-redis", "steady"])
+    options.add_argument("what", choices=["failover", "large", "large-redis", "steady", "overload"])
     options.add_argument("--rounds", type=int, default=20)
     options.add_argument("--megabytes", type=int, default=1000)
-    options.add_argument("--value", type=int, default=VALUE, help="bytes of each value in `large`")
+    options.add_argument("--value", type=int, default=VALUE, help="bytes of each value in `large` and `overload`")
+    options.add_argument("--seconds", type=float, default=15)
     options.add_argument("--minutes", type=float, default=60)
     options.add_argument("--clients", type=int, default=8)
     options.add_argument("--scaled", action="store_true")

@@ -135,6 +135,47 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
     assert_eq!(sent("phase1a"), 0, "and does not stand");
 }
 
+/// Two proposers, three acceptors and three replicas under these faults, and a command every so often, each of which counts as long. Gives
+/// the time and text of each message with a name.
+fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> Vec<(u64, String)> {
+    use anabranch_verifier::trace::What;
+    let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
+    let params = [("long_bytes".to_string(), Value::Int(0))].into();
+    let tester = Tester::new(shipped, Layout::of(&[2, 3, 3]), params).unwrap();
+    let workload = Workload::of(shipped, tester.layout.clone(), commands());
+    let shape = Shape { clients: 1, requests, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload, 1);
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = think_us);
+    (plan.vary.beat_us, plan.vary.repeats) = (0, false);
+    as_deployed(&mut plan);
+    (plan.calm_us, plan.faults) = (faults.iter().map(Fault::ends_us).max().unwrap_or(0), faults);
+    let (outcome, trace) = tester.replay(&plan);
+    assert_eq!(outcome.violation, None);
+    let sent = trace.steps.iter().filter_map(|step| match &step.what {
+        What::Send { fact, .. } if fact.relation == name => Some((step.time_us, format!("{fact:?}"))),
+        _ => None,
+    });
+    sent.collect()
+}
+
+/// The leader's timer fires, the client repeats its request, and the other proposer hands that on.
+#[test]
+fn a_command_that_is_late_goes_to_each_acceptor_once() {
+    let slow =
+        |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 800_000, for_us: 600_000 } };
+    let sent = sent_under([2, 3, 4].map(slow).into(), 1, 1_000_000, "phase2a");
+    let values = sent.iter().filter(|(_, text)| text.contains("Ok(")).count();
+    assert!(values == 3 && sent.len() > 3, "{sent:#?}");
+}
+
+#[test]
+fn a_ballot_leads_though_phase_1_takes_seconds() {
+    let slow =
+        |node| Fault { at_us: 0, what: FaultKind::Disk { node, by_us: 2_000_000, for_us: 16_000_000 } };
+    let beats = sent_under([2, 3, 4].map(slow).into(), 1, 16_000_000, "heartbeat");
+    assert!(beats[0].0 < 16_000_000, "{:?}", beats[0]);
+}
+
 /// All that was chosen in half a second reaches it at once.
 #[test]
 fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
@@ -189,7 +230,7 @@ fn a_lost_disk_is_survived_among_all_faults() {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
     let make = || -> Result<Tester, Vec<String>> {
         // What replicas keep is bounded by slots and, for some commands, by bytes before that.
-        let few = [("keep", 6), ("keep_bytes", 350), ("window", 40), ("piece_bytes", 100)];
+        let few = [("keep", 6), ("keep_bytes", 350), ("long_bytes", 0), ("window", 40), ("piece_bytes", 100)];
         let few = few.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
         let tester = Tester::new(shipped, Layout::of(&[3, 3, 3]), few)?;
         Ok(tester.with_check(Linearizable::maker(Store)))
@@ -262,7 +303,7 @@ fn an_acceptor_that_does_not_recover_is_noticed() {
 
 /// Three of five acceptors and replicas decide at the beginning.
 fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
-    let params = [("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)];
+    let params = [("keep", 6), ("long_bytes", 0), ("acceptors", 3), ("replicas", 3), ("fewest", 3)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
     let tester = Tester::new(protocol, Layout::of(&[3, 5, 5]), params)?;
     let counts = Arc::new(|| -> Box<dyn Check> {

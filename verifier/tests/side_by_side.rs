@@ -192,6 +192,7 @@ fn multi_paxos() {
         "lasts",
         "latest",
         "leading",
+        "long",
         "open",
         "past",
         "promise",

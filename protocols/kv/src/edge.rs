@@ -26,7 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::ReadHalf;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -34,6 +34,9 @@ use tokio::time::{Instant, timeout_at};
 const LANES: usize = 4;
 /// A batch that is longer takes no further unit: replicas keep many of them.
 const BATCH_BYTES: usize = 256 << 10;
+/// Units that are longer than a batch have so much under way, or go alone. More would only wait in queues between the nodes, where
+/// it holds up other clients, and makes a leader seem to be stuck.
+const LONG_BYTES: usize = LANES * BATCH_BYTES;
 /// The least `frame_bytes` that has room for every batch.
 pub const FRAME_BYTES: usize = REQUEST_BYTES + 4 * BATCH_BYTES;
 /// Units wait for others for so long at most: a lane may be held up by a node that has died.
@@ -229,11 +232,20 @@ impl Drop for Share {
 struct Store {
     log: Arc<Queue>,
     reads: Option<Arc<Queue>>,
+    /// What is left of [`LONG_BYTES`].
+    room: Semaphore,
+    /// How many long units have failed.
+    failed: AtomicUsize,
 }
 
 impl Store {
     fn new(lanes: Lanes<impl Lane>) -> Store {
-        let store = Store { reads: (!lanes.reads.is_empty()).then(Arc::default), log: Arc::default() };
+        let store = Store {
+            reads: (!lanes.reads.is_empty()).then(Arc::default),
+            log: Arc::default(),
+            room: Semaphore::new(LONG_BYTES),
+            failed: AtomicUsize::new(0),
+        };
         for lane in lanes.log {
             tokio::spawn(work(store.log.clone(), lane));
         }
@@ -257,7 +269,18 @@ impl Store {
                 answered => return answered,
             }
         }
-        self.log.submit(unit).await
+        if unit.commands.len() <= BATCH_BYTES {
+            return self.log.submit(unit).await;
+        }
+        let failed = self.failed.load(Relaxed);
+        let _room = self.room.acquire_many(unit.commands.len().min(LONG_BYTES) as u32).await;
+        // Or each would wait out its time limit, one after the other.
+        if self.failed.load(Relaxed) > failed {
+            return Err(CallError::NotSent(
+                "a long command before it got no answer: see `anabranch status`".into(),
+            ));
+        }
+        self.log.submit(unit).await.inspect_err(|_| _ = self.failed.fetch_add(1, Relaxed))
     }
 }
 

@@ -673,7 +673,10 @@ impl KvStore {
         self.put(key, Value::Text(own(text)), due);
     }
     fn put_texts(&mut self, pairs: &[&[u8]]) {
-        let mut ahead = Ahead { numbers: pairs.chunks(2).map(|pair| place(pair[0]).0).collect(), used: 0 };
+        let mut ahead = Ahead::default();
+        if self.len() > CACHED_KEYS {
+            ahead.numbers.extend(pairs.chunks(2).map(|pair| place(pair[0]).0));
+        }
         for pair in pairs.chunks(2) {
             ahead.step(&self.keys);
             self.put_text(pair[0], pair[1], 0);

@@ -8,9 +8,10 @@
 //! Slots below `floor` are executed durably by a majority of replicas: acceptors drop them, and whoever lacks
 //! them asks a replica.
 //!
-//! One replica answers a slot; for one that is dead or slow, the others do. Where an answer is lost, the request is chosen
-//! again at another slot, be it that the client repeats it or that a replica has it repeated, and answered from the record
-//! of its first execution.
+//! One replica answers a slot; for one that is dead or slow, the others do. Where an answer is lost, the client repeats the request. It is chosen
+//! again at another slot, and answered from the record of its first execution.
+//!
+//! **No timer sends a value again.** Under too much load everything is late, and copies would make it later still.
 //!
 //! **Answers do not wait for the replica's disk.** What it answers is chosen, so a majority of acceptors has it on theirs; and these keep it until
 //! a majority of replicas has executed it durably. A replica that forgets an answer comes to the same one again.
@@ -120,6 +121,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;                       // slots a replica keeps for laggards
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
+    param long_bytes: u64 = 4096;                   // a command that weighs more has one slot at a time, however often it comes
     param at_once: u64 = 1024;                      // slots that a replica executes in one tick
     param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
     param pieces_ahead: u64 = 7;                    // under way at most; beyond `pressure_bytes` they would hold requests up
@@ -142,9 +144,12 @@ anabranch::protocol! {
     message adopt(ballot: Ballot, floor: u64) to acceptor;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor;
     message phase2b(ballot: Ballot, slot: u64, by: acceptor) to proposer;
+    message poll(ballot: Ballot, slot: u64) to acceptor;
+    message polled(ballot: Ballot, slot: u64, by: acceptor) to proposer;
     message stale(ballot: Ballot, slot: u64) to proposer;
     message outbid(ballot: Ballot) to proposer;
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
+    message deposed(ballot: Ballot) to proposer;
     message alive(beat: Beat) to acceptor;
     use module pre_vote(proposer, acceptor, Beat, heartbeat, witnessed, misses, deserted, asks = voter,
             enough = members[].map_or(1, |now| majority(&now.1)), abstains = abstains, canvass = canvass,
@@ -219,6 +224,7 @@ anabranch::protocol! {
             stale(b, slot) @ b.2 <~;
             outbid(top) @ b.2 <~;
         }
+        polled(b, slot, me) @ b.2 <~ poll(b, slot), promised(top), if b <= top;
 
         floor(low) <= adopt(_, low);
         // Late or never is harmless: whoever leads proposes nothing below the floor that it is told.
@@ -235,8 +241,22 @@ anabranch::protocol! {
         var beats(n: u64) = 0;
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
-        timer election(beat: Beat) every 250ms..3s jitter 100ms while follows(beat);
-        timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
+        // If new leaders are deposed while they live, the load delays their heartbeats, and each election adds to it.
+        deposed(b) @ p <~ new top(t), if t.2 != me, old leading(b), !stood(b, ..), proposer(p);
+        table mistaken(ballot: Ballot);
+        mistaken(b) <+ deposed(b);
+        timer forgiven(b: Ballot) after 1min while mistaken(b);
+        mistaken(b) <- forgiven(b);
+        view mistakes(=> count(b)) <= mistaken(b);
+        view timeout(=> delay: Duration);
+        timeout(Duration::from_millis(125 << mistakes[].unwrap_or(0).clamp(1, 4))) <= proposer(p), if p == me;
+        timer election(beat: Beat) every delay..3s jitter 100ms while follows(beat), timeout(delay);
+        // Phase 1 takes as long as there are votes to report. So each ballot in a row that does not lead gives the next one more time.
+        var attempts(n: u64) = 0;
+        attempts(n + 1) <+ new doubts(t), top(t), attempts(n), if n < 5;
+        attempts(0) <+ new follows(_), attempts(n), if n > 0;
+        timer silence(top: Ballot) every Duration::from_secs(1 << n.saturating_sub(1)) jitter 300ms
+            while doubts(top), attempts(n);
         timer pulse(b: Ballot) every 50ms while leading(b);
         view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
 
@@ -259,7 +279,12 @@ anabranch::protocol! {
         event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
         event stand(t) <= free(t, beat), if beat.0 == t;
         // Another one who does not get through may have tried again meanwhile: a round is left out for that.
-        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t;
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t, !nearly(t);
+        // An answer that has waited behind the votes for his own ballot is no reason to give that up.
+        table nearly(ballot: Ballot);
+        nearly(b) <= phase1b(b, _, _, n), if n > 0;
+        nearly(_) <- silence(_);
+        nearly(_) <- pulse(_);
         timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
         table unled(=> since: Beat);
         unled(beat) <+ forlorn(beat);
@@ -306,6 +331,8 @@ anabranch::protocol! {
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),
             let high = last[b].map_or(low, |s| low.max(s + 1)) {
             propose(b, slot, latest[b, slot].unwrap_or(Err(None))) <= for slot in low..high;
+            long(req, b, slot) <+ for slot in low..high, let Some(Ok((req, c))) = latest[b, slot],
+                if c.weight() > long_bytes;
             next(b, high) <+;
             begun(b, high) <=;
         }
@@ -390,8 +417,8 @@ anabranch::protocol! {
         furthest(n) <= pace(_, n, _);
         view ruler(t.2) <= top(t);                   // his further ballots change nothing
         table handed(=> to: proposer, furthest: u64);
-        timer unserved(to: proposer, slot: u64) after 1500ms while handed(to, slot), ruler(to),
-            furthest(slot);
+        timer unserved(to: proposer, slot: u64) after delay * 6 while handed(to, slot), ruler(to),
+            furthest(slot), timeout(delay);
         table deaf(=> leader: proposer, furthest: u64);
         deaf(p, n) <+ unserved(p, n), ruler(p);
         stand(t) <= pace(_, n, _), furthest(n), old top(t), deaf(p, n), if t.2 == p;
@@ -403,9 +430,16 @@ anabranch::protocol! {
         taken(req) <= ready(req, _);
         event assign(index(req), req) <= taken(req);
         on assign(i, req), next(b, n) {
-            propose(b, n + i, Ok((req, c))) <= submit(req, c);
-            propose(b, n + i, v) <= ready(req, v);
+            propose(b, n + i, Ok((req, c))) <= submit(req, c), !long(req, b, _);
+            propose(b, n + i, v) <= ready(req, v), !long(req, b, _);
+            propose(b, n + i, Err(None)) <= long(req, b, _); // who has handed it on waits for a slot
         }
+        // A long command that is repeated while it is under way is not sent to everybody again.
+        table long(req: Req, ballot: Ballot, slot: u64);
+        event weighs(req) <= submit(req, c), if c.weight() > long_bytes;
+        weighs(req) <= ready(req, Ok((_, c))), if c.weight() > long_bytes;
+        long(req, b, n + i) <+ weighs(req), assign(i, req), next(b, n), !long(req, b, _);
+        long(req, b, slot) <- pace(..), settled(low), long(req, b, slot), if slot < low;
         event assigned(max(i)) <= assign(i, _);
         next(b, n + i + 1) <+ assigned(i), next(b, n);
 
@@ -494,7 +528,9 @@ anabranch::protocol! {
             open(b, slot, v) <=;
             phase2a(b, slot, v) @ a <~ acceptor(a);
         }
-        phase2a(b, slot, v) @ a <~ push(b, slot), open(b, slot, v), acceptor(a);
+        // A poll goes the same way as the value. If it comes back before the vote, one of them was lost.
+        poll(b, slot) @ a <~ push(b, slot), acceptor(a), !accepts(b, slot, a);
+        phase2a(b, slot, v) @ a <~ polled(b, slot, a), open(b, slot, v), !accepts(b, slot, a);
         accepts(b, slot, a) <= phase2b(b, slot, a), open(b, slot, _);
         use module quorum(accepts, acceptor, (b, slot), won, enough = b.3) as backing;
         on new won(b, slot), open(b, slot, v) {
@@ -568,7 +604,7 @@ anabranch::protocol! {
             lost(_);
 
         // Replicas answer in turn. One that has not reached where this one was three gossips ago may be dead: others answer
-        // for it from now on, and have repeated what it may have left unanswered. `Sessions` answers that from its record.
+        // for it from now on. What it may have left unanswered is in the record of `Sessions`.
         table others(by: replica, upto: Max<u64>);
         others(r, n) <= progress(r, n);
         var past(older: u64, old: u64, last: u64) = (0, 0, 0);
@@ -581,12 +617,15 @@ anabranch::protocol! {
         answers(r) <= late(r);
         reply submit(req, out) <~ kv.done(slot, Some((req, out))), let r = replica.of(slot), answers(r);
         event missed(r) <= new late(r);
-        again(req, c) @ p <~ missed(r), others(r, n), kv.next(m),
-            for slot in n.max(m.saturating_sub(keep))..m, log(slot, Ok((req, c))), if replica.of(slot) == r,
-            proposer(p);
+        event owed(req: Req, command: Command);
+        owed(req, c) <= missed(r), others(r, n), kv.next(m), for slot in n.max(m.saturating_sub(keep))..m,
+            log(slot, Ok((req, c))), if replica.of(slot) == r;
+        kv.ask(Some((req, c))) <= owed(req, c);
+        reply submit(req, out) <~ kv.answer(_, Some((req, out))), owed(req, _);
 
         // Stuck: ask one that is ahead; it sends slots, or its state where those are gone. If nobody
-        // is, the announcement was lost in crashes, and a new phase 1 finds the value.
+        // is, and this one has just started, the announcement was lost, and a new phase 1 finds the value. Later it is more
+        // likely on its way: that is left to the leader's audit.
         view behind(here) <= kv.next(here), others(_, n), if n > here;
         var newest(slot: Max<u64>);
         newest(max(slot)) <= chosen(slot, _);
@@ -594,7 +633,9 @@ anabranch::protocol! {
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
-        relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
+        var fresh(is: bool) = true;
+        fresh(false) <+ gossip(), past(_, before, last), if 0 < before && before < last;
+        relearn(here) @ p <~ stuck(here), !ask(here, _), fresh(true), proposer(p);
         // Slots are not sent again while the other gets on: a slow link would fill up with copies.
         table sent(to: replica, upto: u64);
         event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
@@ -693,9 +734,9 @@ anabranch::protocol! {
             asked(id, req, _) <-;
             due(id, _) <-;
         }
-        reply read(req, out) <~ kv.answer(_, Some((req, out)));
+        reply read(req, out) <~ kv.answer(_, Some((req, out))), !owed(req, _);
         refuse read(req, String::from("this command may change something: submit it")) <~
-            kv.answer(Some((req, _)), None);
+            kv.answer(Some((req, _)), None), !owed(req, _);
 
         // A leader that died may have named slots that nobody fills; or nobody has heard what was chosen last.
         view owing(id, here) <= due(id, n), kv.next(here), if n > here;

@@ -8,10 +8,10 @@
 //!    - independent: facts cross in one direction
 //!    - event: `propose` crosses, and nothing else
 //!    - key: every rule of the part is about one (b, slot)
-//!    - echo: the part hears of phase2b, stale, which answer it
+//!    - echo: the part hears of phase2b, polled, stale, which answer it
 //!    - durable: `pre_vote_vacancies` is lost in a crash, so the parts share fate
 //!
-//! 2. partial with sealing: partition acceptor, phase2a by slot
+//! 2. partial with sealing: partition acceptor, phase2a by slot, poll by slot
 //!    - independent: the sequencer has `phase1a`, `remember`, `probe`, `adopt`, `alive`, `canvass`, `rejoin`,
 //!      `confirm`, `witnessed`, `abstains`, `promised`, `floor`, `lost`, `back`, `alarm`, `recall`, `bid`,
 //!      `raised`, `absent`, `rejoined`, `replaced`, and reads nothing that lies in partitions
@@ -25,18 +25,18 @@
 //!    - agree: all atoms of a rule that must meet are routed alike
 //!    - head: local heads are routed like their bodies
 //!    - group: groups of aggregates determine the key
-//!    - needs: senders route by columns that they send: `phase2a` by slot
+//!    - needs: senders route by columns that they send: `phase2a` by slot, `poll` by slot
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
 //!
-//! 3. cohash: partition proxy, phase2b by slot, stale by slot, propose_to_proxy by slot
+//! 3. cohash: partition proxy, phase2b by slot, polled by slot, stale by slot, propose_to_proxy by slot
 //!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
 //!      answers)
 //!    - agree: all atoms of a rule that must meet are routed alike
 //!    - head: local heads are routed like their bodies
 //!    - group: groups of aggregates determine the key
-//!    - needs: senders route by columns that they send: `phase2b` by slot, `stale` by slot, `propose_to_proxy`
-//!      by slot
+//!    - needs: senders route by columns that they send: `phase2b` by slot, `polled` by slot, `stale` by slot,
+//!      `propose_to_proxy` by slot
 //!    - machine: there is no machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `open` is lost in a crash, so the partitions of an instance share fate
@@ -63,6 +63,7 @@ anabranch::protocol! {
     param keep: u64 = 10_000;
     param keep_bytes: u64 = 64_000_000;
     param window: u64 = 100_000;
+    param long_bytes: u64 = 4096;
     param at_once: u64 = 1024;
     param piece_bytes: u64 = 500_000;
     param pieces_ahead: u64 = 7;
@@ -86,9 +87,12 @@ anabranch::protocol! {
     message adopt(ballot: Ballot, floor: u64) to arbiter;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor routed by slot;
     message phase2b(ballot: Ballot, slot: u64, by: acceptor) to proxy routed by slot;
+    message poll(ballot: Ballot, slot: u64) to acceptor routed by slot;
+    message polled(ballot: Ballot, slot: u64, by: acceptor) to proxy routed by slot;
     message stale(ballot: Ballot, slot: u64) to proxy routed by slot;
     message outbid(ballot: Ballot) to proposer;
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
+    message deposed(ballot: Ballot) to proposer;
     message alive(beat: Beat) to arbiter;
     message canvass(by: proposer, since: Beat) to arbiter;
     message vacant(since: Beat, by: acceptor) to proposer;
@@ -130,8 +134,13 @@ anabranch::protocol! {
         var mine(ballot: Ballot) = Ballot::default();
         var heard(beat: Max<Beat>);
         var beats(n: u64) = 0;
-        timer election(beat: Beat) every 250ms..3s jitter 100ms while follows(beat);
-        timer silence(top: Ballot) every 1s..3s jitter 300ms while doubts(top);
+        table mistaken(ballot: Ballot);
+        timer forgiven(b: Ballot) after 1min while mistaken(b);
+        view timeout(=> delay: Duration);
+        timer election(beat: Beat) every delay..3s jitter 100ms while follows(beat), timeout(delay);
+        var attempts(n: u64) = 0;
+        timer silence(top: Ballot) every Duration::from_secs(1 << n.saturating_sub(1)) jitter 300ms
+            while doubts(top), attempts(n);
         timer pulse(b: Ballot) every 50ms while leading(b);
         view voter(who: acceptor);
         canvass(me, since) @ a <~ misses(since), voter(a);
@@ -139,6 +148,7 @@ anabranch::protocol! {
         pre_vote_vacancies(..) <- misses(_);
         view pre_vote_quorum_voters(since => count(m)) <= pre_vote_vacancies(since, m);
 
+        table nearly(ballot: Ballot);
         timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
         table unled(=> since: Beat);
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
@@ -156,16 +166,24 @@ anabranch::protocol! {
             if n >= members[].map_or(1, |now| majority(&now.1));
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
-        view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
-        heard((b, n)) <= heartbeat(b, n);
-        top(b) <= heartbeat(b, _);
-        top(b) <= outbid(b);
 
         table discord(by: replica);
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
         timer audit(b: Ballot) every 2s while leading(b);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
+        deposed(b) @ p <~ new top(t), if t.2 != me, old leading(b), !stood(b, ..), proposer(p);
+        mistaken(b) <+ deposed(b);
+        mistaken(b) <- forgiven(b);
+        view mistakes(=> count(b)) <= mistaken(b);
+        timeout(Duration::from_millis(125 << mistakes[].unwrap_or(0).clamp(1, 4))) <= proposer(p), if p == me;
+        attempts(n + 1) <+ new doubts(t), top(t), attempts(n), if n < 5;
+        attempts(0) <+ new follows(_), attempts(n), if n > 0;
+        view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
+        heard((b, n)) <= heartbeat(b, n);
+        top(b) <= heartbeat(b, _);
+        top(b) <= outbid(b);
+
         table paced(by: replica);
         table gave_way(=> ballot: Ballot);
         on pulse(b), beats(n) {
@@ -179,7 +197,10 @@ anabranch::protocol! {
         voter(a) <= members(m), for a in m.1;
         event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
         event stand(t) <= free(t, beat), if beat.0 == t;
-        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t;
+        stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t, !nearly(t);
+        nearly(b) <= phase1b(b, _, _, n), if n > 0;
+        nearly(_) <- silence(_);
+        nearly(_) <- pulse(_);
         unled(beat) <+ forlorn(beat);
         stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
@@ -212,9 +233,23 @@ anabranch::protocol! {
         leaderless(beat.0) <= unled(beat), follows(beat);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
+
+        table stalled(=> settled: u64);
+        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        event ready(req: Req, v: Value);
+        table waiting(req: Req => command: Command);
+        view backlog(bytes: u64);
+        var furthest(slot: Max<u64>);
+        table handed(=> to: proposer, furthest: u64);
+        timer unserved(to: proposer, slot: u64) after delay * 6 while handed(to, slot), ruler(to),
+            furthest(slot), timeout(delay);
+        table deaf(=> leader: proposer, furthest: u64);
+        table long(req: Req, ballot: Ballot, slot: u64);
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),
             let high = last[b].map_or(low, |s| low.max(s + 1)) {
             propose(b, slot, latest[b, slot].unwrap_or(Err(None))) <= for slot in low..high;
+            long(req, b, slot) <+ for slot in low..high, let Some(Ok((req, c))) = latest[b, slot],
+                if c.weight() > long_bytes;
             next(b, high) <+;
             begun(b, high) <=;
         }
@@ -243,16 +278,6 @@ anabranch::protocol! {
         event yields(b) <= stalls(b, _);
         yields(b) <= audit(b), !paced(_);
 
-        table stalled(=> settled: u64);
-        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
-        event ready(req: Req, v: Value);
-        table waiting(req: Req => command: Command);
-        view backlog(bytes: u64);
-        var furthest(slot: Max<u64>);
-        table handed(=> to: proposer, furthest: u64);
-        timer unserved(to: proposer, slot: u64) after 1500ms while handed(to, slot), ruler(to),
-            furthest(slot);
-        table deaf(=> leader: proposer, furthest: u64);
         table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
         table reporting(by: replica);
         timer step(req: Req) every 100ms while turn(req);
@@ -297,10 +322,15 @@ anabranch::protocol! {
         taken(req) <= ready(req, _);
         event assign(index(req), req) <= taken(req);
         on assign(i, req), next(b, n) {
-            propose(b, n + i, Ok((req, c))) <= submit(req, c);
-            propose(b, n + i, v) <= ready(req, v);
+            propose(b, n + i, Ok((req, c))) <= submit(req, c), !long(req, b, _);
+            propose(b, n + i, v) <= ready(req, v), !long(req, b, _);
+            propose(b, n + i, Err(None)) <= long(req, b, _);
         }
 
+        event weighs(req) <= submit(req, c), if c.weight() > long_bytes;
+        weighs(req) <= ready(req, Ok((_, c))), if c.weight() > long_bytes;
+        long(req, b, n + i) <+ weighs(req), assign(i, req), next(b, n), !long(req, b, _);
+        long(req, b, slot) <- pace(..), settled(low), long(req, b, slot), if slot < low;
         event assigned(max(i)) <= assign(i, _);
         next(b, n + i + 1) <+ assigned(i), next(b, n);
         event possible(req) <= membership(req, a, r, _),
@@ -405,6 +435,8 @@ anabranch::protocol! {
             outbid(top) @ b.2 <~;
         }
 
+        event poll_now(ballot: Ballot, slot: u64);
+        polled(b, slot, me) @ b.2 <~ poll_now(b, slot), promised(top), if b <= top;
         forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo <= window, for slot in lo..hi,
             applied_step(step_number), if step_number > 0;
         forget voted(slot, ..) <- new floor(hi), old floor(lo), if hi - lo > window, voted(slot, ..),
@@ -424,6 +456,7 @@ anabranch::protocol! {
         table floor_step_kept(number: u64, slot: u64);
         view floor_here(number: u64 => size: u64);
         table phase2a_now_late(ballot: Ballot, slot: u64, value: Value);
+        table poll_now_late(ballot: Ballot, slot: u64);
         table raised_seen_step_kept(number: u64, b: Ballot);
         view raised_seen_here(number: u64 => size: u64);
         arbiter_whole(n) <= arbiter_coming(n, k),
@@ -450,6 +483,13 @@ anabranch::protocol! {
         on arbiter_thaw(f, _), frozen_at(f), phase2a_now_late(ballot, slot, value) {
             phase2a_now(ballot, slot, value) <+;
             phase2a_now_late(ballot, slot, value) <-;
+        }
+
+        poll_now(ballot, slot) <= poll(ballot, slot), old frozen_at(f), old thawed_to(t), if t > f;
+        poll_now_late(ballot, slot) <= poll(ballot, slot), old frozen_at(f), old thawed_to(t), if t <= f;
+        on arbiter_thaw(f, _), frozen_at(f), poll_now_late(ballot, slot) {
+            poll_now(ballot, slot) <+;
+            poll_now_late(ballot, slot) <-;
         }
 
         raised_seen_step_kept(n, b) <= raised_seen_step_rows(n, b);
@@ -524,9 +564,12 @@ anabranch::protocol! {
         answers(r) <= late(r);
         reply submit(req, out) <~ kv.done(slot, Some((req, out))), let r = replica.of(slot), answers(r);
         event missed(r) <= new late(r);
-        again(req, c) @ p <~ missed(r), others(r, n), kv.next(m),
-            for slot in n.max(m.saturating_sub(keep))..m, log(slot, Ok((req, c))), if replica.of(slot) == r,
-            proposer(p);
+
+        event owed(req: Req, command: Command);
+        owed(req, c) <= missed(r), others(r, n), kv.next(m), for slot in n.max(m.saturating_sub(keep))..m,
+            log(slot, Ok((req, c))), if replica.of(slot) == r;
+        kv.ask(Some((req, c))) <= owed(req, c);
+        reply submit(req, out) <~ kv.answer(_, Some((req, out))), owed(req, _);
         view behind(here) <= kv.next(here), others(_, n), if n > here;
 
         var newest(slot: Max<u64>);
@@ -536,7 +579,10 @@ anabranch::protocol! {
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
-        relearn(here) @ p <~ stuck(here), !ask(here, _), proposer(p);
+
+        var fresh(is: bool) = true;
+        fresh(false) <+ gossip(), past(_, before, last), if 0 < before && before < last;
+        relearn(here) @ p <~ stuck(here), !ask(here, _), fresh(true), proposer(p);
 
         table sent(to: replica, upto: u64);
         event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
@@ -642,9 +688,9 @@ anabranch::protocol! {
             due(id, _) <-;
         }
 
-        reply read(req, out) <~ kv.answer(_, Some((req, out)));
+        reply read(req, out) <~ kv.answer(_, Some((req, out))), !owed(req, _);
         refuse read(req, String::from("this command may change something: submit it")) <~
-            kv.answer(Some((req, _)), None);
+            kv.answer(Some((req, _)), None), !owed(req, _);
         view owing(id, here) <= due(id, n), kv.next(here), if n > here;
 
         timer overdue(id: Id, here: u64) every 2s while owing(id, here);
@@ -665,7 +711,8 @@ anabranch::protocol! {
 
         table accepts(ballot: Ballot, slot: u64, by: acceptor);
         timer push(b: Ballot, slot: u64) every 200ms..2s while open(b, slot, _);
-        phase2a(b, slot, v) @ a <~ push(b, slot), open(b, slot, v), acceptor(a);
+        poll(b, slot) @ a <~ push(b, slot), acceptor(a), !accepts(b, slot, a);
+        phase2a(b, slot, v) @ a <~ polled(b, slot, a), open(b, slot, v), !accepts(b, slot, a);
         accepts(b, slot, a) <= phase2b(b, slot, a), open(b, slot, _);
         view backing_voters(b, slot => count(m)) <= accepts(b, slot, m);
         view won(b, slot) <= backing_voters(b, slot, n), if n >= b.3;

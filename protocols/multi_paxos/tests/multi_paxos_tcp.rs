@@ -372,3 +372,13 @@ fn a_leader_behind_a_slow_link_gives_way() {
 fn one_replica_makes_an_image_at_a_time() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/one_image.transcript");
 }
+
+#[test]
+fn leaders_that_are_deposed_while_they_live_get_more_time() {
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/deposed.transcript");
+}
+
+#[test]
+fn what_a_late_replica_owes_is_answered_from_the_record() {
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/late_replica.transcript");
+}

@@ -89,7 +89,10 @@ fn acceptors_by_slot() {
     judge(&p, "acceptor", "slot", Ok(&parts));
     // What the other roles send stays as it is.
     let done = partial(&p, role(&p, "acceptor"), "slot", "order").unwrap();
-    assert_eq!(done.justification.title, "partial with sealing: partition acceptor, phase2a by slot");
+    assert_eq!(
+        done.justification.title,
+        "partial with sealing: partition acceptor, phase2a by slot, poll by slot"
+    );
 }
 
 #[test]

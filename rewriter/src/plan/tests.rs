@@ -89,7 +89,7 @@ fn a_plan_is_found() {
         [
             "functional: split proposer_phase2a off proposer",
             "functional: split replica_inquire off replica",
-            "partial with sealing: partition acceptor, phase2a by slot",
+            "partial with sealing: partition acceptor, phase2a by slot, poll by slot",
         ]
     );
     // Each role has a key.

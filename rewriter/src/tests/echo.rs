@@ -142,7 +142,7 @@ fn streams() {
 #[test]
 fn proxy_leaders_of_multi_paxos() {
     let p = shipped("multi_paxos");
-    let heads = ["open", "accepts", "backing_voters", "won", "phase2a", "chosen"];
+    let heads = ["open", "accepts", "backing_voters", "won", "phase2a", "poll", "chosen"];
     let out = fires(echo(&p, &Cut::new("proposer", "proxy", &heads)));
     let text = print(&out.protocol);
     for line in ["role proxy of proposer, shares fate;", "to proxy;"] {
