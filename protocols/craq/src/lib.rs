@@ -69,6 +69,8 @@ anabranch::protocol! {
     request get(key: Bytes) -> (value: Option<Bytes>) at server, resend;
     message write(epoch: Epoch, version: Version, key: Bytes, value: Bytes, req: Req) to server;
     message written(epoch: Epoch, version: Version) to server;
+    message poll(version: Version, from: server) to server;
+    message polled(version: Version) to server;
     message serving(epoch: Epoch, round: Id, from: server) to server;
     message confirmed(epoch: Epoch, round: Id, by: server) to server;
     message valid(epoch: Epoch, req: Req, key: Bytes, from: server) to server;
@@ -113,13 +115,15 @@ anabranch::protocol! {
             known(known_until(&req), req, w) <=;
         }
 
-        // Down the chain, and again until the word comes back: a crash or another chain may have stopped it.
+        // Down the chain. A crash or another chain may stop a write, or the word: but one that is only late is not sent again.
         view waits(e, w) <= dirty(w, ..), stands(e, _);
         timer push(epoch: Epoch, version: Version) every 200ms..2s while waits(epoch, version);
         event pass(version: Version);
         pass(w) <= accept(w, ..);
-        pass(w) <= again(_, w);
-        pass(w) <= push(_, w);
+        poll(w, me) @ s <~ push(_, w), next(s);
+        polled(w) @ from <~ poll(w, from), stands(..), !dirty(w, ..);
+        pass(w) <= polled(w), !written(_, w);
+        pass(w) <= push(_, w), !next(_);
         event clean(version: Version);
         on pass(w), dirty(w, k, v, req), stands(e, _) {
             write(e, w, k, v, req) @ s <~ next(s);

@@ -118,6 +118,12 @@ fn disks_may_be_lost_one_after_the_other() {
 }
 
 #[test]
+fn late_values_are_sent_once() {
+    let shipped = anabranch_craq::craq::protocol();
+    faults::late_values_are_sent_once(&tester(shipped).unwrap(), &workload(shipped), "write");
+}
+
+#[test]
 fn it_serves_while_servers_do_not_reach_each_other() {
     let shipped = anabranch_craq::craq::protocol();
     faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));

@@ -211,6 +211,7 @@ impl Logs {
                         epoch,
                         next: offset + 1,
                         in_doubt: Vec::new(),
+                        took: Duration::ZERO,
                         fenced: false,
                     });
                 }
@@ -304,6 +305,8 @@ pub struct Writer {
     next: u64,
     /// Batches that were sent for the next offset, and may be there.
     in_doubt: Vec<Vec<Bytes>>,
+    /// How long its last try took. Where all is slow, a further one would only add to that.
+    took: Duration,
     /// Whether it has heard of a later epoch.
     pub(crate) fenced: bool,
 }
@@ -330,13 +333,14 @@ impl Writer {
         if records.is_empty() {
             return Err(LogError::NotDone("a batch has at least one record".into()));
         }
-        let (until, mut wait) = (Instant::now() + PATIENCE, FIRST_TRY);
+        let (until, mut wait) = (Instant::now() + PATIENCE, FIRST_TRY.max(longer(self.took)));
         loop {
             let (at, sent) = (self.next, self.in_doubt.contains(&records));
             // Before the wait, which may be dropped.
             self.in_doubt.extend((!sent).then(|| records.clone()));
             let (leader, began) = (self.logs.leader().with_timeout(wait), Instant::now());
             let asked = leader.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
+            self.took = began.elapsed();
             if !sent && matches!(asked, Err(CallError::Refused(_) | CallError::NotSent(_))) {
                 self.in_doubt.pop();
             }

@@ -50,8 +50,8 @@ anabranch::protocol! {
     request end(log: String) -> (decided: u64, voted: u64) at store, resend;
 
     message alive(by: leader, beat: u64, round: u64) to leader;
-    message ping(by: leader, beat: u64) to store;
-    message pong(by: store, beat: u64) to leader;
+    message ping(by: leader) to store;
+    message pong(by: store) to leader;
     message prepare(ballot: Ballot, log: String) to store, once;    // whoever answers twice may have voted in between
     message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
             lives: Lives, floor: u64) to leader;
@@ -59,6 +59,8 @@ anabranch::protocol! {
             value: Value) to leader;
     message write(ballot: Ballot, log: String, offset: u64, value: Value, since: Since) to store;
     message written(ballot: Ballot, log: String, offset: u64, by: store, lives: Lives) to leader;
+    message poll(ballot: Ballot, log: String, offset: u64) to store;
+    message polled(ballot: Ballot, log: String, offset: u64, by: store) to leader;
     message outbid(log: String, ballot: Ballot) to leader;
     message commit(ballot: Ballot, log: String, low: u64, upto: u64, begun: u64, floor: u64) to store;
     message settle(log: String, newest: u64) to leader;
@@ -66,6 +68,8 @@ anabranch::protocol! {
     message status(log: String, by: store, upto: u64, floor: u64, since: Since) to store;
     message discard(req: Req, log: String, below: u64, by: store, since: Since) to store;
     message discarded(req: Req, by: store, below: u64) to store;
+    message knock(log: String, from: u64, by: store) to store;
+    message knocked(log: String, from: u64, by: store) to store;
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>, since: Since) to store;
     message forgot(by: store, life: u64) to store;                  // a disk is lost
@@ -81,7 +85,7 @@ anabranch::protocol! {
         timer pulse every 100ms;
         on pulse(), beats(n), round(r) {
             alive(me, n, r) @ l <~ able(_), leader(l);
-            ping(me, n) @ s <~ if n % 4 == 0, store(s);
+            ping(me) @ s <~ if n % 4 == 0, store(s);
             beats(n + 1) <+;
         }
         table heard(by: leader => beat: u64);
@@ -96,7 +100,10 @@ anabranch::protocol! {
         // One that reaches no majority of the stores falls silent, and sends clients on.
         table reached(by: store => beat: u64);
         reached(s, 0) <= start(_), store(s);
-        reached(s, max(n)) <+ pong(s, n);
+        event sign(s) <= pong(s);
+        sign(s) <= written(_, _, _, s, _);          // pings wait behind these
+        sign(s) <= old_vote(_, _, s, ..);
+        reached(s, n) <+ sign(s), beats(n);
         timer unreached(by: store, beat: u64) after absence while reached(by, beat);
         reached(s, _) <- unreached(s, _);
         view reaches(count(s)) <= reached(s, _);
@@ -128,8 +135,11 @@ anabranch::protocol! {
         wants(log) <= unsettled(log), first(l), if l == me, !leads(log, _);
         timer retry(log: String) every 300ms..3s jitter 100ms while wants(log);
         event seek(log: String);
-        seek(log) <+ new wants(log);
-        seek(log) <= retry(log);
+        seek(log) <+ new wants(log), !running(log, _);
+        seek(log) <= retry(log), !old running(log, _);
+        // Promises take as long as there are votes to report. One that is not there when a poll comes back is lost.
+        poll(b, log, u64::MAX) @ s <~ retry(log), old running(log, b), store(s);
+        seek(log) <+ polled(b, log, _, s), running(log, b), wants(log), !ready(log, b), !whole(b, log, s, ..);
         event bid(log: String, ballot: Ballot);
         bid(log, (n + 1, me)) <= seek(log), old round(n);
         on bid(log, b) {
@@ -229,7 +239,9 @@ anabranch::protocol! {
             open(log, b, o, v, since) <=;
             write(b, log, o, v, since) @ s <~ store(s);
         }
-        write(b, log, o, v, since) @ s <~ push(log, b, o), open(log, b, o, v, since), store(s),
+        // A write that is only late is not sent again. A poll goes the same way: if it comes back first, something was lost.
+        poll(b, log, o) @ s <~ push(log, b, o), store(s), !counts(log, b, o, s);
+        write(b, log, o, v, since) @ s <~ polled(b, log, o, s), open(log, b, o, v, since),
             !counts(log, b, o, s);
         accepts(log, b, o, s, life_of(s, &ls)) <= written(b, log, o, s, ls), open(log, b, o, _, _);
         view backing(log, b, o => count(s)) <= counts(log, b, o, s);
@@ -282,7 +294,8 @@ anabranch::protocol! {
         view newest(log => max(o)) <= entry(log, o, _, _);
         view oldest(log => min(o)) <= entry(log, o, _, _);
 
-        pong(me, n) @ l <~ ping(l, n);
+        pong(me) @ l <~ ping(l);
+        polled(b, log, o, me) @ b.1 <~ poll(b, log, o), !absent(_);
         promised(log, b) <= prepare(b, log), !absent(_);
         promised(log, b) <= write(b, log, _, _, _), !absent(_);
         event late(log: String, ballot: Ballot);
@@ -361,7 +374,9 @@ anabranch::protocol! {
         behind(log, have) <= marks(log, _, n), let have = sure[log].unwrap_or(0), if n > have;
         timer stuck(log: String, have: u64) every 100ms..5s while behind(log, have);
         event ask(log, have, choose(s)) <= stuck(log, have), marks(log, s, n), if n > have;
-        fetch(log, have, me) @ s <~ ask(log, have, s);
+        knock(log, have, me) @ s <~ ask(log, have, s); // it comes back behind a page that is under way
+        knocked(log, have, me) @ s <~ knock(log, have, s);
+        fetch(log, have, me) @ s <~ knocked(log, have, s), behind(log, have), !given(log, ..);
         event lent(by: store, log: String => votes: Vec<(u64, Ballot, Value)>);
         lent(s, log, collect((o, b, v))) <= fetch(log, from, s), sure(log, n),
             let low = from.max(floor[log].unwrap_or(0)), for o in low..n.min(low + page), entry(log, o, b, v);
@@ -391,7 +406,7 @@ anabranch::protocol! {
         alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, only their old folders help")) <=
             absent(_);
         timer recall(life: u64) every 100ms..1s while absent(life);
-        forgot(me, life) @ s <~ recall(life), store(s), if s != me;
+        forgot(me, life) @ s <~ recall(life), store(s), if s != me, !heard(life, s);
         lives(s, life) <= forgot(s, life);
         event asked(s, life) <= forgot(s, life), old lives(s, life), !absent(_);
         event logs(to: store => all: Vec<Known>);

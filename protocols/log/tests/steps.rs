@@ -79,3 +79,8 @@ fn what_only_a_lost_disk_was_sure_of_is_decided_again() {
 fn a_store_answers_no_reads_while_it_recovers() {
     anabranch::transcript::check(anabranch_log::log::protocol(), "tests/forgotten.transcript");
 }
+
+#[test]
+fn only_what_is_lost_is_written_again() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/poll.transcript");
+}

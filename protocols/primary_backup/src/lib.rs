@@ -52,6 +52,8 @@ anabranch::protocol! {
     request submit(command: Command) -> (outcome: Outcome) at server, resend;
     message store(epoch: Epoch, from: server, slot: u64, value: Value) to server;
     message stored(epoch: Epoch, slot: u64, by: server) to server;
+    message poll(epoch: Epoch, slot: u64, from: server) to server;
+    message polled(epoch: Epoch, slot: u64, by: server) to server;
     message executed(epoch: Epoch, upto: u64) to server;
     message image(epoch: Epoch, upto: u64, state: Bytes) to server;
     message arrived(by: server) to server, once;
@@ -97,9 +99,10 @@ anabranch::protocol! {
             open(e, slot, v) <=;
             store(e, me, slot, v) @ s <~ config(e, _, s, _), if s != me;
         }
-        on push(e, slot), open(e, slot, v) {
-            store(e, me, slot, v) @ s <~ config(e, _, s, _), if s != me, !copies(e, slot, s);
-        }
+        // A value that is only late is not sent again. A poll goes the same way: if it comes back first, something was lost.
+        poll(e, slot, me) @ s <~ push(e, slot), config(e, _, s, _), if s != me, !copies(e, slot, s);
+        polled(e, slot, me) @ from <~ poll(e, slot, from);
+        store(e, me, slot, v) @ s <~ polled(e, slot, s), open(e, slot, v), !copies(e, slot, s);
         on store(f, from, slot, v), config(e, _, s, _), if s == me && counts(f, e) {
             log(slot, v) <+ kv.next(n), if slot >= n;
             stored(f, slot, me) @ from <~;

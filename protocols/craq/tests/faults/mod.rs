@@ -1,6 +1,8 @@
-//! Disks that are lost one after the other, and links that are cut. Other protocols with one keeper and three servers include this file.
+//! Disks that are slow or lost, and links that are cut. Other protocols with one keeper and three servers include this file.
 
 use anabranch_verifier::sim::{End, Fault, FaultKind, Faults, Kind, Shape, Tester, Workload};
+use anabranch_verifier::trace::What;
+use std::collections::BTreeSet;
 
 /// Each server in turn, and the keeper among them; every one is whole again before the next.
 pub fn are_lost_one_after_the_other(tester: &Tester, workload: &Workload) {
@@ -42,4 +44,26 @@ pub fn links_are_cut(tester: &Tester, workload: &Workload) {
             .filter(|call| matches!(call.end, End::Ok(_)) && call.ended_us < plan.calm_us);
         assert_eq!(answered.count(), 180, "seed {seed}");
     }
+}
+
+/// Disks are so slow that timers fire, and nothing is lost. No value goes the same way twice under its number.
+pub fn late_values_are_sent_once(tester: &Tester, workload: &Workload, message: &str) {
+    let shape = Shape { clients: 6, requests: 6, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, workload, 1);
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 1_000_000);
+    (plan.vary.uneven, plan.vary.repeats, plan.vary.speculates, plan.vary.beat_us) = (false, false, false, 0);
+    let slow =
+        |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 250_000, for_us: 1_000_000 } };
+    (plan.faults, plan.calm_us) = ([1, 2, 3].map(slow).into(), 2_000_000);
+    let (outcome, trace) = tester.replay(&plan);
+    assert_eq!(outcome.violation, None);
+    let sent = |name: &str| {
+        Vec::from_iter(trace.steps.iter().filter_map(|step| match &step.what {
+            What::Send { fact, to, .. } if fact.relation == name => Some(format!("{fact:?} to {to:?}")),
+            _ => None,
+        }))
+    };
+    let values = sent(message);
+    assert!(!values.is_empty() && !sent("poll").is_empty());
+    assert_eq!(values.len(), BTreeSet::from_iter(&values).len(), "{values:#?}");
 }
