@@ -2,7 +2,7 @@
 
 use super::check::Wanted;
 use crate::random::Dice;
-use crate::workload::{Asked, Requests};
+use crate::workload::{After, Asked, Requests};
 use crate::world::{Call, told};
 use anabranch_core::data::Schema;
 use anabranch_core::node::Layout;
@@ -202,21 +202,20 @@ impl Script {
                 _ => self.met.push((column.clone(), arg.clone())),
             }
         }
-        if let Some(after) = &asked.after {
+        for after in asked.after.iter().flat_map(After::all) {
             // The client's own requests of that kind, the latest first.
-            let mut earlier = own.iter().enumerate().rev().filter(|(_, (a, _))| a.request == after.request);
-            let latest = earlier.next();
-            let found = earlier.nth((after.back as usize).wrapping_sub(1)).or(latest);
-            if let Some((operation, (_, call))) = found {
-                let parts = &requests.all[after.request].parts;
-                for (arg, part) in &after.takes {
-                    let part = &parts[*part];
-                    let Some(place) = part.place(&mut args[*arg]) else { continue };
+            let earlier =
+                Vec::from_iter(own.iter().enumerate().rev().filter(|(_, (a, _))| a.request == after.request));
+            for (arg, part) in after.takes.iter().filter(|_| !earlier.is_empty()) {
+                let part = &requests.all[after.request].parts[*part];
+                part.places(&requests.all[asked.request].args[*arg], &mut args[*arg], |number, place| {
+                    let (operation, (_, call)) = earlier[after.which(earlier.len(), number)];
+                    let path = part.path(after.item + number);
                     *place = match part.asked {
-                        true => call.args[part.path()[0] as usize].clone(),
-                        false => told(operation, &part.path(), place.clone()),
+                        true => call.args[path[0] as usize].clone(),
+                        false => told(operation, &path, place.clone()),
                     };
-                }
+                });
             }
         }
         amend(&mut args, dice);

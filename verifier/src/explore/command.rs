@@ -189,8 +189,9 @@ impl Wanted {
         if !spared.is_empty() && code != 1 {
             text += &format!("not tried: {}\n", spared.join(", "));
         }
-        if code != 1 && !system.unmodelled().is_empty() {
-            text += &format!("left to random runs: {}\n", system.unmodelled().join("; "));
+        let unmodelled = system.unmodelled();
+        if code != 1 && !unmodelled.is_empty() {
+            text += &format!("left to random runs: {}\n", unmodelled.join("; "));
         }
         if let Some(asked) = skipped {
             text += &format!(
@@ -199,7 +200,8 @@ impl Wanted {
         }
         let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
         json["searches"] = all.iter().map(|searched| searched.json(&searched.report)).collect();
-        json["left_to_random_runs"] = system.unmodelled().into();
+        json["left_to_random_runs"] = unmodelled.into();
+        json["not_tried"] = spared.into();
         json["all_choices"] =
             (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
         Ok(Told { text, json, code })
@@ -436,14 +438,17 @@ fn hear(requests: &[workload::Request], calls: &mut [Call]) -> bool {
     let kinds: Vec<&workload::Request> = calls.iter().map(kind).collect();
     let mut any = false;
     for (number, call) in calls.iter_mut().enumerate() {
-        for (arg, (name, schema)) in call.args.iter_mut().zip(&kinds[number].args) {
+        let mut taken = Vec::new();
+        for (arg, column @ (name, schema)) in call.args.iter_mut().zip(&kinds[number].args) {
             let parts = (0..number).flat_map(|op| kinds[op].parts.iter().map(move |part| (op, part)));
             let fitting = parts.filter(|(_, part)| !part.asked && part.is_meant_for(name, schema));
-            if let Some((op, part)) = fitting.max_by_key(|(op, part)| (part.name == *name, *op))
-                && let Some(place) = part.place(arg)
-            {
-                (*place, any) = (told(op, &part.path(), place.clone()), true);
-            }
+            let best = fitting
+                .max_by_key(|(op, part)| (part.name == *name, !taken.contains(&(*op, &part.text)), *op));
+            let Some((op, part)) = best else { continue };
+            taken.push((op, &part.text));
+            part.places(column, arg, |item, place| {
+                (*place, any) = (told(op, &part.path(item), place.clone()), true)
+            });
         }
     }
     any

@@ -152,18 +152,22 @@ impl World<'_> {
     fn filled(&self, ask: &Ask) -> Bytes {
         let Some(after) = &ask.after else { return Bytes::copy_from_slice(&ask.args) };
         let shapes = self.shapes;
-        let from = shapes.drawn(after.request).tag;
-        let answers = self.answered.iter().rev().filter_map(|(client, number)| {
-            let call = &self.clients[*client as usize].calls[*number as usize - 1];
-            match &call.end {
-                End::Ok(reply) if call.tag == from => {
-                    Some((shapes.args(from, &call.args), shapes.reply(from, reply)))
-                }
-                _ => None,
-            }
-        });
+        let name = shapes.request(ask.tag).name;
+        let columns = &shapes.asked.iter().find(|request| request.name == name).expect("it is asked").args;
         let mut args = shapes.args(ask.tag, &ask.args);
-        after.fill(&shapes.asked, &mut args, answers);
+        for after in after.all() {
+            let from = shapes.drawn(after.request).tag;
+            let answers = self.answered.iter().rev().filter_map(|(client, number)| {
+                let call = &self.clients[*client as usize].calls[*number as usize - 1];
+                match &call.end {
+                    End::Ok(reply) if call.tag == from => {
+                        Some((shapes.args(from, &call.args), shapes.reply(from, reply)))
+                    }
+                    _ => None,
+                }
+            });
+            after.fill(&shapes.asked, columns, &mut args, answers);
+        }
         Bytes::from(encoded(shapes.request(ask.tag), &args))
     }
 

@@ -49,6 +49,9 @@ pub struct Counterexample {
     pub patience_us: u64,
     /// How long a run may last after its faults.
     pub settle_us: u64,
+    /// Requests that may stay unanswered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub may_wait: Vec<String>,
 }
 
 /// A request in a file.
@@ -76,6 +79,9 @@ pub struct Answer {
     pub item: u32,
     /// By argument, the part of the answer (`jobs[].token`) or of what was asked (`lease(queue)`).
     pub takes: BTreeMap<String, String>,
+    /// Other answers, for other arguments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub also: Vec<Answer>,
 }
 
 impl Answer {
@@ -84,7 +90,8 @@ impl Answer {
         let take =
             |(arg, part): &(usize, usize)| (info.args[*arg].0.to_string(), from.parts[*part].text.clone());
         let takes = after.takes.iter().map(take).collect();
-        Answer { to: from.name.clone(), back: after.back, item: after.item, takes }
+        let also = after.also.iter().map(|other| Answer::of(other, info, all)).collect();
+        Answer { to: from.name.clone(), back: after.back, item: after.item, takes, also }
     }
 
     fn read(&self, info: &RequestInfo, all: &[workload::Request]) -> Result<After, FileError> {
@@ -97,13 +104,14 @@ impl Answer {
             let Some((to, from)) = to.zip(all[request].parts.iter().position(|p| p.text == *part)) else {
                 return wrong(format!("`{}` cannot take `{part}` of `{}` as `{arg}`", info.name, self.to));
             };
-            if !all[request].parts[from].goes_into(&info.args[to].1) {
+            if !all[request].parts[from].goes_into(arg, &info.args[to].1) {
                 return wrong(format!("`{part}` of `{}` is no `{arg}` of `{}`", self.to, info.name));
             }
             takes.push((to, from));
         }
         takes.sort_unstable();
-        Ok(After { request, back: self.back, item: self.item, takes })
+        let also = self.also.iter().map(|other| other.read(info, all)).collect::<Result<_, _>>()?;
+        Ok(After { request, back: self.back, item: self.item, takes, also })
     }
 }
 
@@ -153,6 +161,12 @@ impl Counterexample {
             faults: plan.faults.clone(),
             patience_us: plan.patience_us,
             settle_us: plan.settle_us,
+            may_wait: protocol
+                .requests()
+                .iter()
+                .filter(|r| !tester.must_answer(r.name))
+                .map(|r| r.name.into())
+                .collect(),
         }
     }
 
@@ -193,6 +207,18 @@ impl Counterexample {
             params.insert(name.clone(), value.map_err(|e| FileError(format!("parameter `{name}`: {e}")))?);
         }
         Ok((Layout { roles }, params))
+    }
+
+    /// A tester like the one that found the run. Files hold no checks in Rust.
+    pub fn tester(
+        &self,
+        protocol: &'static dyn Protocol,
+        checks: &[CheckMaker],
+    ) -> Result<Tester, FileError> {
+        let (layout, params) = self.deployment(protocol)?;
+        let mut tester = Tester::new(protocol, layout, params).map_err(|e| FileError(e.join("\n")))?;
+        tester.may_wait = self.may_wait.clone();
+        Ok(checks.iter().cloned().fold(tester, Tester::with_check))
     }
 
     /// The run, of a protocol that has all that it mentions.
@@ -325,9 +351,7 @@ pub fn rerun(
     text: &str,
 ) -> Result<Outcome, FileError> {
     let file = Counterexample::parse(text)?;
-    let (layout, params) = file.deployment(protocol)?;
-    let tester = Tester::new(protocol, layout, params).map_err(|e| FileError(e.join("\n")))?;
-    let (tester, plan) = (checks.iter().cloned().fold(tester, Tester::with_check), file.plan(protocol)?);
+    let (tester, plan) = (file.tester(protocol, checks)?, file.plan(protocol)?);
     file.is_checked_by(&tester)?;
     Ok(if file.property == INTERPRETER { tester.run_compared(&plan) } else { tester.run_closely(&plan) })
 }

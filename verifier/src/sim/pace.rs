@@ -2,7 +2,10 @@
 //!
 //! A failure detector that waits for two seconds never sees a death of half a second, however many runs there are.
 
+use super::faults::{Fault, FaultKind};
 use crate::random::Dice;
+use crate::workload::Constants;
+use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Constant, Delay, Protocol, RelationKind, Schedule};
 use std::collections::BTreeMap;
@@ -17,6 +20,8 @@ pub struct Pace {
     most_us: u64,
     /// What a duration that a rule computes may come to, as a multiple of a parameter.
     computed_us: u64,
+    /// Times that rules compare the clock with, and that no run would outlast.
+    leaps_ms: Vec<u64>,
 }
 
 /// How long a run is.
@@ -92,12 +97,30 @@ impl Pace {
         }
         delays.sort_unstable();
         delays.dedup();
+        let mut constants = Constants::of(protocol);
+        params.values().for_each(|value| constants.add(value));
+        // A leap fires all timers, and records of requests must outlast their repeats.
+        let longest = delays.last().copied().unwrap_or(0);
+        let may_leap = u128::from(longest) < REMEMBERED_FOR.as_millis() / 2;
+        let leaps_ms =
+            constants.spans().into_iter().filter(|ms| may_leap && *ms > longest.max(10_000)).collect();
         let mut sum = 0u64;
         let step = |ms: u64| {
             sum = sum.saturating_add(ms.saturating_mul(1000));
             sum
         };
-        Pace { steps_us: delays.into_iter().map(step).collect(), most_us, computed_us }
+        Pace { steps_us: delays.into_iter().map(step).collect(), most_us, computed_us, leaps_ms }
+    }
+
+    /// Makes most jumps of a clock so long that such a time is over.
+    pub(super) fn leap(&self, faults: &mut [Fault], dice: &mut Dice) {
+        for fault in faults.iter_mut().filter(|_| !self.leaps_ms.is_empty()) {
+            if let FaultKind::Skew { by_ms, .. } = &mut fault.what
+                && dice.percent(75)
+            {
+                *by_ms += dice.pick(&self.leaps_ms);
+            }
+        }
     }
 
     /// How long a run is in which timers have their say: every second time all of them, one after the other.
@@ -133,7 +156,10 @@ mod tests {
         );
         let protocol = parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics));
         let pace = Pace::of(&protocol, &BTreeMap::new());
-        assert_eq!(pace, Pace { steps_us: vec![300_000, 2_300_000], most_us: 400_000_000, computed_us: 0 });
+        assert_eq!(
+            pace,
+            Pace { steps_us: vec![300_000, 2_300_000], most_us: 400_000_000, ..Pace::default() }
+        );
         let spans = |pace: &Pace| -> BTreeSet<u64> {
             (0..20).filter_map(|seed| Some(pace.span(&mut Dice::new(seed))?.us)).collect()
         };

@@ -19,7 +19,7 @@ pub struct Constants {
     pub ints: BTreeSet<i128>,
     /// Strings.
     pub strs: BTreeSet<String>,
-    /// Durations that are parameters.
+    /// Durations.
     pub durations: BTreeSet<Duration>,
     /// Byte strings.
     pub bytes: BTreeSet<Bytes>,
@@ -168,12 +168,14 @@ impl Constants {
                     syn::Lit::Byte(b) => drop(self.ints.insert(i128::from(b.value()))),
                     _ => {}
                 },
+                TokenTree::Ident(name) if name == "is_empty" => drop(self.strs.insert(String::new())),
                 // `Type::Variant`, alone or with fields.
                 TokenTree::Ident(name) if i > 2 && is(i - 1, ':') && is(i - 2, ':') => {
                     let TokenTree::Ident(ty) = &all[i - 3] else { continue };
                     let (ty, name) = (ty.to_string(), name.to_string());
                     let upper = |s: &str| s.starts_with(|c: char| c.is_ascii_uppercase());
                     self.ints.extend(limit(&ty, &name));
+                    self.durations.extend(duration(&name, all.get(i + 1)));
                     // Neither a function of a module nor a constant.
                     if !upper(&ty) || !upper(&name) || !name.contains(|c: char| c.is_ascii_lowercase()) {
                         continue;
@@ -189,6 +191,16 @@ impl Constants {
             }
         }
     }
+}
+
+/// The value of `Duration::from_secs(5 * 60)` and its like.
+fn duration(function: &str, argument: Option<&TokenTree>) -> Option<Duration> {
+    let units = [("from_millis", 1), ("from_secs", 1000), ("from_mins", 60_000), ("from_hours", 3_600_000)];
+    let (_, unit) = units.into_iter().find(|(name, _)| *name == function)?;
+    let TokenTree::Group(argument) = argument? else { return None };
+    let mut inside = Constants::default();
+    inside.tokens(argument.stream());
+    Some(Duration::from_millis(u64::try_from(inside.ints.pop_last()?).ok()?.checked_mul(unit)?))
 }
 
 /// The value of `u64::MAX` and its like.

@@ -12,6 +12,9 @@ use std::time::Duration;
 /// No more values than so many are looked for, that each node has one of its own.
 const MOST: usize = 24;
 
+/// No list is longer.
+const LONGEST: i128 = 12;
+
 /// What nodes' clocks say when a run begins, in whichever world.
 pub const BEGIN_MS: u64 = 1_000_000;
 
@@ -21,6 +24,8 @@ pub struct Pool {
     ints: Vec<i128>,
     strs: Vec<Arc<str>>,
     bytes: Vec<Bytes>,
+    /// Whether most byte strings are those of `strs`, so that they meet as keys.
+    shares_bytes: bool,
     durations: Vec<Duration>,
     layout: Arc<Layout>,
 }
@@ -41,7 +46,7 @@ impl Pool {
         // None, less than a millisecond, and what the program's timers know.
         let mut durations: Vec<Duration> = [0, 500, 1_000, 250_000].map(Duration::from_micros).into();
         durations.extend(&constants.durations);
-        Pool { ints: once(ints), strs: once(strs), bytes, durations, layout }
+        Pool { ints: once(ints), strs: once(strs), bytes, shares_bytes: false, durations, layout }
     }
 
     /// Some of it: what the requests of one run share, so that they meet.
@@ -51,6 +56,7 @@ impl Pool {
             ints: few(&self.ints, ints, dice),
             strs: few(&self.strs, strs, dice),
             bytes: self.bytes.clone(),
+            shares_bytes: ints % 2 == 0,
             durations: self.durations.clone(),
             layout: self.layout.clone(),
         }
@@ -59,10 +65,10 @@ impl Pool {
     /// Still less: a few texts, and the least numbers.
     pub fn narrow(&self, dice: &mut Dice) -> Pool {
         let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(dice.within(2, 4)).collect();
-        Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), ..self.clone() }
+        Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), shares_bytes: true, ..self.clone() }
     }
 
-    /// A value. Byte strings differ by the number of the request, so that they can be told apart; one in ten begins with
+    /// A value. Byte strings that are not shared differ by the number of the request, so that they can be told apart; one in ten begins with
     /// `no`, for applications that refuse such.
     pub fn draw(&self, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
         match schema {
@@ -86,6 +92,7 @@ impl Pool {
                     }
                     Bytes::from(known)
                 }
+                2.. if self.shares_bytes => Bytes::copy_from_slice(dice.pick(&self.strs).as_bytes()),
                 _ => Bytes::from(format!("v{number}")),
             }),
             Schema::Addr(role) => Value::Addr(*role, dice.below(self.instances(*role) as usize) as u32),
@@ -94,7 +101,12 @@ impl Pool {
             Schema::Option(_) if dice.percent(30) => Value::Option(None),
             Schema::Option(inner) => Value::Option(Some(Box::new(self.draw(inner, dice, number)))),
             Schema::List(inner) => {
-                let len = dice.below(3);
+                let mut len = dice.below(3);
+                // Rules may compare its length with a constant.
+                let longer = Vec::from_iter(self.ints.iter().filter(|n| (3..=LONGEST).contains(*n)));
+                if len == 2 && !longer.is_empty() && dice.percent(30) {
+                    len = **dice.pick(&longer) as usize;
+                }
                 Value::List((0..len).map(|_| self.draw(inner, dice, number)).collect())
             }
             Schema::Enum(_, variants) if variants.is_empty() => Value::Unit,

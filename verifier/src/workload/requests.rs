@@ -42,8 +42,10 @@ pub struct Part {
 enum Step {
     /// A column, an item of a tuple, a field.
     Item(usize),
-    /// What is in an `Option`, or one of a list.
+    /// What is in an `Option`.
     Inside,
+    /// One of a list.
+    Element,
     /// A field of a variant.
     Variant(u32, usize),
 }
@@ -59,6 +61,8 @@ pub struct After {
     pub item: u32,
     /// By argument, which part ([`Request::parts`]) takes its place.
     pub takes: Vec<(usize, usize)>,
+    /// What other arguments take from other answers: a transfer needs two accounts.
+    pub also: Vec<After>,
 }
 
 /// A request that a client is to make.
@@ -136,7 +140,7 @@ fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mu
         Schema::Option(item) => inside(name, format!("{text}?"), item, Step::Inside),
         Schema::List(item) => {
             let one = name.strip_suffix('s').unwrap_or(name);
-            inside(one, format!("{text}[]"), item, Step::Inside);
+            inside(one, format!("{text}[]"), item, Step::Element);
         }
         Schema::Enum(_, variants) => {
             for (v, (variant, fields)) in variants.iter().enumerate() {
@@ -144,6 +148,22 @@ fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mu
                     inside(field, format!("{text}.{variant}.{field}"), item, Step::Variant(v as u32, i));
                 }
             }
+        }
+        _ => {}
+    }
+}
+
+/// Visits all that a way leads to.
+fn follow(value: &mut Value, way: &[Step], visit: &mut dyn FnMut(&mut Value)) {
+    let Some((step, rest)) = way.split_first() else { return visit(value) };
+    match (step, value) {
+        (Step::Inside, Value::Option(Some(item))) => follow(item, rest, visit),
+        (Step::Element, Value::List(items)) => {
+            Arc::make_mut(items).iter_mut().for_each(|item| follow(item, rest, visit))
+        }
+        (Step::Item(i), Value::Tuple(items)) => follow(&mut Arc::make_mut(items)[*i], rest, visit),
+        (Step::Variant(v, i), Value::Variant(index, _, fields)) if v == index => {
+            follow(&mut Arc::make_mut(fields)[*i], rest, visit);
         }
         _ => {}
     }
@@ -159,7 +179,7 @@ impl Part {
             at = match (step, at) {
                 (Step::Item(i), Value::Tuple(items)) => items.get(*i)?,
                 (Step::Inside, Value::Option(inner)) => inner.as_deref()?,
-                (Step::Inside, Value::List(items)) if !items.is_empty() => {
+                (Step::Element, Value::List(items)) if !items.is_empty() => {
                     &items[item as usize % items.len()]
                 }
                 (Step::Variant(v, i), Value::Variant(index, _, fields)) if v == index => fields.get(*i)?,
@@ -169,35 +189,47 @@ impl Part {
         Some(at.clone())
     }
 
-    /// The way to it as numbers: a column, then items and fields; what is in an option, and the first of a list, at 0.
-    pub fn path(&self) -> Vec<u32> {
+    /// The way to it as numbers: a column, then items and fields; what is in an option at 0, and of a list this item.
+    pub fn path(&self, item: u32) -> Vec<u32> {
         let number = |step: &Step| match step {
             Step::Item(i) | Step::Variant(_, i) => *i as u32,
             Step::Inside => 0,
+            Step::Element => item,
         };
         self.way.iter().map(number).collect()
     }
 
-    /// Whether an argument can take it: as a whole, or an id at any depth.
-    pub fn goes_into(&self, arg: &Schema) -> bool {
-        let mut inside = Vec::new();
-        if self.schema == Schema::Id {
-            all_parts("", String::new(), arg, Vec::new(), &mut inside);
+    /// The ways to its places in an argument: that as a whole, or at any depth each id, and what has its name and shape.
+    fn ways_into(&self, name: &str, schema: &Schema) -> Vec<Vec<Step>> {
+        if self.schema == *schema {
+            return vec![Vec::new()];
         }
-        self.schema == *arg || inside.iter().any(|part| part.schema == Schema::Id)
+        let mut inside = Vec::new();
+        all_parts(name, String::new(), schema, Vec::new(), &mut inside);
+        // Fields without a name have a number.
+        let named = |part: &Part| part.name == self.name && !self.name.starts_with(char::is_numeric);
+        inside.retain(|part| part.schema == self.schema && (self.schema == Schema::Id || named(part)));
+        inside.into_iter().map(|part| part.way).collect()
     }
 
-    /// Its place in an argument that can take it. `None` has no place for an id, and stays as it is.
-    pub fn place<'v>(&self, arg: &'v mut Value) -> Option<&'v mut Value> {
-        if self.schema != Schema::Id || matches!(arg, Value::Id(_)) {
-            return Some(arg);
-        }
-        match arg {
-            Value::Option(Some(item)) => self.place(item),
-            Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
-                Arc::make_mut(items).iter_mut().find_map(|item| self.place(item))
-            }
-            _ => None,
+    /// Whether an argument can take it.
+    pub fn goes_into(&self, name: &str, schema: &Schema) -> bool {
+        !self.ways_into(name, schema).is_empty()
+    }
+
+    /// Visits its places in the value of an argument, each with its number. `None` and an empty list have none.
+    pub fn places(
+        &self,
+        (name, schema): &(String, Schema),
+        arg: &mut Value,
+        mut visit: impl FnMut(u32, &mut Value),
+    ) {
+        let mut number = 0;
+        for way in self.ways_into(name, schema) {
+            follow(arg, &way, &mut |place| {
+                visit(number, place);
+                number += 1;
+            });
         }
     }
 
@@ -218,13 +250,13 @@ impl Part {
     /// How well it fits an argument: nobody makes up an id; else by name, by a type that says what it is, by its shape
     /// alone, or not.
     fn fits(&self, name: &str, schema: &Schema) -> usize {
-        if !self.goes_into(schema) || matches!(schema, Schema::Bool | Schema::Unit) {
+        if matches!(self.schema, Schema::Bool | Schema::Unit) || !self.goes_into(name, schema) {
             return 0;
         }
         match self.schema {
             Schema::Id | Schema::Req => 4,
             _ if self.has_ids() => 4,
-            _ if self.name == name => 3,
+            _ if self.name == name || self.schema != *schema => 3,
             _ if self.asked => 0,
             Schema::Struct(..) => 2,
             _ => 1,
@@ -235,24 +267,38 @@ impl Part {
 impl After {
     /// Puts the parts of an earlier answer in their places. `answers` are those to [`After::request`], the latest first, each with
     /// the arguments of its request. Whether there was one that has the parts.
+    /// Further places in one argument get further items and earlier answers.
     pub fn fill(
         &self,
         requests: &[Request],
+        columns: &[(String, Schema)],
         args: &mut [Value],
         answers: impl Iterator<Item = (Vec<Value>, Vec<Value>)>,
     ) -> bool {
         let parts = &requests[self.request].parts;
-        let all = |(asked, reply): (Vec<Value>, Vec<Value>)| -> Option<Vec<Value>> {
-            self.takes.iter().map(|(_, part)| parts[*part].value(&asked, &reply, self.item)).collect()
+        let has_all = |(asked, reply): &(Vec<Value>, Vec<Value>)| {
+            self.takes.iter().all(|(_, part)| parts[*part].value(asked, reply, self.item).is_some())
         };
-        let found: Vec<Vec<Value>> = answers.filter_map(all).take(self.back as usize + 1).collect();
-        let Some(last) = found.len().checked_sub(1) else { return false };
-        for ((arg, part), value) in self.takes.iter().zip(&found[last]) {
-            if let Some(place) = parts[*part].place(&mut args[*arg]) {
-                *place = value.clone();
-            }
+        let found: Vec<_> = answers.filter(has_all).take(self.back as usize + 3).collect();
+        for (arg, part) in self.takes.iter().filter(|_| !found.is_empty()) {
+            parts[*part].places(&columns[*arg], &mut args[*arg], |number, place| {
+                let (asked, reply) = &found[self.which(found.len(), number)];
+                if let Some(value) = parts[*part].value(asked, reply, self.item + number) {
+                    *place = value;
+                }
+            });
         }
-        true
+        !found.is_empty()
+    }
+
+    /// Which of so many answers, the latest first, goes to the place with a number. With an even item all get the same one.
+    pub fn which(&self, answers: usize, place: u32) -> usize {
+        ((self.back as usize).min(answers - 1) + (place * (self.item % 2)) as usize) % answers
+    }
+
+    /// This, and what is taken from other answers.
+    pub fn all(&self) -> impl Iterator<Item = &After> {
+        std::iter::once(self).chain(&self.also)
     }
 }
 
@@ -319,11 +365,11 @@ impl Requests {
 
     fn argument(&self, name: &str, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
         match (self.subjects, schema) {
-            (Some(seed), Schema::Int { .. } | Schema::Str) if dice.percent(90) => {
+            (Some(seed), Schema::Int { .. } | Schema::Str | Schema::Bytes) if dice.percent(90) => {
                 let mut named = Dice::part(seed, Value::str(name).route().into());
                 let (values, lasts) = (named.within(1, 3), *named.pick(&[20, u32::MAX]));
                 let which = u64::from(number / lasts) + dice.below(values) as u64;
-                self.pool.draw(schema, &mut Dice::part(named.word(), which), number)
+                self.pool.draw(schema, &mut Dice::part(named.word(), which), which as u32)
             }
             _ => self.pool.draw(schema, dice, number),
         }
@@ -436,7 +482,49 @@ impl Requests {
         }
         let answered = takes.iter().any(|(_, part)| !parts[*part].asked);
         let back = [0, 0, 0, 1, 2, 5][dice.below(6)];
-        answered.then(|| After { request: from, back, item: dice.below(4) as u32, takes })
+        let mut after = answered.then(|| After {
+            request: from,
+            back,
+            item: dice.below(4) as u32,
+            takes,
+            also: Vec::new(),
+        })?;
+        (0..self.all[request].args.len()).for_each(|arg| self.also(request, arg, &mut after, dice));
+        Some(after)
+    }
+
+    /// Mostly gives an argument another answer if this one has nothing of its own for it.
+    fn also(&self, request: usize, arg: usize, after: &mut After, dice: &mut Dice) {
+        let (args, parts) = (&self.all[request].args, &self.all[after.request].parts);
+        let (name, schema) = &args[arg];
+        if parts.iter().any(|part| part.name == *name && part.is_meant_for(name, schema)) {
+            return;
+        }
+        let all =
+            self.all.iter().enumerate().flat_map(|(from, other)| {
+                other.parts.iter().enumerate().map(move |(i, part)| (from, i, part))
+            });
+        let mut meant =
+            Vec::from_iter(all.filter(|(.., part)| !part.asked && part.is_meant_for(name, schema)));
+        let own = after.takes.iter().find(|take| take.0 == arg).map(|take| take.1);
+        if meant.iter().any(|(.., part)| part.name == *name) {
+            meant.retain(|(.., part)| part.name == *name);
+        } else if after.takes.iter().filter(|take| Some(take.1) == own).count() == 1 {
+            return;
+        }
+        if meant.is_empty() || dice.percent(15) {
+            return;
+        }
+        let (from, part, _) = *dice.pick(&meant);
+        let back = u32::from(from == after.request && after.back == 0) + [0, 0, 0, 1][dice.below(4)];
+        after.takes.retain(|take| take.0 != arg);
+        after.also.push(After {
+            request: from,
+            back,
+            item: after.item + 1,
+            takes: vec![(arg, part)],
+            also: Vec::new(),
+        });
     }
 }
 
@@ -462,7 +550,12 @@ mod tests {
         let id = Value::Id(anabranch_core::id::Id { route: 0, node: 7, serial: 9 });
         let parent = |number| {
             let mut ask = requests.draw(&mut Dice::part(1, number), 0);
-            ask.after?.fill(&requests.all, &mut ask.args, [(vec![], vec![id.clone()])].into_iter());
+            ask.after?.fill(
+                &requests.all,
+                &requests.all[ask.request].args,
+                &mut ask.args,
+                [(vec![], vec![id.clone()])].into_iter(),
+            );
             ask.args.pop()
         };
         let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
@@ -515,8 +608,9 @@ mod tests {
             let together = |number: &u64| {
                 let mut ask = requests.one(1, &mut Dice::part(1, *number), 0);
                 let answers = [(vec![], values.clone())].into_iter();
-                ask.after.is_some_and(|after| after.fill(&requests.all, &mut ask.args, answers))
-                    && ask.args == *values
+                ask.after.is_some_and(|after| {
+                    after.fill(&requests.all, &requests.all[ask.request].args, &mut ask.args, answers)
+                }) && ask.args == *values
             };
             assert!((0..50).filter(together).count() > 25);
         }
@@ -546,12 +640,18 @@ mod tests {
             if requests.all[after.request].name != "lease" {
                 continue;
             }
-            assert!(after.fill(&requests.all, &mut ask.args, [(asked.clone(), reply.clone())].into_iter()));
+            assert!(after.fill(
+                &requests.all,
+                &requests.all[ask.request].args,
+                &mut ask.args,
+                [(asked.clone(), reply.clone())].into_iter()
+            ));
             let together =
                 [(10, 1), (11, 2)].map(|(job, token)| vec![asked[0].clone(), Value::Int(job), id(token)]);
             whole += usize::from(together.contains(&ask.args));
             assert!(!after.fill(
                 &requests.all,
+                &requests.all[ask.request].args,
                 &mut ask.args,
                 [(asked.clone(), vec![Value::List([].into())])].into_iter()
             ));

@@ -13,7 +13,7 @@ const TOLD: &str = "told";
 /// An argument, or a part of one, that the client takes from what it was told before.
 ///
 /// `operation` counts the client's own operations from 0. `path` leads to the value: first the column of the reply, then a
-/// place in a tuple, list, or variant; what is in an option is at 0. An empty path leads to the first id. If there is nothing, it is `otherwise`.
+/// place in a tuple, list (counted round), or variant; what is in an option is at 0. An empty path leads to the first id. If there is nothing, it is `otherwise`.
 pub fn told(operation: usize, path: &[u32], otherwise: Value) -> Value {
     let path = path.iter().map(|n| Value::Int(i128::from(*n))).collect();
     symbol(TOLD, vec![Value::Int(operation as i128), Value::List(path), otherwise])
@@ -125,10 +125,16 @@ pub(crate) fn replaced(value: &Value, other: &mut dyn FnMut(&Value) -> Option<Va
 /// What a path leads to.
 fn part<'v>(values: &'v [Value], path: &[Value]) -> Option<&'v Value> {
     let Some((Value::Int(first), rest)) = path.split_first() else { return first_id(values) };
-    let found = values.get(usize::try_from(*first).ok()?)?;
+    within(values.get(usize::try_from(*first).ok()?)?, rest)
+}
+
+fn within<'v>(found: &'v Value, rest: &[Value]) -> Option<&'v Value> {
     match (rest, found) {
         ([], _) => Some(found),
-        (_, Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items)) => part(items, rest),
+        ([Value::Int(item), rest @ ..], Value::List(items)) => {
+            within(&items[(*item as usize).checked_rem(items.len())?], rest)
+        }
+        (_, Value::Tuple(items) | Value::Variant(_, _, items)) => part(items, rest),
         (_, Value::Option(Some(item))) => part(std::slice::from_ref(&**item), rest),
         _ => None,
     }
