@@ -824,7 +824,7 @@ pub struct Verify {
     #[arg(long, value_name = "N", conflicts_with = "exhaustive")]
     pub seeds: Option<u64>,
     /// The first seed
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "exhaustive")]
     pub first_seed: u64,
     /// What may go wrong: none, delay, all, storm, or kinds, each with its number a run if not the usual:
     /// crash,power,partition=0.5,oneway,break,slow,lag,reorder,skew,disk; `storm` is these and hold; replace is in neither
@@ -853,10 +853,10 @@ pub struct Verify {
     #[arg(long, value_name = "N")]
     pub requests: Option<u32>,
     /// Threads; as many as there are cores if absent
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", conflicts_with = "search")]
     pub threads: Option<usize>,
     /// Compare every so many runs with the reference interpreter, tick by tick; 0 for none
-    #[arg(long, value_name = "N", default_value_t = 50)]
+    #[arg(long, value_name = "N", default_value_t = 50, conflicts_with = "search")]
     pub compare: u64,
     /// So many faults must happen in each run: runs in which fewer did are given more
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
@@ -865,10 +865,10 @@ pub struct Verify {
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
     pub least_answered: u64,
     /// Requests that nothing stands in the way of may stay unanswered
-    #[arg(long)]
+    #[arg(long, conflicts_with = "search")]
     pub unanswered: bool,
     /// This request may stay unanswered; the others may not
-    #[arg(long, value_name = "REQUEST")]
+    #[arg(long, value_name = "REQUEST", conflicts_with = "search")]
     pub may_wait: Vec<String>,
     /// A value for all arguments of this name, in place of drawn ones; repeat it for several
     #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["exhaustive", "against"])]

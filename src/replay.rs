@@ -6,7 +6,6 @@ use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
 use crate::verify::{after_a_while, usual_checks};
 use anabranch_verifier::diagram;
-use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::trace::Detail;
 use std::path::Path;
@@ -17,10 +16,8 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let wrong = |message: String| CommandError::usage(format!("{}: {message}", args.file.display()));
     let file = Counterexample::parse(&text).map_err(|e| wrong(e.to_string()))?;
     let protocol = named(protocols, &file.protocol)?;
-    let (layout, params) = file.deployment(protocol).map_err(|e| wrong(e.to_string()))?;
     let plan = file.plan(protocol).map_err(|e| wrong(e.to_string()))?;
-    let tester = Tester::new(protocol, layout, params).map_err(|e| wrong(e.join("\n")))?;
-    let tester = usual_checks(protocol).into_iter().fold(tester, Tester::with_check);
+    let tester = file.tester(protocol, &usual_checks(protocol)).map_err(|e| wrong(e.to_string()))?;
     if file.fingerprint != format!("{:016x}", protocol.fingerprint()) {
         eprintln!("note: `{}` has changed since this run was found", file.protocol);
     }

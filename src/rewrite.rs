@@ -309,7 +309,9 @@ impl Key<'_> {
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
             let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
-            Ok(why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())))
+            Ok::<_, String>(
+                why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())),
+            )
         };
         // The search at one node, without crashes, gets further.
         let hint = if once { " (the last column tells the two times apart)" } else { "" };
@@ -318,12 +320,15 @@ impl Key<'_> {
         // A key must not rest on a `forget`, which may never happen.
         let mut keeping = own.clone();
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
-        let keeping = if keeping.rules.len() < own.rules.len() { reread(&keeping).ok() } else { None };
+        let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
+        let keeping = keeping.map_err(|_| "the rules do not stand without their `forget`")?;
+        // A later search may be sure of what it finds.
+        let mut unsure = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
             let Some(p) = p else { continue };
-            let alone = search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"));
-            if alone != Ok(None) {
-                return alone;
+            match search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"))? {
+                sure @ Some((_, true)) => return Ok(sure),
+                found => unsure = unsure.or(found),
             }
         }
         let across = format!(
@@ -337,7 +342,7 @@ impl Key<'_> {
             }
             false => search(own, wanted, hint)?,
         };
-        if had_rows { Ok(found) } else { Err(format!("no run had a row of `{relation}`")) }
+        if had_rows { Ok(found.or(unsure)) } else { Err(format!("no run had a row of `{relation}`")) }
     }
 }
 

@@ -213,8 +213,9 @@ pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
         "two_pc" | "two_pc_scaled" | "two_pc_ender" => {
             vec![AtomicCommit::maker("commit", "applied", 1, "participant")]
         }
-        "multi_paxos" | "multi_paxos_scaled" | "primary_backup" => vec![Linearizable::maker(kv::Store)],
-        "craq" => vec![Linearizable::maker(Builtin::Map)],
+        "multi_paxos" | "multi_paxos_scaled" => vec![Linearizable::of(kv::Store, &["submit", "read"])],
+        "primary_backup" => vec![Linearizable::of(kv::Store, &["submit"])],
+        "craq" => vec![Linearizable::of(Builtin::Map, &["put", "get"])],
         _ => Vec::new(),
     }
 }
@@ -382,6 +383,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         told.text += &format!("left out: {what}\n");
         told.json["left_out"] = what.into();
     }
+    told.json["report"] = told.text.clone().into();
     match args.json {
         true => println!("{}", told.json),
         false => print!("{}", told.text),

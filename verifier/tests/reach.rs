@@ -4,6 +4,7 @@ use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workload};
+use std::sync::Arc;
 
 fn shape(faults: Faults) -> Shape {
     Shape { clients: 4, requests: 40, faults, ..Shape::default() }
@@ -582,4 +583,136 @@ fn a_request_that_is_repeated_is_owed_an_answer_across_a_crash() {
 #[test]
 fn the_key_of_a_message_is_checked_without_the_interpreter() {
     assert!(fails(&forgets(2, 0), "broken").starts_with("`note` came with two values"));
+}
+
+mod chores {
+    anabranch::protocol! {
+        /// Chores are passed on after the answer, and never done.
+        protocol chores;
+        role desk;
+        role worker;
+        request add() -> () at desk;
+        request decline() -> () else String at desk;
+        message chore(req: Req) to worker;
+        at desk {
+            table noted(req: Req);
+            timer later(req: Req) after 100ms while noted(req);
+            on add(req) {
+                noted(req) <=;
+                reply add(req) <~;
+            }
+            chore(req) @ w <~ later(req), worker(w);
+            refuse decline(req, String::from("no")) <~ decline(req);
+        }
+        at worker {
+            durable table open(req: Req);
+            open(req) <= chore(req);
+        }
+        eventually done() within 5s <= let n = count(<= open(_) at _), if n == 0;
+    }
+}
+
+#[test]
+fn nothing_left_to_do_does_not_count_before_the_work_has_begun() {
+    for speculates in [false, true] {
+        fails(
+            &run(chores::chores::protocol(), &[1, 1], 3, Shape { speculates, ..shape(Faults::none()) }),
+            "done",
+        );
+    }
+}
+
+#[test]
+fn checks_and_properties_that_met_nothing_are_named() {
+    use anabranch_verifier::sim::kv::{Linearizable, Store};
+    let protocol = chores::chores::protocol();
+    let make = || {
+        let tester = Tester::new(protocol, Layout::of(&[1, 1]), Default::default())?;
+        Ok(tester.with_check(Linearizable::of(Store, &["add"])))
+    };
+    let layout = Arc::new(Layout::of(&[1, 1]));
+    let workload = Workload::of(protocol, layout, Arc::new(|_, _| ("decline".to_string(), Vec::new())));
+    let options = Options { seeds: 2, shape: shape(Faults::none()), ..Options::default() };
+    let report = campaign(&make, &workload, &options, &|_| {}).unwrap();
+    assert!(report.vacuous.iter().any(|why| why.contains("checks `add`")), "{:?}", report.vacuous);
+    assert!(report.untried.iter().any(|why| why.contains("`eventually done`")), "{:?}", report.untried);
+}
+
+mod purse {
+    anabranch::protocol! {
+        /// Each node begins with money, and keeps keys of bytes.
+        protocol purse;
+        role store;
+        request put(key: Bytes) -> () at store;
+        request get(wanted: Option<Bytes>) -> () at store;
+        at store {
+            var balance(n: u64) = 100;
+            table has(key: Bytes);
+            table found(key: Bytes);
+            has(k) <= put(_, k);
+            found(k) <= get(_, Some(k)), has(k);
+            reply put(req) <~ put(req, _);
+            reply get(req) <~ get(req, _);
+        }
+        never lost(all) <= let all = sum(n <= balance(n) at _), if all != 300;
+        sometimes met(k) <= found(k) at _;
+    }
+}
+
+#[test]
+fn byte_strings_meet_as_keys() {
+    passes(&run(purse::purse::protocol(), &[3], 10, shape(Faults::none())));
+}
+
+#[test]
+fn a_node_that_has_not_begun_is_not_taken_for_empty() {
+    let tester = Tester::new(purse::purse::protocol(), Layout::of(&[3]), Default::default()).unwrap();
+    let plan =
+        tester.plan(&shape(Faults::none()), &Workload::random(tester.protocol, tester.layout.clone()), 0);
+    assert_eq!(tester.run_closely(&plan).violation, None);
+}
+
+mod school {
+    anabranch::protocol! {
+        /// Notes the shapes of requests that it has seen.
+        protocol school;
+        role office;
+        param ttl: Duration = 300s;
+        request admit() -> (student: Id) at office;
+        request offer() -> (course: Id, tag: String) at office;
+        request enrol(student: Id, course: Id, tag: Option<String>) -> () at office;
+        request pair(left: Id, right: Id) -> () at office;
+        request group(all: Vec<Id>, name: String) -> () at office;
+        at office {
+            table students(id: Id => since: u64);
+            table courses(id: Id => tag: String);
+            table seen(shape: u8);
+            on admit(req), let id = unique() {
+                students(id, now_ms()) <=;
+                reply admit(req, id) <~;
+            }
+            on offer(req), let id = unique(), let tag = format!("{id:?}") {
+                courses(id, tag) <=;
+                reply offer(req, id, tag) <~;
+            }
+            seen(0) <= enrol(_, s, c, Some(tag)), students(s, _), courses(c, tag);
+            seen(1) <= pair(_, a, b), students(a, _), students(b, _), if a != b;
+            seen(2) <= group(_, all, _), for a in all.clone(), for b in all.clone(), students(a, _), students(b, _), if a != b;
+            seen(3) <= group(_, all, name), if all.len() > 3 && name.is_empty();
+            seen(4) <= pair(_, a, _), students(a, since), if now_ms() > since + ttl.as_millis() as u64;
+            reply enrol(req) <~ enrol(req, ..);
+            reply pair(req) <~ pair(req, ..);
+            reply group(req) <~ group(req, ..);
+        }
+        sometimes two_kinds_of_answers() <= seen(0) at _;
+        sometimes two_answers_of_a_kind() <= seen(1) at _;
+        sometimes two_in_a_list() <= seen(2) at _;
+        sometimes long_and_empty() <= seen(3) at _;
+        sometimes expired() <= seen(4) at _;
+    }
+}
+
+#[test]
+fn requests_combine_answers_and_outlast_deadlines() {
+    passes(&run(school::school::protocol(), &[1], 100, shape(Faults::none().with(Kind::Skew, 1.0))));
 }

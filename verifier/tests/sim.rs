@@ -111,6 +111,39 @@ fn shape(faults: Faults) -> Shape {
     Shape { clients: 16, requests: 80, faults, ..Shape::default() }
 }
 
+/// One payload is committed twice, and three participants apply it six times in all.
+#[test]
+fn atomic_commitment_counts_for_each_node() {
+    use anabranch_core::value::Value;
+    use anabranch_verifier::sim::RunEnd;
+    let tester = tester().unwrap();
+    let shape = Shape { clients: 1, requests: 8, faults: Faults::none(), ..Shape::default() };
+    let plan = tester.plan(&shape, &workload(&tester), 0);
+    let calls = tester.run(&plan).calls;
+    let end = RunEnd { plan: &plan, calls: &calls, shapes: &tester.shapes };
+    let call = calls.iter().find(|call| end.reply(call) == Some(vec![Value::Bool(true)])).expect("a commit");
+    let judged = |times: [i128; 3]| {
+        let mut check = AtomicCommit::maker("commit", "applied", 1, "participant")();
+        for (node, times) in (1..).zip(times) {
+            (0..times)
+                .for_each(|txn| check.told(node, "applied", &[Value::Int(txn), end.args(call).remove(0)]));
+        }
+        check.end(&RunEnd { calls: &[call.clone(), call.clone()], ..end }).is_ok()
+    };
+    assert_eq!([[2, 2, 2], [3, 2, 1], [3, 3, 0], [1, 1, 1]].map(judged), [true, false, false, false]);
+}
+
+#[test]
+fn a_counterexample_keeps_which_requests_may_wait() {
+    use anabranch_verifier::sim::{Violation, file::Counterexample};
+    let mut tester = tester().unwrap();
+    tester.answers = false;
+    let plan = tester.plan(&shape(Faults::none()), &workload(&tester), 0);
+    let violation = Violation { property: "any".into(), text: String::new(), time_us: 0, nodes: Vec::new() };
+    let file = Counterexample::parse(&Counterexample::new(&tester, &plan, &violation).text()).unwrap();
+    assert_eq!(file.tester(tester.protocol, &[]).unwrap().may_wait, ["commit"]);
+}
+
 #[test]
 fn equal_seeds_give_equal_hashes_and_others_others() {
     let tester = tester().unwrap();

@@ -12,7 +12,7 @@
 //! The servers behind a session are not seen, so the last two bind other readers only within a transaction.
 //!
 //! A session is a client: process numbers modulo the number of clients, since a process ends with an unknown outcome
-//! and its client does not. Writes with unknown outcome promise nothing to their session.
+//! and its client does not. Writes with unknown outcome promise nothing to their session; if they are seen, they follow what it did before.
 
 use super::Verdict;
 use super::atomic::Versions;
@@ -89,7 +89,10 @@ pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions
     let mut graph = Graph::new(nodes.len(), |_: &Reason| 0);
     for d in &demands {
         let broken = match (d.newer, facts.shape, versions) {
-            (Some(newer), ..) if newer == d.older => continue,
+            // A write that is to follow itself was read before it was made.
+            (Some(newer), ..) if newer == d.older => {
+                newer == d.witness && d.guarantee == Guarantee::WritesFollowReads
+            }
             (None, ..) => true,
             (Some(newer), Shape::Lists, _) => {
                 let order = &facts.orders[&d.key];
@@ -132,7 +135,7 @@ fn demands(facts: &Facts, clients: u64, guarantees: &[Guarantee]) -> Vec<Demand>
         read.writers.iter().for_each(|&writer| readers[writer].push(read.by));
     }
     let mut sessions: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
-    for t in (0..facts.txns.len()).filter(|&t| facts.txns[t].op.outcome.is_ok()) {
+    for t in (0..facts.txns.len()).filter(|&t| facts.txns[t].op.outcome.is_ok() || !readers[t].is_empty()) {
         sessions.entry(facts.process(t).0 % clients).or_default().push(t);
     }
     let mut out = Out { facts, reads, readers, wanted: guarantees, demands: Vec::new() };
@@ -208,7 +211,7 @@ impl<'a> Out<'a> {
                 .flat_map(|(key, s)| s.iter().rev().take(newest).map(|seen| (*key, seen.0)))
                 .collect();
             self.observers(Guarantee::WritesFollowReads, t, &earlier, "saw");
-            for key in facts.writes[t].keys() {
+            for key in facts.writes[t].keys().filter(|_| facts.txns[t].op.outcome.is_ok()) {
                 wrote.entry(key).or_default().push(t);
             }
         }

@@ -339,6 +339,8 @@ impl Checked {
             "crashes": self.crashes,
             "timers_limited": self.limited,
             "left_out": self.left_out,
+            "left_to_random_runs": self.unmodelled,
+            "report": self.to_string(),
             "silent_rules": self.silent,
             "never_sent": self.unsent,
             "instances": self.sizes,

@@ -344,9 +344,9 @@ impl Search<'_> {
             let timed = |name: &&String| ends::rests_on_clock(&self.world.system.protocol, name);
             self.report.timed = self.report.never_held.iter().filter(timed).cloned().collect();
             for (i, matched) in self.world.matched.iter().enumerate().take(self.properties.len()) {
-                let (name, PropertyKind::Never) = self.properties.of(i) else { continue };
+                let Some(name) = self.properties.needs_rows(i) else { continue };
                 let atoms = self.properties.unasked(i, *matched).0.into_iter();
-                self.report.unasked.extend(atoms.map(|atom| format!("`never {name}` asks about `{atom}`")));
+                self.report.unasked.extend(atoms.map(|atom| format!("`{name}` asks about `{atom}`")));
             }
             if self.options.ends {
                 ends::conclude(&mut self);

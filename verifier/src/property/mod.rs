@@ -187,6 +187,15 @@ impl Properties {
         (names, !fitted.is_empty())
     }
 
+    /// How a property is declared, if it is of a kind that passes more easily for rows that never were.
+    pub(crate) fn needs_rows(&self, property: usize) -> Option<String> {
+        match self.of(property) {
+            (name, PropertyKind::Never) => Some(format!("never {name}")),
+            (name, PropertyKind::Eventually { .. }) => Some(format!("eventually {name}")),
+            (_, PropertyKind::Sometimes) => None,
+        }
+    }
+
     /// Whether a property has sums or counts, which any row may change.
     fn adds_up(&self, property: usize) -> bool {
         self.sums[property]

@@ -29,8 +29,10 @@ pub struct Monitor<'p> {
     held: BTreeMap<usize, Witness>,
     /// Whether faults have stopped: before that, no `eventually` counts.
     calm: bool,
-    /// `eventually always` that hold now.
+    /// See [`Monitor::holding`].
     holding: BTreeSet<usize>,
+    /// See [`Monitor::holds_of_nothing`].
+    of_nothing: BTreeSet<usize>,
     /// By property, which of its positive atoms have matched some row, as bits.
     matched: Vec<u64>,
     /// Those that have not, by relation: property, bit and atom.
@@ -54,8 +56,9 @@ impl<'p> Monitor<'p> {
                 properties.reads().iter().filter_map(|rel| properties.protocol().relation(*rel).role);
             roles.any(|role| role.index() == usize::from(seat.role))
         };
-        Monitor {
+        let mut monitor = Monitor {
             properties,
+            of_nothing: BTreeSet::new(),
             untold: (0..seats.len()).filter(|node| read(&seats[*node])).collect(),
             seats,
             rows,
@@ -64,7 +67,16 @@ impl<'p> Monitor<'p> {
             holding: BTreeSet::new(),
             matched: vec![0; properties.len()],
             open,
-        }
+        };
+        let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
+        monitor.of_nothing =
+            (0..properties.len()).filter(once).filter(|i| monitor.holds(*i).is_some()).collect();
+        monitor
+    }
+
+    /// Whether it is a plain `eventually` that holds without any rows, as "nothing is left to do" does before the work has begun.
+    pub fn holds_of_nothing(&self, property: usize) -> bool {
+        self.of_nothing.contains(&property)
     }
 
     /// Faults have stopped: from here on `eventually` counts, beginning with what is now.
@@ -77,7 +89,7 @@ impl<'p> Monitor<'p> {
         self.held.extend(held);
     }
 
-    /// `eventually` that hold as far as is known: those with `always` now, others at some time since faults have stopped.
+    /// `eventually` that hold as far as is known: those with `always`, or that hold of nothing, now; others at some time since faults have stopped.
     pub fn holding(&self) -> &BTreeSet<usize> {
         &self.holding
     }
@@ -191,7 +203,7 @@ impl<'p> Monitor<'p> {
         for i in 0..properties.len() {
             let (_, kind) = properties.of(i);
             let (eventually, always) = match kind {
-                PropertyKind::Eventually { always, .. } => (true, always),
+                PropertyKind::Eventually { always, .. } => (true, always || self.holds_of_nothing(i)),
                 _ => (false, false),
             };
             if eventually && !self.calm
@@ -206,6 +218,10 @@ impl<'p> Monitor<'p> {
                     _ => None,
                 })
             };
+            // A node that has not begun is not an empty one.
+            if !self.untold.is_empty() && (properties.adds_up(i) || atoms().any(|(_, a)| a.negated)) {
+                continue;
+            }
             // A row that went can complete a body only through a negated atom; any row through a sum or a count.
             let whole = first
                 || always

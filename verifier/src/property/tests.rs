@@ -141,6 +141,7 @@ fn a_monitor_agrees_with_looking_at_everything() {
         let mut dice = Dice::new(seed);
         let mut states = vec![Facts::new(), Facts::new(), Facts::new()];
         let mut monitor = Monitor::new(&p, seats());
+        monitor.states_are(states.iter().enumerate());
         let mut last = names(&states, &p);
         for _ in 0..30 {
             let node = dice.below(3);
@@ -181,11 +182,12 @@ fn states_of_one_moment_are_looked_at_together() {
         found.into_iter().map(|v| v.name).filter(|n| n == "lonely").collect::<Vec<_>>()
     };
     let mut monitor = Monitor::new(&p, seats());
-    assert!(names(monitor.states_are([(0, &t1), (2, &s1)])).is_empty());
+    assert!(names(monitor.states_are([(0, &t1), (1, &Facts::new()), (2, &s1)])).is_empty());
     assert!(names(monitor.states_are([(2, &s2), (0, &t2)])).is_empty(), "`s(2)` never was without `t(2, _)`");
     // One after the other it is.
     let mut monitor = Monitor::new(&p, seats());
     monitor.tick(0, &t1);
+    monitor.tick(1, &Facts::new());
     monitor.tick(2, &s1);
     assert_eq!(names(monitor.tick(2, &s2)), ["lonely"]);
 }

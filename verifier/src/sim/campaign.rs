@@ -548,6 +548,17 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
             options.least_faults, options.least_answered
         ));
     }
+    for check in tester.checks.iter().map(|make| make()) {
+        for request in tester.protocol.requests().iter().filter(|r| check.requests().contains(&r.name)) {
+            if report.reach.requests.get(&request.tag).is_none_or(|[answered, _]| *answered == 0) {
+                report.vacuous.push(format!(
+                    "`{}` checks `{}`, which was never answered",
+                    check.name(),
+                    request.name
+                ));
+            }
+        }
+    }
     if report.requests[0] == 0 {
         report.vacuous.push("no request was ever answered".into());
     }

@@ -22,6 +22,10 @@ pub trait Check {
     fn rest_us(&self) -> u64 {
         0
     }
+    /// The requests that it is about. A campaign in which one of them was never answered is vacuous.
+    fn requests(&self) -> &[&'static str] {
+        &[]
+    }
     /// A node has told the application a durable event.
     fn told(&mut self, _node: u32, _event: &str, _row: &[Value]) {}
     /// The run is over: what is wrong, if anything.
@@ -54,7 +58,7 @@ impl RunEnd<'_> {
         }
     }
     /// An error unless the protocol has these requests: a check of one that is misspelt would always pass.
-    pub fn has_requests(&self, names: &[&str]) -> Result<(), String> {
+    fn has_requests(&self, names: &[&str]) -> Result<(), String> {
         let is_unknown = |name: &&&str| self.shapes.requests.iter().flatten().all(|r| r.name != **name);
         names
             .iter()
@@ -130,8 +134,12 @@ pub(super) struct Checks<'p> {
     pub looked: u64,
     /// Since when each `eventually` holds.
     since_us: BTreeMap<usize, u64>,
-    /// Whether faults have stopped.
-    is_calm: bool,
+    /// Those without `always` that need not hold any longer.
+    met: BTreeSet<usize>,
+    /// Whether faults have stopped, and properties were looked at since.
+    pub is_calm: bool,
+    /// When faults had stopped and clients were done; the end of time before that.
+    pub rest_us: u64,
 }
 
 impl<'p> Checks<'p> {
@@ -183,7 +191,9 @@ impl<'p> Checks<'p> {
             least_us,
             looked: 0,
             since_us: BTreeMap::new(),
+            met: BTreeSet::new(),
             is_calm: false,
+            rest_us: u64::MAX,
         }
     }
 
@@ -216,15 +226,21 @@ impl<'p> Checks<'p> {
     /// Whether some `eventually` without `always` does not hold yet.
     fn awaits(&self) -> bool {
         let Some(properties) = self.properties else { return false };
-        (0..properties.len()).any(|i| {
-            matches!(properties.of(i).1, PropertyKind::Eventually { always: false, .. })
-                && !self.since_us.contains_key(&i)
-        })
+        (0..properties.len()).any(|i| !self.since_us.contains_key(&i) && self.met_from_us(i) < u64::MAX)
     }
 
-    /// Whether the world has to go on, so long after clients were done and faults had stopped.
-    pub fn needs(&self, rested_us: u64) -> bool {
-        rested_us <= self.least_us || self.awaits()
+    /// From when on one state is enough for an `eventually`. What holds of nothing may do so while the work is still on its way to a node.
+    fn met_from_us(&self, property: usize) -> u64 {
+        let (Some(properties), Some(monitor)) = (self.properties, &self.monitor) else { return u64::MAX };
+        let PropertyKind::Eventually { within_ms, always: false } = properties.of(property).1 else {
+            return u64::MAX;
+        };
+        if monitor.holds_of_nothing(property) { self.rest_us.saturating_add(within_ms * 1000 / 2) } else { 0 }
+    }
+
+    /// Whether the world has to go on at this time, after clients were done and faults had stopped.
+    pub fn needs(&self, now_us: u64) -> bool {
+        now_us - self.rest_us <= self.least_us || self.awaits()
     }
 
     /// Looks at all nodes that have run since the last look, as they are now, between two macro-steps.
@@ -273,9 +289,12 @@ impl<'p> Checks<'p> {
         self.hold(now_us);
     }
 
-    fn hold(&mut self, now_us: u64) {
+    /// The state that was looked at last is that of this time.
+    pub fn hold(&mut self, now_us: u64) {
         let Some(monitor) = &self.monitor else { return };
-        self.since_us.retain(|i, _| monitor.holding().contains(i));
+        let met = Vec::from_iter(monitor.holding().iter().filter(|i| now_us >= self.met_from_us(**i)));
+        self.met.extend(met);
+        self.since_us.retain(|i, _| monitor.holding().contains(i) || self.met.contains(i));
         monitor.holding().iter().for_each(|i| _ = self.since_us.entry(*i).or_insert(now_us));
     }
 
@@ -298,15 +317,7 @@ impl<'p> Checks<'p> {
         self.monitor.iter().flat_map(|m| m.held().keys().copied()).collect()
     }
 
-    /// `rest_us`: when faults had stopped and clients were done.
-    pub fn end(
-        &mut self,
-        view: &View<'_>,
-        plan: &Plan,
-        calls: &[Call],
-        busy: bool,
-        rest_us: u64,
-    ) -> Option<Violation> {
+    pub fn end(&mut self, view: &View<'_>, plan: &Plan, calls: &[Call], busy: bool) -> Option<Violation> {
         let wrong = |property: &str, text: String| {
             Some(Violation { property: property.to_string(), text, time_us: view.now_us, nodes: Vec::new() })
         };
@@ -315,7 +326,7 @@ impl<'p> Checks<'p> {
         }
         let end = RunEnd { plan, calls, shapes: self.shapes };
         for check in &mut self.own {
-            if let Err(text) = check.end(&end) {
+            if let Err(text) = end.has_requests(check.requests()).and_then(|()| check.end(&end)) {
                 return wrong(check.name(), text);
             }
         }
@@ -345,15 +356,16 @@ impl<'p> Checks<'p> {
                 );
             }
         }
-        let properties = self.properties?;
+        // The report counts runs whose state was never certain again.
+        let properties = self.properties.filter(|_| self.is_calm || !plan.vary.speculates)?;
         for i in 0..properties.len() {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };
-            let late = |since: &u64| *since > rest_us + within_ms * 1000;
+            let late = |since: &u64| since.saturating_sub(self.rest_us) > within_ms * 1000;
             if self.since_us.get(&i).is_none_or(late) {
                 let how = if always { "did not come to hold for good" } else { "did not hold" };
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");
                 let instead = match self.since_us.get(&i) {
-                    Some(since) => format!(", but only after {} ms", (since - rest_us) / 1000),
+                    Some(since) => format!(", but only after {} ms", (since - self.rest_us) / 1000),
                     None => {
                         let obstacle = self.monitor.as_ref().and_then(|monitor| monitor.obstacle(i));
                         obstacle.map_or(String::new(), |why| format!(": {why}"))
@@ -367,12 +379,13 @@ impl<'p> Checks<'p> {
     }
 
     /// Whether an `eventually` needs a look before a time in which nothing happens: it is long, or the property's own time ends in it.
-    pub fn is_timed(&self, still_us: std::ops::Range<u64>, rest_us: u64) -> bool {
+    pub fn is_timed(&self, still_us: std::ops::Range<u64>) -> bool {
         let Some(properties) = self.properties else { return false };
         (0..properties.len()).any(|i| {
             let PropertyKind::Eventually { within_ms, .. } = properties.of(i).1 else { return false };
             still_us.end > still_us.start + 100_000
-                || still_us.contains(&rest_us.saturating_add(within_ms * 1000))
+                || still_us.contains(&self.met_from_us(i))
+                || still_us.contains(&self.rest_us.saturating_add(within_ms * 1000))
         })
     }
 

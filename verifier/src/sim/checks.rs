@@ -3,6 +3,7 @@
 use super::check::{Check, RunEnd};
 use super::client::End;
 use super::tester::CheckMaker;
+use anabranch_core::node::NodeIndex;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ pub struct AtomicCommit {
     event: &'static str,
     column: usize,
     role: &'static str,
-    applied: BTreeMap<Value, BTreeSet<(u32, Vec<Value>)>>,
+    /// By payload and node.
+    applied: BTreeMap<Value, BTreeMap<u32, BTreeSet<Vec<Value>>>>,
 }
 
 impl AtomicCommit {
@@ -38,18 +40,26 @@ impl Check for AtomicCommit {
         "atomic_commit"
     }
 
+    fn requests(&self) -> &[&'static str] {
+        std::slice::from_ref(&self.request)
+    }
+
     fn rest_us(&self) -> u64 {
         30_000_000 // whoever is in doubt asks again within ten seconds, and may be unlucky
     }
 
     fn told(&mut self, node: u32, event: &str, row: &[Value]) {
         if event == self.event {
-            self.applied.entry(row[self.column].clone()).or_default().insert((node, row.to_vec()));
+            self.applied
+                .entry(row[self.column].clone())
+                .or_default()
+                .entry(node)
+                .or_default()
+                .insert(row.to_vec());
         }
     }
 
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
-        end.has_requests(&[self.request])?;
         let role = end.shapes.roles().iter().position(|r| *r == self.role);
         let role = role.ok_or_else(|| format!("there is no role `{}` to check", self.role))?;
         let nodes = end.plan.layout.roles[role].instances;
@@ -63,12 +73,17 @@ impl Check for AtomicCommit {
             };
             outcomes.entry(end.args(call).remove(0)).or_insert((call.client, [0; 3])).1[outcome] += 1;
         }
+        if let Some(payload) = self.applied.keys().find(|payload| !outcomes.contains_key(payload)) {
+            return Err(format!("{payload:?} was applied, and no client has asked for it"));
+        }
         for (payload, (client, [committed, aborted, unknown])) in outcomes {
-            let applied = self.applied.get(&payload).into_iter().flatten();
-            let appliers = applied.clone().map(|(node, _)| node).collect::<BTreeSet<_>>().len() as u32;
-            // A node that applies twice does not make up for one that never does.
-            let by = if appliers < nodes { appliers } else { applied.count() as u32 };
-            if by.is_multiple_of(nodes) && (committed * nodes..=(committed + unknown) * nodes).contains(&by) {
+            let mut times = vec![0; nodes as usize];
+            for (node, rows) in self.applied.get(&payload).into_iter().flatten() {
+                let seat = end.plan.layout.seat(NodeIndex(*node)).expect("it has told");
+                times.get_mut(seat.instance as usize).into_iter().for_each(|n| *n += rows.len() as u32);
+            }
+            let by = times.iter().filter(|n| **n > 0).count();
+            if times.iter().all(|n| *n == times[0] && (committed..=committed + unknown).contains(n)) {
                 continue;
             }
             let told = |what| {
@@ -76,17 +91,14 @@ impl Check for AtomicCommit {
                     "client.{client} was told that {payload:?} is {what}, but {by} of {nodes} nodes applied it"
                 )
             };
-            return Err(match (committed, aborted, unknown) {
-                (1, 0, 0) => told("committed"),
-                (0, 1, 0) => told("aborted"),
-                (0, 0, 1) => format!(
+            return Err(match (committed, aborted, unknown, times.iter().all(|n| *n <= 1)) {
+                (1, 0, 0, true) => told("committed"),
+                (0, 1, 0, _) => told("aborted"),
+                (0, 0, 1, true) => format!(
                     "{payload:?} is applied by {by} of {nodes} nodes, though nothing was in their way any more"
                 ),
-                _ if by < nodes => format!(
-                    "{payload:?} was committed {committed} times and perhaps {unknown} more, but {by} of {nodes} nodes applied it"
-                ),
                 _ => format!(
-                    "{payload:?} was committed {committed} times and perhaps {unknown} more, but the {nodes} nodes applied it {by} times in all"
+                    "{payload:?} was committed {committed} times and perhaps {unknown} more, but the nodes applied it {times:?} times"
                 ),
             });
         }

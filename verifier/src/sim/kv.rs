@@ -115,8 +115,11 @@ impl<C: Check> Check for Among<C> {
         self.0.name()
     }
 
+    fn requests(&self) -> &[&'static str] {
+        self.1
+    }
+
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
-        end.has_requests(self.1)?;
         let known = end.calls.iter().filter(|call| self.1.contains(&end.shapes.request(call.tag).name));
         let calls: Vec<_> = known.cloned().collect();
         self.0.end(&RunEnd { calls: &calls, ..*end })

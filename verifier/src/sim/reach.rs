@@ -14,7 +14,7 @@ pub struct Reach {
     /// By property, which of its atoms have matched some row.
     pub(super) matched: Vec<u64>,
     /// By request: answered, and not.
-    requests: BTreeMap<u16, [u64; 2]>,
+    pub(super) requests: BTreeMap<u16, [u64; 2]>,
     /// Rules that gave something, in runs that the interpreter followed.
     pub(super) fired: BTreeSet<RuleId>,
     /// How many runs these were.
@@ -69,17 +69,17 @@ impl Reach {
     }
 
     /// `never` properties that were not put to the test, as no row ever was of which they speak; and those that speak of some
-    /// rows which never were beside others that were: these may be just what is forbidden.
+    /// rows which never were beside others that were: these may be just what is forbidden. So may all rows of an `eventually`.
     pub fn unasked(&self, tester: &Tester) -> [Vec<String>; 2] {
         let properties = tester.properties();
         let mut out = [Vec::new(), Vec::new()];
         for i in 0..properties.len() {
-            let (name, PropertyKind::Never) = properties.of(i) else { continue };
+            let Some(name) = properties.needs_rows(i) else { continue };
             let (missing, others) = properties.unasked(i, self.matched.get(i).copied().unwrap_or(0));
             if !missing.is_empty() {
                 let all: Vec<String> = missing.iter().map(|r| format!("`{r}`")).collect();
-                out[usize::from(others)]
-                    .push(format!("`never {name}` asks about {}: no such row ever was", all.join(" and ")));
+                out[usize::from(others || properties.of(i).1 != PropertyKind::Never)]
+                    .push(format!("`{name}` asks about {}: no such row ever was", all.join(" and ")));
             }
         }
         out

@@ -59,7 +59,7 @@ pub struct Tester {
     properties: Rc<Properties>,
     /// Those for other layouts, which shrinking tries.
     others: RefCell<Vec<(Arc<Layout>, Rc<Properties>)>>,
-    checks: Vec<CheckMaker>,
+    pub(super) checks: Vec<CheckMaker>,
     /// Rules that some run has used: the interpreter asks for the others only.
     fired: RefCell<BTreeSet<ir::RuleId>>,
     /// Properties look at a node after so many of its macro-steps (and before it crashes, and at the end).
@@ -180,6 +180,10 @@ impl Tester {
         self.is_built_in(property) || self.checks.iter().any(|make| make().name() == property)
     }
 
+    pub(super) fn must_answer(&self, request: &str) -> bool {
+        self.answers && !self.may_wait.iter().any(|waits| waits == request)
+    }
+
     /// Whether that takes no check in Rust.
     pub(super) fn is_built_in(&self, property: &str) -> bool {
         const OWED: &str = "answered broken interpreter log no-value once panic recovery repeated wire";
@@ -253,8 +257,7 @@ impl Tester {
         let own = self.checks.iter().map(|make| make()).collect();
         let properties = self.properties_for(&plan.layout);
         let names = self.shapes.requests.iter().flatten().map(|request| request.name);
-        let owed =
-            names.filter(|name| self.answers && !self.may_wait.iter().any(|waits| waits == name)).collect();
+        let owed = names.filter(|name| self.must_answer(name)).collect();
         let checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, owed);
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
         world.shadow = shadow;

@@ -124,8 +124,6 @@ pub(super) struct World<'a> {
     calm: bool,
     /// Whether faults have stopped, all nodes were up since, and clients have begun: before that nothing is achieved.
     settled: bool,
-    /// When clients were done as well.
-    rest_us: u64,
     /// Nodes that are down.
     down: u32,
 }
@@ -184,7 +182,6 @@ impl<'a> World<'a> {
             results: None,
             calm: false,
             settled: false,
-            rest_us: 0,
             down: 0,
         }
     }
@@ -264,11 +261,12 @@ impl<'a> World<'a> {
         let (mut looked_us, mut ticks) = (0, 0);
         while let Some(Entry { at, event, .. }) = self.heap.pop() {
             // What is now must not count as of a much later look.
-            if self.settled && self.checks.is_timed(self.now_us..at, self.rest_us) {
+            if self.settled && self.checks.is_timed(self.now_us..at) && self.is_certain() {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
+                self.checks.hold(at);
             }
             // A property may allow more time than the plan does.
-            let goes_on = || rest_until < u64::MAX && self.checks.needs(at - self.rest_us);
+            let goes_on = || rest_until < u64::MAX && self.checks.needs(at);
             if at > rest_until || at > last && !goes_on() {
                 break;
             }
@@ -282,13 +280,13 @@ impl<'a> World<'a> {
                 break;
             }
             let begun = !self.answered.is_empty() || self.busy == 0;
-            if !self.settled && self.calm && self.down == 0 && begun {
-                self.settled = true;
+            self.settled |= self.calm && self.down == 0 && begun;
+            if self.settled && !self.checks.is_calm && self.is_certain() {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
                 self.checks.calm(self.now_us);
             }
             if rest_until == u64::MAX && self.busy == 0 && self.settled {
-                self.rest_us = self.now_us;
+                self.checks.rest_us = self.now_us;
                 rest_until = self.now_us + self.checks.patience_us();
                 looked_us = self.now_us;
             }
@@ -484,7 +482,8 @@ impl<'a> World<'a> {
     }
 
     fn is_certain(&self) -> bool {
-        self.homes.iter().all(|home| home.life.as_ref().is_some_and(|life| life.is_certain()))
+        !self.plan.vary.speculates
+            || self.homes.iter().all(|home| home.life.as_ref().is_some_and(|life| life.is_certain()))
     }
 
     fn finish(&mut self) {
@@ -495,14 +494,14 @@ impl<'a> World<'a> {
                 self.sample(node, None, true);
             }
         }
-        self.outcome.reach.uncertain += u64::from(self.plan.vary.speculates && !self.is_certain());
+        self.outcome.reach.uncertain += u64::from(!self.is_certain());
         self.outcome.span_us = self.now_us;
         self.outcome.calls = self.clients.iter_mut().flat_map(|c| std::mem::take(&mut c.calls)).collect();
         self.outcome.calls.sort_by_key(|call| (call.invoked_us, call.client, call.number));
         if self.outcome.violation.is_none() {
             let view = View { now_us: self.now_us, layout: &self.plan.layout };
             let (calls, busy) = (&self.outcome.calls, self.busy > 0);
-            self.outcome.violation = self.checks.end(&view, self.plan, calls, busy, self.rest_us);
+            self.outcome.violation = self.checks.end(&view, self.plan, calls, busy);
         }
         if let Some(violation) = self.outcome.violation.clone() {
             self.tell_violation(&violation);

@@ -139,9 +139,8 @@ impl<'a> Stages<'a> {
         }
         let free = wanted.scripts.is_none() && wanted.clients.is_none_or(|n| n == 1);
         let peers = base.roles.iter().zip(0..).any(|(role, id)| {
-            base.has_peers(RoleId(id))
-                && !wanted.instances.contains_key(&role.name)
-                && base.several_instances(&role.name) > 1
+            let instances = wanted.instances.get(&role.name).copied();
+            base.has_peers(RoleId(id)) && instances.unwrap_or_else(|| base.several_instances(&role.name)) > 1
         });
         // Of one or two instances a majority is all.
         let mut words = BTreeSet::new();
