@@ -211,6 +211,7 @@ fn multi_paxos() {
         "taken",
         "there",
         "warning",
+        "weighs",
         "whole",
         "won",
         "yields",

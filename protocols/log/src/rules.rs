@@ -103,7 +103,7 @@ anabranch::protocol! {
         event sign(s) <= pong(s);
         sign(s) <= written(_, _, _, s, _);          // pings wait behind these
         sign(s) <= old_vote(_, _, s, ..);
-        reached(s, n) <+ sign(s), beats(n);
+        reached(s, n) <+ sign(s), beats(n), !reached(s, n);
         timer unreached(by: store, beat: u64) after absence while reached(by, beat);
         reached(s, _) <- unreached(s, _);
         view reaches(count(s)) <= reached(s, _);
@@ -111,7 +111,7 @@ anabranch::protocol! {
         view other(l) <= first(l), if l != me;
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
         view alarm(why: String);
-        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there")) <=
+        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are too slow for the entries, raise `absence`")) <=
             leader(l), if l == me, !able(_);
 
         table waiting(req: Req => log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);

@@ -318,7 +318,7 @@ anabranch::protocol! {
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
         view alarm(why: String);
-        alarm(String::from("nobody leads whom it hears: no majority of acceptors is within its reach and has its promises, or leaders give way since replicas are missing")) <=
+        alarm(String::from("nobody leads whom it hears: no majority of acceptors is within its reach and has its promises, or leaders give way since replicas are missing, or links or disks are too slow for the commands under way")) <=
             leaderless(_);
         view leaderless(b) <= doubts(b), !leading(b);
         leaderless(beat.0) <= unled(beat), follows(beat);
@@ -388,7 +388,7 @@ anabranch::protocol! {
         stalled(low) <+ stalls(_, low);
         timer lasts(b: Ballot) after 6s while top(b), stalled(_);
         stalled(_) <- lasts(_);
-        alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
+        alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, links or disks are too slow, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
 
         // New commands, numbered within the tick. Before phase 1 is over they wait; and elsewhere than at the leader until

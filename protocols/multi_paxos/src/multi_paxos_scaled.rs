@@ -227,7 +227,7 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
-        alarm(String::from("nobody leads whom it hears: no majority of acceptors is within its reach and has its promises, or leaders give way since replicas are missing")) <=
+        alarm(String::from("nobody leads whom it hears: no majority of acceptors is within its reach and has its promises, or leaders give way since replicas are missing, or links or disks are too slow for the commands under way")) <=
             leaderless(_);
         view leaderless(b) <= doubts(b), !leading(b);
         leaderless(beat.0) <= unled(beat), follows(beat);
@@ -289,7 +289,7 @@ anabranch::protocol! {
         gave_way(b) <+ yields(b);
         stalled(low) <+ stalls(_, low);
         stalled(_) <- lasts(_);
-        alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, or the replicas have older folders than the acceptors")) <=
+        alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, links or disks are too slow, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
         ready(req, Ok((req, c))) <= again(req, c), serving(_);
