@@ -11,7 +11,7 @@
 //! One replica answers a slot; for one that is dead or slow, the others do. Where an answer is lost, the client repeats the request. It is chosen
 //! again at another slot, and answered from the record of its first execution.
 //!
-//! **No timer sends a value again.** Under too much load everything is late, and copies would make it later still.
+//! **A leader sends a value again only if it was lost.** Under too much load everything is late, and copies would make it later still.
 //!
 //! **Answers do not wait for the replica's disk.** What it answers is chosen, so a majority of acceptors has it on theirs; and these keep it until
 //! a majority of replicas has executed it durably. A replica that forgets an answer comes to the same one again.
