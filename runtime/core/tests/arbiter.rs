@@ -213,6 +213,53 @@ fn a_cut_outlives_the_folder_of_the_arbiter() {
     assert!(matches!(&town.ended[..], [(FRONT, why)] if why.contains("was silent")), "{:?}", town.ended);
 }
 
+/// It has cut off everybody while it was out of reach, and tells a node that has lost its disk.
+#[test]
+fn a_replaced_arbiter_takes_nothing_that_was_answered() {
+    let restart = |town: &mut Town, node: u32, life: u64, log: Vec<Vec<u8>>, ends: &[(u64, u64)]| {
+        let ends = [ends, &[(life - 1, log.len() as u64)]].concat();
+        town.speculate(node, life, log, &ends);
+    };
+    for is_down in [false, true] {
+        let mut town = town(|_| {});
+        [FRONT, BACK].into_iter().for_each(|node| town.part(ARBITER, node));
+        serve(&mut town, 2000);
+        assert_eq!(town.host(ARBITER).counted().cut_off, 2);
+        let old = town.kill(ARBITER);
+        town.apart.clear();
+        town.speculate(ARBITER, 9, Vec::new(), &[(8, WHOLE)]);
+        ask(&mut town, FRONT, 1);
+        serve(&mut town, 12_000);
+        assert_eq!(answered(&mut town, FRONT), [1]);
+
+        let [new, _] = [ARBITER, BACK].map(|node| town.kill(node));
+        let front = is_down.then(|| town.kill(FRONT));
+        town.part(FRONT, ARBITER);
+        restart(&mut town, ARBITER, 2, old, &[]);
+        town.speculate(BACK, 9, Vec::new(), &[(8, WHOLE)]);
+        town.still.push(FRONT);
+        serve(&mut town, 300);
+        town.still.clear();
+        serve(&mut town, 300);
+        let front = front.unwrap_or_else(|| {
+            assert!(town.host(FRONT).warnings().any(|why| why.starts_with("node.2 ignores")));
+            town.kill(FRONT)
+        });
+        restart(&mut town, FRONT, 2, front, &[]);
+        serve(&mut town, 2000);
+        assert!(town.ended.is_empty(), "{:?}", town.ended);
+
+        town.kill(ARBITER);
+        town.apart.clear();
+        restart(&mut town, ARBITER, 10, new, &[(8, WHOLE)]);
+        serve(&mut town, 12_000);
+        ask(&mut town, FRONT, 2);
+        serve(&mut town, 1000);
+        assert_eq!((answered(&mut town, FRONT), noted(&mut town, FRONT)), (vec![2], vec![1, 2]));
+        assert_eq!(town.host(FRONT).warnings().count(), 0);
+    }
+}
+
 /// What was vouched for, only the silent node still knows when the arbiter has died: so all wait, and are told for whom.
 #[test]
 fn while_both_are_down_others_wait() {

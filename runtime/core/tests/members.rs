@@ -237,6 +237,19 @@ fn a_process_at_the_old_address_ends_and_nobody_else() {
     assert_eq!((met(&mut town, 1), &town.ended[..]), (2, &[][..]));
 }
 
+/// Nobody dials it any more, and it has no lower one to dial.
+#[test]
+fn the_first_node_hears_that_it_has_moved() {
+    let mut town = spread();
+    town.kill(FRONT);
+    town.host(1).change(FRONT, at(9)).expect("it is there");
+    town.pass(50);
+    (town.apart, town.address) = (vec![(1, FRONT), (2, FRONT)], at(1));
+    town.start(FRONT, 2, 200);
+    town.pass(6000);
+    assert!(matches!(&town.ended[..], [(FRONT, why)] if why.contains("another address")), "{:?}", town.ended);
+}
+
 /// Its data folder says that the node is elsewhere. It may have come from there.
 #[test]
 fn a_process_that_knows_of_another_address_waits_until_its_node_moves_to_it() {

@@ -10,19 +10,24 @@
 //! An arbiter that has started again cuts off only who has reported to it since: what was vouched for before, only the node itself
 //! still knows. Nor does it know whether those whom it had cut off have come back, since a return is in no log.
 //!
+//! An arbiter that was replaced while it was out of reach has cut off everybody, and may tell a node that knows no better. So no node gives up
+//! records that were vouched for, whoever says so.
+//!
 //! Who leaves for good says itself where its log ends, in the [directory](crate::session::directory).
 
 use super::speculate::{Speculation, about};
 use super::{Exit, Host, Outside};
 use crate::session::directory::Directory;
 use crate::session::frame::Kind;
-use crate::session::points::{Known, Points, push_end};
+use crate::session::points::{Known, Points, WHOLE, push_end};
 use crate::wire::{Reader, WireError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// For so long a warning says that a node was cut off once more.
 const LATELY: Duration = Duration::from_secs(600);
+
+const MISLED: &str = "ignores this node, which an arbiter has cut off that is replaced by now: stop that arbiter if it still runs, restart this node, and then the other one";
 
 /// A rule that a node breaks on purpose: for tests of the verifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -50,6 +55,10 @@ pub(super) struct Arbiter {
     after: Duration,
     /// How far the arbiter has vouched for this log in this life.
     vouched: Option<u64>,
+    /// The same in any life, as far as is known.
+    pub kept: u64,
+    /// Nodes that take this one for cut off before that, each with the process that has said so.
+    misled: BTreeMap<u32, Option<u64>>,
     /// This node was cut off there.
     pub ends_at: Option<u64>,
     /// It may be taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
@@ -78,6 +87,8 @@ impl Arbiter {
             decides: node == Some(me),
             after: cut_off.unwrap_or(Duration::MAX),
             vouched: None,
+            kept: 0,
+            misled: BTreeMap::new(),
             ends_at: None,
             explains: false,
             busy: None,
@@ -130,6 +141,7 @@ impl Arbiter {
         let before = self.vouched;
         if said.incarnation == own.incarnation {
             self.vouched = before.max(Some(said.stable));
+            self.kept = self.kept.max(said.stable);
         }
         before.is_none() && self.vouched.is_some()
     }
@@ -149,6 +161,17 @@ impl Arbiter {
 }
 
 impl Speculation {
+    /// Whether what is said of this node's log would take records from it that clients may have been told of.
+    pub fn is_refuted(&self, said: &Known) -> bool {
+        said.cuts(&self.known[self.me as usize]).is_some_and(|record| record < self.arbiter.kept)
+    }
+
+    /// Whether its arbiter was ever replaced.
+    pub fn had_other_arbiter(&self) -> bool {
+        let ends = self.arbiter.other().map_or(&[][..], |arbiter| &self.known[arbiter as usize].ends);
+        ends.iter().any(|(_, record)| *record == WHOLE)
+    }
+
     /// What this node reports to the arbiter.
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
@@ -294,8 +317,28 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
+    /// Another node believes in a cut that is refuted.
+    pub(super) fn misled(&mut self, peer: u32) {
+        let boot = self.peers[peer as usize].boot;
+        let Some(speculation) = &mut self.speculation else { return };
+        if speculation.arbiter.misled.insert(peer, boot) != Some(boot) {
+            tracing::error!(node = %self.name(), "{} {MISLED}", self.peer_name(peer));
+        }
+    }
+
+    /// What there is to say of such nodes, and of repeated cuts.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let misled = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.misled);
+        misled
+            .filter(|(peer, boot)| {
+                self.peers[**peer as usize].boot == **boot && !self.peers[**peer as usize].absent
+            })
+            .map(|(peer, _)| format!("{} {MISLED}", self.peer_name(*peer)))
+            .chain(self.repeated_cuts())
+    }
+
+    /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
+    fn repeated_cuts(&self) -> impl Iterator<Item = String> {
         let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
         times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, _)| {
             format!(

@@ -11,6 +11,7 @@ use super::{Host, Link, Outside, With};
 use crate::log::{Note, push_note};
 use crate::session::extent::Extent;
 use crate::session::frame::{Header, Kind};
+use crate::session::points::Known;
 use crate::wire::WireError;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,10 +44,13 @@ impl Speculation {
         self.ends.on_trial || self.arbiter.is_unheard()
     }
 
-    /// Takes over what this node's log says of the ends of others.
+    /// Takes over what this node's log says of the ends of others, and how far it was vouched for.
     pub fn recall(&mut self, notes: &[(String, Vec<u8>)], names: &[String]) {
         for (name, said) in notes {
             let Ok((number, said)) = read(said) else { continue };
+            if *name == names[self.me as usize] {
+                self.arbiter.kept = self.arbiter.kept.max(said.stable);
+            }
             // Nodes have other numbers when a deployment has grown or shrunk.
             let same =
                 |node: &u32| if name.is_empty() { *node == number } else { names[*node as usize] == *name };
@@ -74,7 +78,16 @@ impl Speculation {
                 push_note(record, &Note::Ends(names[node as usize].clone(), about(node, known)));
             }
         }
+        if self.had_other_arbiter() {
+            let kept = Known { stable: self.arbiter.kept, ..Known::default() };
+            push_note(record, &Note::Ends(names[self.me as usize].clone(), about(self.me, &kept)));
+        }
         (self.ends.noted, self.wanted) = (number, number);
+    }
+
+    /// From time to time: has the log say how far it is vouched for, where a cut of a replaced arbiter may yet turn up.
+    pub fn note_kept(&mut self) {
+        self.ends.writes |= self.arbiter.kept > self.ends.noted && self.had_other_arbiter();
     }
 
     /// Whether the log still has all ends when the records up to one are gone.
@@ -105,7 +118,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Takes in what another node says of a log, mostly its own.
-    pub(super) fn hear_log(&mut self, said: &[u8]) -> Result<(), WireError> {
+    pub(super) fn hear_log(&mut self, from: u32, said: &[u8]) -> Result<(), WireError> {
         let (node, said) = read(said)?;
         if node as usize >= self.peers.len() {
             return Err(WireError::Invalid("a node that there is not"));
@@ -123,6 +136,11 @@ impl<O: Outside> Host<O> {
         if node != speculation.me {
             speculation.learn(node, said);
             self.remember_stable(node);
+        } else if speculation.is_refuted(&said) {
+            // A later life tells it where the earlier ones ended.
+            if said.incarnation > self.config.incarnation {
+                self.misled(from);
+            }
         } else if speculation.arbiter.own(speculation.known[node as usize].clone(), &said) {
             // Nobody knows more of its own, but whether others count on it.
             speculation.ends.untold.insert(node);

@@ -431,7 +431,7 @@ impl<O: Outside> Host<O> {
                 (peer.moved_at, peer.little_at) = (now, now);
             }
             let since = peer.waited_since.take();
-            if much || peer.pressed {
+            if (much || peer.pressed) && self.connection(number as u32).is_some() {
                 slow |= self.bears_with(number, since, now) && much;
             }
         }
@@ -483,8 +483,9 @@ impl<O: Outside> Host<O> {
             (0..roles.len()).filter(|&other| roles[other] == roles[number] && !self.peers[other].absent);
         let keeps_up = |&other: &usize| {
             let peer = &self.peers[other];
-            let well =
-                peer.link.is_some() && !peer.pressed && !peer.lacks_more_than(limits.pressure_bytes / 2);
+            let well = self.connection(other as u32).is_some()
+                && !peer.pressed
+                && !peer.lacks_more_than(limits.pressure_bytes / 2);
             other != number && (well || other == *me as usize)
         };
         votes[usize::from(roles[number])] && 2 * all.clone().filter(keeps_up).count() > all.count()

@@ -23,8 +23,15 @@ impl<O: Outside> Host<O> {
     #[cold]
     pub(super) fn house(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.house_at = now + self.config.pace.look;
+        // Nobody dials a process that its node has moved away from. So it asks those who should.
+        let asks = self.config.address.is_some() && now >= self.asked_at + SILENT;
+        if asks {
+            self.asked_at = now;
+        }
         for peer in 0..self.peers.len() as u32 {
-            if self.stopping.is_none() && self.peers[peer as usize].dial_at.is_some_and(|at| at <= now) {
+            let state = &self.peers[peer as usize];
+            let is_missed = peer > self.config.me && state.link.is_none() && !state.absent;
+            if self.stopping.is_none() && (asks && is_missed || state.dial_at.is_some_and(|at| at <= now)) {
                 self.dial(peer, now);
             }
             self.give_up(peer, now)?;

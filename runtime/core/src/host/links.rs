@@ -2,7 +2,7 @@
 //!
 //! Of two nodes, the one with the higher number dials. A connection that replaces an older one with the same
 //! node or client closes the older one. A node that has joined or moved dials the higher ones, too, only to tell them so: they may have
-//! been away, and know nobody else who is still there.
+//! been away, and know nobody else who is still there. Any node dials higher ones that it misses, now and then, to hear whether it has moved.
 
 use super::conn::{Conn, Sock as _};
 use super::{Client, Exit, Host, Link, Outside, PATIENCE, Peer, WARN_EVERY, With};
@@ -171,13 +171,14 @@ impl<O: Outside> Host<O> {
             }
             Who::Node(from) => {
                 let seat = hello.seat.change_of(from);
-                if from == config.me
-                    || from as usize >= self.peers.len()
-                    || from < config.me && seat.is_empty()
-                {
+                if from == config.me || from as usize >= self.peers.len() {
                     return Err(Refusal::Malformed);
                 }
                 if from < config.me || seat.entry(from) > config.directory.entry(from) {
+                    let ours = config.directory.change_of(from);
+                    if ours.entry(from) > seat.entry(from) {
+                        link.conn.push(Header::side(Kind::Directory), ours.to_string().as_bytes());
+                    }
                     self.news.merge(&seat);
                     return Err(Refusal::Noted);
                 }

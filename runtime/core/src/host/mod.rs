@@ -588,6 +588,8 @@ pub struct Host<O: Outside> {
     /// How far that is behind the median of all nodes.
     behind_ms: i64,
     began_at: Duration,
+    /// When it last dialled the higher nodes that it misses.
+    asked_at: Duration,
     quiet_since: Duration,
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
@@ -687,6 +689,7 @@ impl<O: Outside> Host<O> {
             leaves: false,
             misplaced: false,
             began_at: now,
+            asked_at: now,
             quiet_since: now,
             awake_at: now,
             greetings: 0,

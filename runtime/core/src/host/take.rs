@@ -305,7 +305,7 @@ impl<O: Outside> Host<O> {
                             if self.speculation.is_none() {
                                 return Err(End::Refused(Some(peer), Refusal::Durability));
                             }
-                            let heard = self.hear_log(payload);
+                            let heard = self.hear_log(peer, payload);
                             heard.map_err(|error| End::Malformed(format!("log: {error}")))?;
                         }
                         Kind::Report => {
