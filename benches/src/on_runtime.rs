@@ -203,9 +203,6 @@ impl Node for Actor {
         false
     }
     fn snapshot(&self, _put: &mut dyn FnMut(&[u8])) {}
-    fn restore(&mut self, _snapshot: &mut Reader<'_>) -> Result<(), WireError> {
-        Ok(())
-    }
     fn replay(&mut self, _record: &mut Reader<'_>) -> Result<(), WireError> {
         Ok(())
     }

@@ -154,7 +154,7 @@ impl Wal {
             failed: None,
             since_snapshot: restored as u64,
             snapshot_bytes: if options.snapshot_bytes == 0 { SNAPSHOT_BYTES } else { options.snapshot_bytes },
-            last_image: recovered.snapshot.as_ref().map_or(0, |image| image.len() as u64),
+            last_image: recovered.snapshot.as_ref().map_or(0, |image| image.length() as u64),
             no_snapshot: None,
             stats: WalStats::default(),
         };

@@ -261,9 +261,8 @@ impl Engine for Compiled {
             first.replay(&mut Reader::new(record)).expect("own records can be read");
         }
         let image = first.image();
-        let mut input = Reader::new(&image);
-        node.restore(&mut input).expect("own snapshots can be read");
-        assert!(input.is_empty(), "all of the snapshot was read");
+        let pieces = image.chunks(1 + image.len() % 23).map(<[u8]>::to_vec);
+        node.restore(pieces.collect()).expect("own snapshots can be read");
         for record in &self.log[half..] {
             node.replay(&mut Reader::new(record)).expect("own records can be read");
         }

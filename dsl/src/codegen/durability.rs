@@ -189,6 +189,7 @@ impl Cx<'_> {
             });
         }
         let (mut runs, mut coming) = (quote!(), quote!());
+        let (mut images, mut loads) = (Vec::new(), Vec::new());
         for (id, machine) in self.durable_machines() {
             let runner = format_ident!("__machine{}", id.0);
             let place = name_of(&machine.implementation.0);
@@ -229,6 +230,8 @@ impl Cx<'_> {
                 },
                 place,
             ));
+            images.push(jump);
+            loads.push(blamed(quote!(self.#runner.load_part(__part)), place));
             // As in the tick, commands that waited are applied after all of its jumps.
             runs.extend(blamed(quote!(self.#runner.run(|_, _| {});), place));
             coming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.coming()), place)));
@@ -254,12 +257,20 @@ impl Cx<'_> {
             }
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn coming_bytes(&self) -> u64 { 0 #coming }
-            fn replay(&mut self, __input: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
+            fn restore(&mut self, __snapshot: __core::log::Stored) -> ::core::result::Result<(), __core::wire::WireError> {
+                __snapshot.replay(self, &[#(#images),*])
+            }
+            fn load_part(&mut self, __tag: u64, __part: &__core::store::machine::Part) -> bool {
+                match __tag { #(#images => #loads,)* _ => false }
+            }
+            fn replay(&mut self, __unread: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
+                let __input = &mut ::core::clone::Clone::clone(__unread);
                 while !__input.is_empty() {
                     match __core::code::read_log(__input)? {
                         #entries
                         _ => return Err(__core::wire::WireError::Invalid("table in a log record")),
                     }
+                    *__unread = ::core::clone::Clone::clone(__input);
                 }
                 #runs
                 Ok(())

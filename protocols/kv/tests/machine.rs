@@ -1,7 +1,8 @@
 //! The store as a machine: the same at every replica, and whenever it is saved, loaded or copied.
 
-use anabranch::core::code::read_log;
+use anabranch::core::code::{PUT, log, read_log};
 use anabranch::core::machine::{Machine, PIECE};
+use anabranch::core::node::{Layout, NodeIndex, Setup};
 use anabranch::core::sessions::Sessions;
 use anabranch::core::store::machine::Runner;
 use anabranch::core::wire::Reader;
@@ -158,6 +159,30 @@ fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
     }
     let half = &whole[..whole.len() / 4];
     assert!(Sessions::<KvStore>::default().load_some(0, half) > 0, "and it does not wait for the end");
+}
+
+#[test]
+fn a_replica_starts_from_a_snapshot_in_pieces_of_any_length() {
+    let (protocol, layout) = (anabranch_kv::protocol(false), Layout::of(&[1, 1, 1]));
+    let fresh = || protocol.node(Setup::first(layout.clone().into(), layout.seat(NodeIndex(2)).unwrap()));
+    let feed = protocol.logged().iter().find(|logged| logged.name == "kv").unwrap().tag;
+    let (mut dice, mut replica, mut record) = (Dice(1), fresh(), Vec::new());
+    // Those behind the gap wait, and stand behind the image.
+    for slot in (0..60u64).filter(|slot| *slot != 55) {
+        let (op, args) = some_command(&mut dice);
+        log(&mut record, feed.into(), PUT);
+        (slot, Some((Req { session: 1, number: slot }, batch(slot, &[(op, &args)])))).encode(&mut record);
+    }
+    replica.replay(&mut Reader::new(&record)).unwrap();
+    let image = replica.image();
+    for length in 1..=image.len() {
+        let restored = |image: &[u8]| {
+            let mut twin = fresh();
+            twin.restore(image.chunks(length).map(<[u8]>::to_vec).collect()).map(|()| twin.image())
+        };
+        assert!(restored(&image).unwrap() == image, "pieces of {length}");
+        assert!(restored(&image[..image.len() / 3]).is_err() && restored(&image[..image.len() - 1]).is_err());
+    }
 }
 
 /// In the order of the numbers. Some leaves have one number, and some numbers several leaves.

@@ -279,6 +279,9 @@ impl Disk for LogDisk {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.cache.read(name)
     }
+    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
+        self.cache.read_pieces(name)
+    }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         self.cache.create(name)?;
         self.changes.push(Change::Create(name.to_string()));

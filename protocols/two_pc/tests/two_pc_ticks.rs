@@ -156,9 +156,7 @@ fn what_was_logged_comes_back() {
     assert_eq!(fresh.rows("prepared").unwrap().len(), 4);
     let image = world.nodes[1].image();
     let mut copy = node(&layout, 1, 2);
-    let mut input = Reader::new(&image);
-    copy.restore(&mut input).unwrap();
-    assert!(input.is_empty());
+    copy.restore(image.into()).unwrap();
     copy.begin();
     assert_eq!(copy.rows("prepared"), world.nodes[1].rows("prepared"));
     // A restarted participant is in doubt about all four.

@@ -24,6 +24,10 @@ pub trait Disk: Send {
     fn list(&mut self) -> Result<Vec<String>, DiskError>;
     /// A file's contents.
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError>;
+    /// The same in pieces, whose memory can be freed one by one.
+    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
+        Ok(vec![self.read(name)?])
+    }
     /// Makes an empty file, or empties one.
     fn create(&mut self, name: &str) -> Result<(), DiskError>;
     /// Writes at an offset that is at most the file's length, over what is there, and makes the file longer where
@@ -53,6 +57,9 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         (**self).read(name)
+    }
+    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
+        (**self).read_pieces(name)
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         (**self).create(name)

@@ -53,6 +53,7 @@ mod format;
 mod open;
 mod rebuild;
 mod snapshot;
+mod stored;
 mod write;
 
 pub use catalog::Catalog;
@@ -61,4 +62,5 @@ pub use format::{Batch, Identity};
 pub use open::{Cut, Recovered, check_owner, claim, incarnation, is_new, is_settled};
 pub use rebuild::{Note, Past, RebuildError, push_note, push_tick};
 pub use snapshot::Snapshot;
+pub use stored::Stored;
 pub use write::{Log, LogOptions};

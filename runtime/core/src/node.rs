@@ -8,6 +8,8 @@
 //! - after a crash: `restore`, `replay` each record in order, then `begin`, all before the first tick.
 
 use crate::id::Req;
+use crate::log::Stored;
+use crate::store::machine::Part;
 use crate::value::Value;
 use crate::wire::{Reader, WireError};
 use std::collections::BTreeMap;
@@ -269,8 +271,12 @@ pub trait Node: Send {
         image
     }
     /// Takes over a snapshot.
-    fn restore(&mut self, snapshot: &mut Reader<'_>) -> Result<(), WireError> {
-        self.replay(snapshot)
+    fn restore(&mut self, snapshot: Stored) -> Result<(), WireError> {
+        self.replay(&mut Reader::new(&snapshot.whole()))
+    }
+    /// For [`Stored::replay`]: takes over a part of the image that a snapshot has under a tag. False if it is none.
+    fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {
+        false
     }
     /// Takes over a log record.
     fn replay(&mut self, record: &mut Reader<'_>) -> Result<(), WireError>;

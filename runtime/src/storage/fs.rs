@@ -1,6 +1,7 @@
 //! A folder of the file system as a disk.
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch_core::machine::PIECE;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::Mode;
@@ -60,6 +61,17 @@ impl Folder {
         let mut bytes = Vec::new();
         self.open(name, OFlag::O_RDONLY)?.read_to_end(&mut bytes)?;
         Ok(bytes)
+    }
+
+    fn read_pieces(&self, name: &str) -> io::Result<Vec<Vec<u8>>> {
+        let (file, mut pieces) = (self.open(name, OFlag::O_RDONLY)?, Vec::new());
+        loop {
+            let mut piece = Vec::with_capacity(PIECE);
+            if (&file).take(PIECE as u64).read_to_end(&mut piece)? == 0 {
+                return Ok(pieces);
+            }
+            pieces.push(piece);
+        }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -168,6 +180,9 @@ impl Disk for FsDisk {
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.folder.read(name).map_err(|error| fault("read", name, &error))
+    }
+    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
+        self.folder.read_pieces(name).map_err(|error| fault("read", name, &error))
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.

@@ -39,11 +39,8 @@ fn records_return() {
     for life in 1..=3u64 {
         let (recovered, mut wal) = folder.open().expect("opens");
         assert_eq!(recovered.incarnation, life);
-        let mut found: Vec<u64> = recovered
-            .snapshot
-            .iter()
-            .flat_map(|image| image.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n)))
-            .collect();
+        let image = recovered.snapshot.map_or(Vec::new(), |stored| stored.whole());
+        let mut found = Vec::from_iter(image.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n)));
         found.extend(recovered.records.iter().map(|(tick, _)| *tick));
         assert_eq!(found, expected);
         for _ in 0..100 {
@@ -104,7 +101,7 @@ fn groups_do_not_wait_for_a_snapshot() {
     go.send(()).expect("the snapshot waits");
     wal.close().expect("closes");
     let (recovered, _) = open(Box::new(disk)).expect("opens");
-    assert_eq!((recovered.snapshot.as_deref(), recovered.records.len()), (Some(&b"before"[..]), 48));
+    assert_eq!((recovered.snapshot.unwrap().whole(), recovered.records.len()), (b"before".to_vec(), 48));
 }
 
 #[test]

@@ -248,9 +248,8 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn durable_rows(&self) -> usize {
         self.behaviour.snapshot().len() % 16 * 1000
     }
-    fn restore(&mut self, snapshot: &mut Reader<'_>) -> Result<(), WireError> {
-        let all = snapshot.take(snapshot.rest().len())?;
-        self.behaviour.restore(all);
+    fn restore(&mut self, snapshot: anabranch_core::log::Stored) -> Result<(), WireError> {
+        self.behaviour.restore(&snapshot.whole());
         Ok(())
     }
     fn replay(&mut self, record: &mut Reader<'_>) -> Result<(), WireError> {

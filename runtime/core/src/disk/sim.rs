@@ -274,6 +274,11 @@ impl Disk for SimDisk {
         let data = state.file("read", name)?.data.clone();
         answer(last, "read", name, data)
     }
+    /// Short ones, so that rows and images end up in several.
+    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
+        let data = self.read(name)?;
+        Ok(data.chunks(1 + data.len() % 61 + data.len() / 1000).map(<[u8]>::to_vec).collect())
+    }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.lock();
         let last = state.op("create", name)?;

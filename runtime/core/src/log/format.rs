@@ -1,7 +1,6 @@
 //! The bytes of records, segment headers, snapshots and the `node` file.
 
-use super::OpenError;
-use crate::data::Bytes;
+use super::{OpenError, Stored};
 use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
 
 /// The version of all files here.
@@ -244,19 +243,23 @@ pub(super) fn snapshot_header(
 pub(super) struct Snapshot {
     pub tick: u64,
     pub catalog: Vec<u8>,
-    pub image: Bytes,
+    pub image: Stored,
 }
 
 /// The sound snapshot after record `last`; otherwise where it is damaged.
-pub(super) fn snapshot(identity: &Identity, file: Bytes, last: u64) -> Result<Snapshot, u64> {
-    let Some(&head) = file.first_chunk::<SNAPSHOT>() else { return Err(file.len() as u64) };
-    let begin = SNAPSHOT.saturating_add(u32_at(&head, 28) as usize);
-    let (catalog, image) = file.split_at_checked(begin).ok_or(28u64)?;
-    let catalog = catalog[SNAPSHOT..].to_vec();
-    let (tick, mut sum) = (u64_at(&head, 20), Sum::default());
-    sum.add(image);
+pub(super) fn snapshot(identity: &Identity, mut file: Stored, last: u64) -> Result<Snapshot, u64> {
+    let head = file.take(SNAPSHOT);
+    if head.len() < SNAPSHOT {
+        return Err(head.len() as u64);
+    }
+    let catalog_bytes = u32_at(&head, 28) as usize;
+    if catalog_bytes > file.length() {
+        return Err(28);
+    }
+    let (catalog, tick, mut sum) = (file.take(catalog_bytes), u64_at(&head, 20), Sum::default());
+    file.0.iter().for_each(|piece| sum.add(piece));
     match snapshot_header(identity, last, tick, &catalog, &sum).starts_with(&head) {
-        true => Ok(Snapshot { tick, catalog, image: file.slice_ref(image) }),
+        true => Ok(Snapshot { tick, catalog, image: file }),
         false => Err(0),
     }
 }

@@ -4,8 +4,7 @@
 
 use super::format::{self, Kind, Life, SEGMENT, any_record, number, record, segment_name, snapshot_name};
 use super::write::write_node_file;
-use super::{Identity, Log, LogOptions, OpenError};
-use crate::data::Bytes;
+use super::{Identity, Log, LogOptions, OpenError, Stored};
 use crate::disk::{Disk, DiskError};
 use crate::session::points::{WHOLE, push_end};
 
@@ -17,7 +16,7 @@ pub struct Recovered {
     /// The node had state in an earlier folder, lost it ([`claim`]), and has logged nothing since.
     pub replaced: bool,
     /// The newest snapshot.
-    pub snapshot: Option<Bytes>,
+    pub snapshot: Option<Stored>,
     /// Records after it, in order: tick and body.
     pub records: Vec<(u64, Vec<u8>)>,
     /// By which catalogs they were written: each from the record with that place in `records` on, the first also for the
@@ -169,9 +168,9 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
     let (mut tick, mut snapshot, mut catalogs) = (0, None, Vec::new());
     if let Some(last) = base {
         let file = snapshot_name(last);
-        let bytes = disk.read(&file)?;
+        let pieces = Stored::from_iter(disk.read_pieces(&file)?);
         let corrupt = |offset| OpenError::Corrupt { file, offset, what: "the snapshot's checksum is wrong" };
-        let found = format::snapshot(identity, bytes.into(), last).map_err(corrupt)?;
+        let found = format::snapshot(identity, pieces, last).map_err(corrupt)?;
         (tick, snapshot) = (found.tick, Some(found.image));
         catalogs.push((0, found.catalog));
     }

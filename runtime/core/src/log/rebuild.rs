@@ -4,11 +4,13 @@ use super::Recovered;
 use super::catalog::{Catalog, Translation};
 use crate::code::items;
 use crate::data::Data;
+use crate::machine::PIECE;
 use crate::node::{Node, Protocol};
 use crate::session::points::Points;
 use crate::wire::{Reader, WireError, hand_over, put_varint};
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 /// Moves a tick's durable changes to the record of a round: a macro-step is recovered whole or not at all.
 pub fn push_tick(record: &mut Vec<u8>, changes: &mut Vec<u8>) {
@@ -25,7 +27,7 @@ pub enum Note {
     /// So many records right before this one are void.
     Void(u64),
     /// Where the incarnations of another node have ended: its name, which earlier versions left out, and what is said of its log. It counts in
-    /// a void record, too.
+    /// a void record, too. Under the node's own name: how far the arbiter has vouched for this log.
     Ends(String, Vec<u8>),
 }
 
@@ -75,10 +77,10 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
     }))
 }
 
-/// A record, taken apart: the durable changes of its ticks, and what it rests on.
+/// A record, taken apart: where the durable changes of its ticks are, and what it rests on.
 #[derive(Default)]
-struct Parts<'a> {
-    ticks: Vec<&'a [u8]>,
+struct Parts {
+    ticks: Vec<Range<usize>>,
     on: Points,
     void: bool,
 }
@@ -87,13 +89,16 @@ struct Parts<'a> {
 type Heard = Vec<(String, Vec<u8>)>;
 
 /// All records without those that are void, which have become empty ones, and the ends of other nodes.
-fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts<'_>>, Heard), WireError> {
-    let (mut all, mut ends): (Vec<Parts<'_>>, _) = (Vec::with_capacity(records.len()), Vec::new());
+fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
+    let (mut all, mut ends): (Vec<Parts>, _) = (Vec::with_capacity(records.len()), Vec::new());
     for (_, record) in records {
         let (mut input, mut parts) = (Reader::new(record), Parts::default());
         while !input.is_empty() {
             match part(&mut input)? {
-                Part::Tick(changes) => parts.ticks.push(changes),
+                Part::Tick(changes) => {
+                    let end = record.len() - input.rest().len();
+                    parts.ticks.push(end - changes.len()..end);
+                }
                 Part::Note(Note::On(points)) => parts.on = points,
                 Part::Note(Note::Ends(name, said)) => ends.push((name, said)),
                 Part::Note(Note::Void(count)) => {
@@ -213,16 +218,17 @@ impl Recovered {
             translations.push((*from, translation));
         }
 
-        if let Some(image) = &self.snapshot {
+        if let Some(image) = self.snapshot {
             match translations.first() {
                 Some((_, Some(translation))) => {
-                    node.restore(&mut Reader::new(&translation.entries(image)?))?;
+                    let translated = translation.entries(&image.whole())?;
+                    let pieces = translated.chunks(PIECE).map(<[u8]>::to_vec).collect();
+                    drop(translated);
+                    node.restore(pieces)?;
                 }
-                _ => node.restore(&mut Reader::new(image))?,
+                _ => node.restore(image)?,
             }
         }
-        // What the records add can have its memory.
-        drop(self.snapshot);
         let (records, ends) = parts(&self.records)?;
         // What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
         let sure = records.iter().rposition(|parts| parts.on.is_empty() && !parts.void);
@@ -232,10 +238,11 @@ impl Recovered {
         }
         let certainly = |node: &dyn Node| Past { node: node.fork(), records: Vec::new(), ends: ends.clone() };
         let mut past = (speculates && certain == 0).then(|| certainly(node));
-        for (at, parts) in records.into_iter().enumerate() {
+        // Each record is freed in its turn: what the next ones add can have its memory.
+        for (at, (parts, (_, record))) in records.into_iter().zip(self.records).enumerate() {
             let translation = translations.iter().rev().find(|(from, _)| *from <= at);
             let mut ticks = Vec::new();
-            for changes in parts.ticks {
+            for changes in parts.ticks.into_iter().map(|tick| &record[tick]) {
                 let changes = match translation {
                     Some((_, Some(translation))) => Cow::Owned(translation.entries(changes)?),
                     _ => Cow::Borrowed(changes),

@@ -350,7 +350,7 @@ fn log(dice: &mut Dice) -> Outcome {
         Ok((recovered, log)) => {
             let skip = recovered
                 .snapshot
-                .map_or(0, |n| u64::from_le_bytes(n[..].try_into().expect("eight bytes")) as usize);
+                .map_or(0, |n| u64::from_le_bytes(n.whole().try_into().expect("eight bytes")) as usize);
             let found: Vec<&Vec<u8>> = recovered.records.iter().map(|(_, body)| body).collect();
             let expected: Vec<&Vec<u8>> = bodies.iter().skip(skip).take(found.len()).collect();
             assert_eq!(found, expected, "what is recovered was written, from the snapshot on");

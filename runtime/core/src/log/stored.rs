@@ -1,0 +1,94 @@
+//! A snapshot as it was read. Its pieces are freed while a node takes them over, so the state is not in memory twice.
+
+use crate::code::read_log;
+use crate::data::Bytes;
+use crate::node::Node;
+use crate::wire::{Reader, WireError};
+use std::collections::VecDeque;
+
+/// Bytes in pieces, none of them empty, which are used up from the front.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stored(pub(super) VecDeque<Bytes>);
+
+impl FromIterator<Vec<u8>> for Stored {
+    fn from_iter<I: IntoIterator<Item = Vec<u8>>>(pieces: I) -> Stored {
+        Stored(pieces.into_iter().filter(|piece| !piece.is_empty()).map(Bytes::from).collect())
+    }
+}
+
+impl From<Vec<u8>> for Stored {
+    fn from(whole: Vec<u8>) -> Stored {
+        Stored::from_iter([whole])
+    }
+}
+
+impl Stored {
+    /// How many bytes there are.
+    pub fn length(&self) -> usize {
+        self.0.iter().map(|piece| piece.len()).sum()
+    }
+
+    /// All of them in one piece.
+    pub fn whole(mut self) -> Vec<u8> {
+        self.take(usize::MAX)
+    }
+
+    /// The first n bytes, or all if there are fewer.
+    pub(super) fn take(&mut self, n: usize) -> Vec<u8> {
+        let mut taken = Vec::new();
+        while let Some(piece) = self.piece(n - taken.len()) {
+            taken.extend_from_slice(&piece);
+        }
+        taken
+    }
+
+    /// The first piece, or so much of it.
+    fn piece(&mut self, most: usize) -> Option<Bytes> {
+        let first = self.0.front_mut().filter(|_| most > 0)?;
+        if first.len() <= most {
+            return self.0.pop_front();
+        }
+        let (head, tail) = (first.slice_ref(&first[..most]), first.slice_ref(&first[most..]));
+        *first = tail;
+        Some(head)
+    }
+
+    /// Replays it into a node that leaves the reader in front of an entry which it cannot read. Entries with the tags `images` are those
+    /// of machines, and go to [`Node::load_part`].
+    pub fn replay(mut self, node: &mut dyn Node, images: &[u64]) -> Result<(), WireError> {
+        while let Some(piece) = self.0.pop_front() {
+            let mut input = Reader::new(&piece);
+            let Err(error) = node.replay(&mut input) else { continue };
+            let Some(following) = self.0.front().map(|piece| piece.len()) else { return Err(error) };
+            let entry = input.rest();
+            self.0.push_front(piece.slice_ref(entry));
+            if let (Ok((tag, _)), Ok(next), Ok(length)) =
+                (read_log(&mut input), input.varint(), input.varint())
+                && images.contains(&tag)
+            {
+                self.piece(entry.len() - input.rest().len());
+                self.image(node, tag, next, length)?;
+            } else {
+                // At least twice as much, so that a long entry is not begun again and again.
+                let longer = self.take(entry.len() + following.max(entry.len()));
+                self.0.push_front(longer.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn image(&mut self, node: &mut dyn Node, tag: u64, next: u64, length: u64) -> Result<(), WireError> {
+        let mut at = 0;
+        loop {
+            let bytes = self.piece((length - at) as usize).ok_or(WireError::Truncated)?;
+            let end = at + bytes.len() as u64;
+            if !node.load_part(tag, &(next, length, at, bytes)) {
+                return Err(WireError::Invalid("image of a machine"));
+            }
+            if end == length {
+                return Ok(());
+            }
+            at = end;
+        }
+    }
+}
