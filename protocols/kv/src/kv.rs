@@ -833,14 +833,15 @@ impl KvStore {
                 _ => return Err(SYNTAX.into()),
             }
         }
-        let old = self.entry(key);
         let done = match when {
             When::Always => true,
-            When::Absent => old.is_none(),
-            When::Present => old.is_some(),
+            When::Absent => self.entry(key).is_none(),
+            When::Present => self.entry(key).is_some(),
             When::Equal(expected) => self.text(key)?.is_some_and(|text| text == expected),
         };
-        let kept = old.map_or(0, |old| old.due);
+        if keep {
+            due = self.entry(key).map(|old| old.due);
+        }
         if get && !done && out.is_long() {
             return Err(TOO_LONG.into());
         }
@@ -852,7 +853,7 @@ impl KvStore {
             out.null();
         }
         if done {
-            self.put_text(key, value, due.unwrap_or(if keep { kept } else { 0 }));
+            self.put_text(key, value, due.unwrap_or(0));
         }
         Ok(())
     }
