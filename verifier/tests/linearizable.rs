@@ -138,7 +138,6 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
 /// Two proposers, three acceptors and three replicas under these faults, and a command every so often, each of which counts as long. Gives
 /// the time and text of each message with a name.
 fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> Vec<(u64, String)> {
-    use anabranch_verifier::trace::What;
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
     let params = [("long_bytes".to_string(), Value::Int(0))].into();
     let tester = Tester::new(shipped, Layout::of(&[2, 3, 3]), params).unwrap();
@@ -151,11 +150,7 @@ fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> V
     (plan.calm_us, plan.faults) = (faults.iter().map(Fault::ends_us).max().unwrap_or(0), faults);
     let (outcome, trace) = tester.replay(&plan);
     assert_eq!(outcome.violation, None);
-    let sent = trace.steps.iter().filter_map(|step| match &step.what {
-        What::Send { fact, .. } if fact.relation == name => Some((step.time_us, format!("{fact:?}"))),
-        _ => None,
-    });
-    sent.collect()
+    trace.sent(name).map(|(time_us, _, fact)| (time_us, format!("{fact:?}"))).collect()
 }
 
 /// The leader's timer fires, the client repeats its request, and the other proposer hands that on.
@@ -174,6 +169,15 @@ fn a_ballot_leads_though_phase_1_takes_seconds() {
         |node| Fault { at_us: 0, what: FaultKind::Disk { node, by_us: 2_000_000, for_us: 16_000_000 } };
     let beats = sent_under([2, 3, 4].map(slow).into(), 1, 16_000_000, "heartbeat");
     assert!(beats[0].0 < 16_000_000, "{:?}", beats[0]);
+}
+
+#[test]
+fn leaders_stop_giving_way_if_long_commands_take_seconds() {
+    let slow =
+        |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 5_000_000, for_us: 55_000_000 } };
+    let ballots = sent_under([2, 3, 4].map(slow).into(), 55, 1_000_000, "phase1a");
+    let last_us = ballots.last().unwrap().0;
+    assert!((2_000_000..35_000_000).contains(&last_us), "{ballots:#?}");
 }
 
 /// All that was chosen in half a second reaches it at once.

@@ -194,6 +194,7 @@ fn multi_paxos() {
         "leading",
         "long",
         "open",
+        "pacers",
         "past",
         "promise",
         "propose",

@@ -75,6 +75,8 @@ anabranch::protocol! {
     message forgot(by: store, life: u64) to store;                  // a disk is lost
     message recalled(life: u64, by: store, logs: Vec<Known>, votes: Vec<(String, u64, Ballot, Value)>,
             lives: Lives) to store;
+    message lapsed(cause: (leader, u64)) to leader;
+    use module backoff(leader, (leader, u64), lapsed, timeout, least = absence, memory = 2min);
 
     at leader {
         // Who is in charge: the first that is heard. Two may think so for a moment, which costs time and nothing else.
@@ -98,21 +100,28 @@ anabranch::protocol! {
         view first(min(l)) <= live(l);
 
         // One that reaches no majority of the stores falls silent, and sends clients on.
-        table reached(by: store => beat: u64);
-        reached(s, 0) <= start(_), store(s);
+        table reached(by: store => beat: u64, delay: Duration);
+        reached(s, 0, absence) <= start(_), store(s);
         event sign(s) <= pong(s);
         sign(s) <= written(_, _, _, s, _);          // pings wait behind these
         sign(s) <= old_vote(_, _, s, ..);
-        reached(s, n) <+ sign(s), beats(n), !reached(s, n);
-        timer unreached(by: store, beat: u64) after absence while reached(by, beat);
-        reached(s, _) <- unreached(s, _);
-        view reaches(count(s)) <= reached(s, _);
+        reached(s, n, delay) <+ sign(s), beats(n), timeout(delay), !reached(s, n, _);
+        timer unreached(by: store, beat: u64) after delay while reached(by, beat, delay);
+        reached(s, ..) <- unreached(s, _);
+        view reaches(count(s)) <= reached(s, ..);
         view able(n) <= reaches(n), if n >= store.majority();
+        // Its pings may have waited behind entries. The next leader has to send those again, and needs more time.
+        view unable(l) <= leader(l), if l == me, !able(_);
+        event lapse(n) <= new unable(_), beats(n);
+        on lapse(n), leader(l) {
+            lapsed((me, n)) @ l <~ open(..);
+            lapsed((me, n)) @ l <~ running(log, _), !leads(log, _);
+        }
         view other(l) <= first(l), if l != me;
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
         view alarm(why: String);
-        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are too slow for the entries, raise `absence`")) <=
-            leader(l), if l == me, !able(_);
+        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are slow for the entries, it waits longer each time")) <=
+            unable(_);
 
         table waiting(req: Req => log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);
         waiting(req, log, e, at, rs) <= append(req, log, e, at, rs);

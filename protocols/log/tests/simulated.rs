@@ -251,6 +251,23 @@ fn a_leader_that_reaches_no_majority_gives_way() {
     }
 }
 
+#[test]
+fn leaders_stop_giving_way_if_stores_take_seconds() {
+    let shipped = anabranch_log::log::protocol();
+    let tester = tester(shipped).unwrap();
+    let shape = Shape { clients: 2, requests: 40, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload(shipped), 1);
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 1_000_000);
+    plan.vary.uneven = false;
+    let slow = |node| FaultKind::Disk { node, by_us: 3_000_000, for_us: 60_000_000 };
+    plan.faults = [2, 3, 4].map(|node| Fault { at_us: 500_000, what: slow(node) }).into();
+    plan.calm_us = 61_000_000;
+    let (outcome, trace) = tester.replay(&plan);
+    assert_eq!(outcome.violation, None);
+    let last_us = |name| trace.sent(name).last().expect(name).0;
+    assert!(last_us("lapsed") < 30_000_000 && last_us("write") > 50_000_000);
+}
+
 /// A leader's majority is lost with a disk, and whole again with a promise that comes late.
 #[test]
 fn a_leader_takes_over_once() {

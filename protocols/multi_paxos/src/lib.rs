@@ -122,6 +122,7 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
     param long_bytes: u64 = 4096;                   // a command that weighs more has one slot at a time, however often it comes
+    param election_timeout: Duration = 250ms;       // the other timeouts are multiples: a command has 6 to get through
     param at_once: u64 = 1024;                      // slots that a replica executes in one tick
     param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
     param pieces_ahead: u64 = 7;                    // under way at most; beyond `pressure_bytes` they would hold requests up
@@ -154,6 +155,7 @@ anabranch::protocol! {
     use module pre_vote(proposer, acceptor, Beat, heartbeat, witnessed, misses, deserted, asks = voter,
             enough = members[].map_or(1, |now| majority(&now.1)), abstains = abstains, canvass = canvass,
             vacant = vacant);
+    use module backoff(proposer, Ballot, deposed, timeout, least = election_timeout);
     message chosen(slot: u64, value: Value) to replica;
     message progress(by: replica, upto: u64) to replica;
     message pace(by: replica, upto: u64, members: Members) to proposer;
@@ -243,19 +245,16 @@ anabranch::protocol! {
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
         // If new leaders are deposed while they live, the load delays their heartbeats, and each election adds to it.
         deposed(b) @ p <~ new top(t), if t.2 != me, old leading(b), !stood(b, ..), proposer(p);
-        table mistaken(ballot: Ballot);
-        mistaken(b) <+ deposed(b);
-        timer forgiven(b: Ballot) after 1min while mistaken(b);
-        mistaken(b) <- forgiven(b);
-        view mistakes(=> count(b)) <= mistaken(b);
-        view timeout(=> delay: Duration);
-        timeout(Duration::from_millis(125 << mistakes[].unwrap_or(0).clamp(1, 4))) <= proposer(p), if p == me;
-        timer election(beat: Beat) every delay..3s jitter 100ms while follows(beat), timeout(delay);
+        // So it is if they give way with long commands under way, though the replicas are there: the next one has to send those again.
+        event pacers(b => count(r)) <= yields(b), paced(r);
+        deposed(b) @ p <~ pacers(b, n), members(m), if n >= majority(&m.2), long(_, b, _), proposer(p);
+        timer election(beat: Beat) every delay..election_timeout * 12 jitter 100ms while follows(beat),
+            timeout(delay);
         // Phase 1 takes as long as there are votes to report. So each ballot in a row that does not lead gives the next one more time.
         var attempts(n: u64) = 0;
         attempts(n + 1) <+ new doubts(t), top(t), attempts(n), if n < 5;
         attempts(0) <+ new follows(_), attempts(n), if n > 0;
-        timer silence(top: Ballot) every Duration::from_secs(1 << n.saturating_sub(1)) jitter 300ms
+        timer silence(top: Ballot) every election_timeout * (4u32 << n.saturating_sub(1)) jitter 300ms
             while doubts(top), attempts(n);
         timer pulse(b: Ballot) every 50ms while leading(b);
         view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
@@ -285,7 +284,8 @@ anabranch::protocol! {
         nearly(b) <= phase1b(b, _, _, n), if n > 0;
         nearly(_) <- silence(_);
         nearly(_) <- pulse(_);
-        timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
+        timer forlorn(beat: Beat) after election_timeout * 4 while follows(beat), members(m),
+            if !m.1.is_empty();
         table unled(=> since: Beat);
         unled(beat) <+ forlorn(beat);
         // Not for a replica without its state alone: ballots that follow each other would never be audited.
@@ -366,7 +366,7 @@ anabranch::protocol! {
 
         // If they stand still behind him, what they need may have been lost on its way to all of them, and a new phase 1 finds
         // it. Or he does not reach them, or no majority of acceptors: so he falls silent, and lets the others try first.
-        timer audit(b: Ballot) every 2s while leading(b);
+        timer audit(b: Ballot) every delay * 8 while leading(b), timeout(delay);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0); // at the last audit
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
         table paced(by: replica);                    // since then; reads leave no other trace
@@ -382,11 +382,11 @@ anabranch::protocol! {
         yields(b) <= audit(b), stood(b, ..), settled(low), next(b, n),
             if n > low && heeded[b].unwrap_or(0) < b.3;
         gave_way(b) <+ yields(b);
-        timer retry(b: Ballot) after 500ms while gave_way(b);
+        timer retry(b: Ballot) after delay * 2 while gave_way(b), timeout(delay);
         // It may be that no leader does better. One whose ballot outlasts two audits does.
         table stalled(=> settled: u64);
         stalled(low) <+ stalls(_, low);
-        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
+        timer lasts(b: Ballot) after delay * 24 while top(b), stalled(_), timeout(delay);
         stalled(_) <- lasts(_);
         alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, links or disks are too slow, or the replicas have older folders than the acceptors")) <=
             stalled(low), settled(low);
@@ -640,7 +640,7 @@ anabranch::protocol! {
         table sent(to: replica, upto: u64);
         event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
         others(r, from) <= fetch(r, from);
-        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
+        timer idle(to: replica, at: u64) every election_timeout * 8 while sent(to, _), others(to, at);
         sent(r, _) <- idle(r, _);
         sent(r, upto) <- progress(r, n), sent(r, upto), if n >= upto;
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
@@ -738,11 +738,10 @@ anabranch::protocol! {
         refuse read(req, String::from("this command may change something: submit it")) <~
             kv.answer(Some((req, _)), None), !owed(req, _);
 
-        // A leader that died may have named slots that nobody fills; or nobody has heard what was chosen last.
+        // A leader that died may have named slots that nobody fills. (If nobody has heard what was chosen last, the audit sees to it.)
         view owing(id, here) <= due(id, n), kv.next(here), if n > here;
-        timer overdue(id: Id, here: u64) every 2s while owing(id, here);
-        on overdue(id, here) {
-            relearn(here) @ p <~ proposer(p);
+        timer overdue(id: Id, here: u64) every election_timeout * 8 while owing(id, here);
+        on overdue(id, _) {
             reads(req, c) <= asked(id, req, c);
             asked(id, ..) <-;
             due(id, _) <-;

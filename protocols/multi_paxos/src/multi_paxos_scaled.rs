@@ -64,6 +64,7 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;
     param window: u64 = 100_000;
     param long_bytes: u64 = 4096;
+    param election_timeout: Duration = 250ms;
     param at_once: u64 = 1024;
     param piece_bytes: u64 = 500_000;
     param pieces_ahead: u64 = 7;
@@ -130,16 +131,17 @@ anabranch::protocol! {
 
     at proposer {
         table pre_vote_vacancies(since: Beat, by: acceptor);
+        table backoff_recent(cause: Ballot);
+        timer backoff_forgiven(cause: Ballot) after 1min while backoff_recent(cause);
+        view timeout(=> delay: Duration);
         durable var top(ballot: Max<Ballot>);
         var mine(ballot: Ballot) = Ballot::default();
         var heard(beat: Max<Beat>);
         var beats(n: u64) = 0;
-        table mistaken(ballot: Ballot);
-        timer forgiven(b: Ballot) after 1min while mistaken(b);
-        view timeout(=> delay: Duration);
-        timer election(beat: Beat) every delay..3s jitter 100ms while follows(beat), timeout(delay);
+        timer election(beat: Beat) every delay..election_timeout * 12 jitter 100ms while follows(beat),
+            timeout(delay);
         var attempts(n: u64) = 0;
-        timer silence(top: Ballot) every Duration::from_secs(1 << n.saturating_sub(1)) jitter 300ms
+        timer silence(top: Ballot) every election_timeout * (4u32 << n.saturating_sub(1)) jitter 300ms
             while doubts(top), attempts(n);
         timer pulse(b: Ballot) every 50ms while leading(b);
         view voter(who: acceptor);
@@ -149,7 +151,8 @@ anabranch::protocol! {
         view pre_vote_quorum_voters(since => count(m)) <= pre_vote_vacancies(since, m);
 
         table nearly(ballot: Ballot);
-        timer forlorn(beat: Beat) after 1s while follows(beat), members(m), if !m.1.is_empty();
+        timer forlorn(beat: Beat) after election_timeout * 4 while follows(beat), members(m),
+            if !m.1.is_empty();
         table unled(=> since: Beat);
         table promise(ballot: Ballot, by: acceptor => floor: u64, votes: u64);
         table past(ballot: Ballot, by: acceptor, slot: u64 => voted: Ballot, value: Value);
@@ -164,28 +167,44 @@ anabranch::protocol! {
         durable var members(now: Max<Members>);
         view deserted(since) <= pre_vote_quorum_voters(since, n),
             if n >= members[].map_or(1, |now| majority(&now.1));
+        backoff_recent(c) <+ deposed(c);
+        backoff_recent(c) <- backoff_forgiven(c);
+        view backoff_setbacks(=> count(c)) <= backoff_recent(c);
+        timeout(election_timeout * (1u32 << (backoff_setbacks[].unwrap_or(1) - 1).min(3))) <= proposer(m),
+            if m == me;
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
 
         table discord(by: replica);
         table reached(by: replica, upto: Max<u64>);
         var settled(slot: Max<u64>);
-        timer audit(b: Ballot) every 2s while leading(b);
+        timer audit(b: Ballot) every delay * 8 while leading(b), timeout(delay);
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
         deposed(b) @ p <~ new top(t), if t.2 != me, old leading(b), !stood(b, ..), proposer(p);
-        mistaken(b) <+ deposed(b);
-        mistaken(b) <- forgiven(b);
-        view mistakes(=> count(b)) <= mistaken(b);
-        timeout(Duration::from_millis(125 << mistakes[].unwrap_or(0).clamp(1, 4))) <= proposer(p), if p == me;
+
+        table paced(by: replica);
+        event pacers(b => count(r)) <= yields(b), paced(r);
+
+        table gave_way(=> ballot: Ballot);
+        timer retry(b: Ballot) after delay * 2 while gave_way(b), timeout(delay);
+        table stalled(=> settled: u64);
+        timer lasts(b: Ballot) after delay * 24 while top(b), stalled(_), timeout(delay);
+        event ready(req: Req, v: Value);
+        table waiting(req: Req => command: Command);
+        view backlog(bytes: u64);
+        var furthest(slot: Max<u64>);
+        table handed(=> to: proposer, furthest: u64);
+        timer unserved(to: proposer, slot: u64) after delay * 6 while handed(to, slot), ruler(to),
+            furthest(slot), timeout(delay);
+        table deaf(=> leader: proposer, furthest: u64);
+        table long(req: Req, ballot: Ballot, slot: u64);
+        deposed(b) @ p <~ pacers(b, n), members(m), if n >= majority(&m.2), long(_, b, _), proposer(p);
         attempts(n + 1) <+ new doubts(t), top(t), attempts(n), if n < 5;
         attempts(0) <+ new follows(_), attempts(n), if n > 0;
         view running(b) <= mine(b), top(b), if b.2 == me && b.1 > 0;
         heard((b, n)) <= heartbeat(b, n);
         top(b) <= heartbeat(b, _);
         top(b) <= outbid(b);
-
-        table paced(by: replica);
-        table gave_way(=> ballot: Ballot);
         on pulse(b), beats(n) {
             heartbeat(b, n) @ p <~ proposer(p), if p == me || gave_way[] != Some(b);
             alive((b, n)) @ a <~ acceptor(a), if gave_way[] != Some(b);
@@ -204,8 +223,6 @@ anabranch::protocol! {
         unled(beat) <+ forlorn(beat);
         stand(t) <= relearn(_), old leading(_), old paced(_), old top(t);
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
-
-        timer retry(b: Ballot) after 500ms while gave_way(b);
         stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
         event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
@@ -233,18 +250,6 @@ anabranch::protocol! {
         leaderless(beat.0) <= unled(beat), follows(beat);
         view latest(b, slot => max(vb => v)) <= past(b, _, slot, vb, v);
         view last(b => max(slot)) <= past(b, _, slot, ..);
-
-        table stalled(=> settled: u64);
-        timer lasts(b: Ballot) after 6s while top(b), stalled(_);
-        event ready(req: Req, v: Value);
-        table waiting(req: Req => command: Command);
-        view backlog(bytes: u64);
-        var furthest(slot: Max<u64>);
-        table handed(=> to: proposer, furthest: u64);
-        timer unserved(to: proposer, slot: u64) after delay * 6 while handed(to, slot), ruler(to),
-            furthest(slot), timeout(delay);
-        table deaf(=> leader: proposer, furthest: u64);
-        table long(req: Req, ballot: Ballot, slot: u64);
         on new leading(b), quorum(b, _, floor), let low = floor.max(b.0),
             let high = last[b].map_or(low, |s| low.max(s + 1)) {
             propose(b, slot, latest[b, slot].unwrap_or(Err(None))) <= for slot in low..high;
@@ -588,7 +593,7 @@ anabranch::protocol! {
         event covered(r, from) <= fetch(r, from), sent(r, upto), if from < upto;
         others(r, from) <= fetch(r, from);
 
-        timer idle(to: replica, at: u64) every 2s while sent(to, _), others(to, at);
+        timer idle(to: replica, at: u64) every election_timeout * 8 while sent(to, _), others(to, at);
         sent(r, _) <- idle(r, _);
         sent(r, upto) <- progress(r, n), sent(r, upto), if n >= upto;
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
@@ -693,9 +698,8 @@ anabranch::protocol! {
             kv.answer(Some((req, _)), None), !owed(req, _);
         view owing(id, here) <= due(id, n), kv.next(here), if n > here;
 
-        timer overdue(id: Id, here: u64) every 2s while owing(id, here);
-        on overdue(id, here) {
-            relearn(here) @ p <~ proposer(p);
+        timer overdue(id: Id, here: u64) every election_timeout * 8 while owing(id, here);
+        on overdue(id, _) {
             reads(req, c) <= asked(id, req, c);
             asked(id, ..) <-;
             due(id, _) <-;

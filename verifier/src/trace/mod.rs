@@ -73,6 +73,14 @@ impl Trace {
         }
     }
 
+    /// Each message with a name: when it was sent, to whom, and what it says.
+    pub fn sent<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (u64, Peer, &'a Fact)> {
+        self.steps.iter().filter_map(move |step| match &step.what {
+            What::Send { fact, to, .. } if fact.relation == name => Some((step.time_us, *to, fact)),
+            _ => None,
+        })
+    }
+
     /// As JSON, one step per line.
     pub fn to_json(&self) -> String {
         let steps: Vec<String> = self

@@ -22,6 +22,7 @@ use std::rc::Rc;
 
 /// Modules that every protocol may use, each with its text.
 pub const LIBRARY: &[(&str, &str)] = &[
+    ("backoff", include_str!("../../../library/backoff.anabranch")),
     ("configuration", include_str!("../../../library/configuration.anabranch")),
     ("deliver", include_str!("../../../library/deliver.anabranch")),
     ("election", include_str!("../../../library/election.anabranch")),

@@ -1,7 +1,6 @@
 //! Disks that are slow or lost, and links that are cut. Other protocols with one keeper and three servers include this file.
 
 use anabranch_verifier::sim::{End, Fault, FaultKind, Faults, Kind, Shape, Tester, Workload};
-use anabranch_verifier::trace::What;
 use std::collections::BTreeSet;
 
 /// Each server in turn, and the keeper among them; every one is whole again before the next.
@@ -57,13 +56,7 @@ pub fn late_values_are_sent_once(tester: &Tester, workload: &Workload, message: 
     (plan.faults, plan.calm_us) = ([1, 2, 3].map(slow).into(), 2_000_000);
     let (outcome, trace) = tester.replay(&plan);
     assert_eq!(outcome.violation, None);
-    let sent = |name: &str| {
-        Vec::from_iter(trace.steps.iter().filter_map(|step| match &step.what {
-            What::Send { fact, to, .. } if fact.relation == name => Some(format!("{fact:?} to {to:?}")),
-            _ => None,
-        }))
-    };
-    let values = sent(message);
-    assert!(!values.is_empty() && !sent("poll").is_empty());
+    let values = Vec::from_iter(trace.sent(message).map(|(_, to, fact)| format!("{fact:?} to {to:?}")));
+    assert!(!values.is_empty() && trace.sent("poll").count() > 0);
     assert_eq!(values.len(), BTreeSet::from_iter(&values).len(), "{values:#?}");
 }
