@@ -628,14 +628,80 @@ fn checks_and_properties_that_met_nothing_are_named() {
     let protocol = chores::chores::protocol();
     let make = || {
         let tester = Tester::new(protocol, Layout::of(&[1, 1]), Default::default())?;
-        Ok(tester.with_check(Linearizable::of(Store, &["add"])))
+        Ok(tester.with_check(Linearizable::of(Store, &["add"])).with_check(Linearizable::maker(Store)))
     };
     let layout = Arc::new(Layout::of(&[1, 1]));
     let workload = Workload::of(protocol, layout, Arc::new(|_, _| ("decline".to_string(), Vec::new())));
     let options = Options { seeds: 2, shape: shape(Faults::none()), ..Options::default() };
     let report = campaign(&make, &workload, &options, &|_| {}).unwrap();
-    assert!(report.vacuous.iter().any(|why| why.contains("checks `add`")), "{:?}", report.vacuous);
+    for request in ["checks `add`", "checks `decline`"] {
+        assert!(report.vacuous.iter().any(|why| why.contains(request)), "{:?}", report.vacuous);
+    }
     assert!(report.untried.iter().any(|why| why.contains("`eventually done`")), "{:?}", report.untried);
+}
+
+#[test]
+fn a_run_lasts_until_nothing_left_to_do_counts() {
+    let tester = Tester::new(chores::chores::protocol(), Layout::of(&[1, 1]), Default::default()).unwrap();
+    let adds = Arc::new(|_: &mut _, _| ("add".to_string(), Vec::new()));
+    let shape = Shape { requests: 1, ..shape(Faults::none()) };
+    let mut plan = tester.plan(&shape, &Workload::of(tester.protocol, tester.layout.clone(), adds), 0);
+    plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 0);
+    (plan.calm_us, plan.settle_us, plan.vary.uneven, plan.vary.beat_us) = (0, 60_000, false, 0);
+    assert_eq!(tester.run(&plan).violation.expect("the chore comes after 100 ms").property, "done");
+}
+
+mod hourly {
+    anabranch::protocol! {
+        /// A quick timer beside a slow one.
+        protocol hourly;
+        role node;
+        request lease() -> () at node;
+        at node {
+            table leases(req: Req);
+            timer beat every 10ms;
+            timer expires(req: Req) after 1h while leases(req);
+            on beat() {}
+            leases(req) <= lease(req);
+            leases(req) <- expires(req);
+            reply lease(req) <~ lease(req);
+        }
+    }
+}
+
+#[test]
+fn a_timer_that_no_run_outlasts_is_named() {
+    let report = run(hourly::hourly::protocol(), &[1], 1, shape(Faults::none()));
+    assert!(report.untried[0].starts_with("`expires` takes 3600s"), "{:?}", report.untried);
+}
+
+mod restless {
+    anabranch::protocol! {
+        /// Its last change is never on the disk.
+        protocol restless;
+        role node;
+        request ping() -> () at node;
+        message turn(n: u64) to node;
+        at node {
+            durable var turns(n: Max<u64>);
+            turn(1) @ node.after(me) <~ start(_);
+            turn(n + 1) @ node.after(me) <~ turn(n);
+            turns(n) <= turn(n);
+            reply ping(req) <~ ping(req);
+        }
+        eventually rests() within 100ms <= turns(0) at _;
+    }
+}
+
+#[test]
+fn an_eventually_that_saw_no_certain_state_does_not_pass() {
+    let protocol = restless::restless::protocol();
+    let make = || Tester::new(protocol, Layout::of(&[3]), Default::default());
+    let shape = Shape { speculates: true, requests: 4, ..shape(Faults::none()) };
+    let options = Options { seeds: 1, compare: 0, shrink: 0, shape, ..Options::default() };
+    let workload = Workload::random(protocol, make().unwrap().layout);
+    let report = campaign(&make, &workload, &options, &|_| {}).unwrap();
+    assert!(report.vacuous.iter().any(|why| why.contains("`eventually rests`")), "{report:?}");
 }
 
 mod purse {

@@ -21,9 +21,10 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         new_again(p, rule, errors);
         tick_aggregate(p, rule, errors);
         same_tick(p, rule, errors);
-        compares(rule, errors);
+        compares(&rule.body, Vec::new(), errors);
         unguarded(p, rule, errors);
     }
+    p.invariants.iter().for_each(|property| compares(&property.body, Vec::new(), errors));
     casts(p, errors);
 }
 
@@ -80,12 +81,17 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
 }
 
 /// `let Some(n) = may` where `n` is bound already: in Rust a new `n`, here a comparison with the old one.
-fn compares(rule: &Rule, errors: &mut Vec<Diagnostic>) {
-    let mut seen: Vec<&Var> = Vec::new();
-    for literal in &rule.body {
+fn compares<'p>(body: &'p [Literal], mut seen: Vec<&'p Var>, errors: &mut Vec<Diagnostic>) {
+    for literal in body {
+        if let Literal::Let(_, e) | Literal::If(e) = literal {
+            for hole in &e.holes {
+                let Hole::Aggregate(aggregate) = hole else { continue };
+                compares(&aggregate.over, seen.clone(), errors);
+            }
+        }
         let found: Vec<&Var> = match literal {
             Literal::Atom(a) if a.negated => continue,
-            Literal::Atom(a) => a.args.iter().flat_map(bound).collect(),
+            Literal::Atom(a) => a.args.iter().chain(&a.at).flat_map(bound).collect(),
             Literal::Let(p, _) | Literal::For(p, _) => bound(p),
             Literal::NewJoin(..) | Literal::If(_) => continue,
         };

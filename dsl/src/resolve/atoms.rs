@@ -27,7 +27,7 @@ impl Rules<'_> {
         let args = leaves.patterns(&atom.args, arity.unwrap_or(0));
         let at = atom.at.as_ref().map(|raw| leaves.one_pattern(raw));
         self.doubtful |= args.is_none();
-        let names = self.binds(&atom.args);
+        let names = Vec::from_iter([&atom.args].into_iter().chain(&atom.at).flat_map(|raw| self.binds(raw)));
         if atom.negated && !self.doubtful {
             for ident in names.iter().filter(|i| !bound.contains_key(&i.to_string())) {
                 let mut error = Diagnostic::error(
@@ -44,7 +44,7 @@ impl Rules<'_> {
                 self.errors.push(error);
             }
         } else if !atom.negated {
-            for ident in names.into_iter().chain(atom.at.iter().flat_map(|at| self.binds(at))) {
+            for ident in names {
                 bound.entry(ident.to_string()).or_insert(ident.span());
             }
         }

@@ -392,9 +392,17 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
     let noted = if sequenced { Node::Moves } else { Node::Stays };
     let tells = |(_, deeds, run): (RuleId, &Deeds<'_>, Run)| {
         let harmless = deeds.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
-        deeds.starts.filter(|_| !harmless)
+        let of_loss = deeds.reads.iter().any(|m| c.p.role(c.role).replaced == Some(m.rel));
+        deeds.starts.filter(|_| !harmless).map(|place| (place, of_loss))
     };
-    let Some(place) = c.rules().find_map(tells) else { return first_step(c) };
+    let Some((place, of_loss)) = c.rules().find_map(tells) else { return first_step(c) };
+    if of_loss {
+        let why =
+            "this happens when the role starts without its disk, and each of its nodes will start by itself";
+        return Err(Against::new("start", place, why).here("read here").help(
+            "only note the loss, by `lost(unique()) <= replaced()` into a durable table that is read without `old` and `new`, and let that rule stay, or go to a sequencer",
+        ));
+    }
     Err(Against::new(
         "start",
         place,

@@ -109,7 +109,7 @@ at node {
     assert!(start.whole && splits > 1 && start.splits.len() == splits, "{start:#?}");
     assert!(node.nearly.is_some(), "without that rule there is a key");
     let page = table("p", "p.rs", &[node]);
-    assert_eq!(page.matches("whenever the role starts").count(), 1, "{page}");
+    assert_eq!(page.matches("starts without its disk").count(), 1, "{page}");
     assert!(
         page.contains(&format!("prevents  partitioning node; all {splits} ways to split node")),
         "{page}"

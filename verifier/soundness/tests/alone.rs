@@ -38,6 +38,37 @@ fn checked(base: &str, derived: &str) -> Checked {
     of_sources(&program(base), &program(derived), &Items::default(), &wanted).expect("two programs")
 }
 
+#[test]
+fn limits_that_no_scope_reaches_are_compared() {
+    let with = |most: u64| {
+        program(&format!(
+            "role s; param most: u64 = {most}; request go() -> (full: bool) at s;
+             at s {{ var c(n: u64) = 0; c(n + 1) <+ go(_), c(n); reply go(r, n > most) <~ go(r), c(n); }}"
+        ))
+    };
+    let checked = of_sources(&with(100), &with(1000), &Items::default(), &Wanted::default());
+    assert!(checked.is_err_and(|why| why.contains("`most`")));
+}
+
+/// In the base, request and answer are one tick, and no crash comes between them.
+#[test]
+fn an_answer_to_a_repeat_after_a_crash_is_no_difference() {
+    let base = program(
+        "role s; request go() -> (v: u64) at s, resend; message m() to s;
+         at s {
+             var c(n: u64) = 0;
+             event e(r, n) <= go(r), c(n);
+             reply go(r, n) <~ e(r, n);
+             m() @ x <~ go(_), s(x), if x != me;
+             c(1) <+ m();
+         }",
+    );
+    let derived = state_machine(&base, &Cut::new("s", "p", &["go"])).expect("a stream").protocol;
+    let wanted = Wanted { budget: QUICK, ..Wanted::default() };
+    let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
+    assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
+}
+
 /// Preconditions are forced off.
 #[test]
 fn forced_rewrites_are_found_out_without_a_hint() {

@@ -630,6 +630,15 @@ pub fn check(
     let read = |variant: usize| all[variant].get_or_init(|| two(variant as u64));
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, wanted)?;
+    // Small scopes do not reach large limits, and would not tell two of them apart.
+    let Two { base: System { params: ours, .. }, derived: System { params: theirs, .. }, .. } = read(0);
+    if let Some(name) = ours.keys().find(|name| theirs.get(*name).is_some_and(|value| *value != ours[*name]))
+    {
+        return Err(format!(
+            "the param `{name}` has different defaults in `{}` and `{}`: rewrite again, or give both one value by `--param`",
+            base.name, derived.name
+        ));
+    }
     let mut checked = Checked { named: !wanted.asks.is_empty(), ..Checked::default() };
     checked.unmodelled = read(0).derived.unmodelled();
     if requests.all.is_empty() {

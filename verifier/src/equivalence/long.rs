@@ -78,6 +78,8 @@ struct Outline {
     restart: Option<(u64, String)>,
     /// The roles of the base whose instances are stopped in turns.
     turns: Vec<u64>,
+    /// The client may repeat a request at once.
+    hasty: bool,
 }
 
 /// Who is stopped in a run in turns.
@@ -289,8 +291,15 @@ pub(super) fn compare(
     let calm = if delays && turns.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
     let seed = dice.word();
     let crashes = aimed || may_crash && dice.percent(if turns.is_empty() { 70 } else { 20 });
-    let outline =
-        Outline { seed, longest, calm, crash: crashes.then_some(crash), trouble, restart: None, turns };
+    let outline = Outline {
+        seed,
+        longest,
+        calm,
+        crash: crashes.then_some(crash),
+        trouble,
+        turns,
+        ..Outline::default()
+    };
 
     Ok(judge(worlds, &outline, dice))
 }
@@ -364,6 +373,13 @@ fn hold(
             }
             continue;
         }
+        // A crash makes the client repeat more often where the answer has a longer way. It may repeat in the base, too.
+        if outline.crash.is_some() && runs % 4 == 2 {
+            let hasty = Outline { hasty: true, ..outline.clone() };
+            if run(base, &hasty, 1, dice, looked).ending.like(ending) {
+                return Held::Alike;
+            }
+        }
         match run(base, outline, 1, dice, looked).ending {
             theirs if theirs.like(ending) => return Held::Alike,
             Ending::Answered(shown) if *usual.get_or_insert_with(|| shown.clone()) == shown => {}
@@ -419,6 +435,17 @@ fn period(world: &World, rel: RelId) -> Option<usize> {
     Some(span(delay_ms(&world.system.protocol, &world.system.params, timer.schedule.delays()[0])))
 }
 
+/// The same for a row that carries its duration.
+fn own_period(world: &World, rel: RelId, row: &[Value]) -> Option<usize> {
+    let relation = world.system.protocol.relation(rel);
+    let RelationKind::Timer(timer) = &relation.kind else { return None };
+    let ir::Delay::Column(name) = timer.schedule.delays()[0] else { return None };
+    match row.get(relation.columns.iter().position(|column| column.name == *name)?)? {
+        Value::Duration(delay) => Some(span(delay.as_millis() as u64)),
+        _ => None,
+    }
+}
+
 /// A number for a node that its parts have, too, in whichever protocol.
 pub(super) fn instance(world: &World, node: u32) -> u64 {
     named(world, node, world.seats[node as usize].instance.into())
@@ -446,12 +473,15 @@ fn due(
     let about = |time: usize, dice: &mut Dice| Some(now + time + dice.below(time / 3 + 1));
     let (node, flight) = match what {
         Move::Tick { fired, .. } if !fired.is_empty() => {
-            return about(period(world, world.facts.get(fired[0]).rel)?, dice);
+            let fact = world.facts.get(fired[0]);
+            let own = own_period(world, fact.rel, &fact.row).map(|time| time.min(outline.longest));
+            return about(own.or_else(|| period(world, fact.rel))?, dice);
         }
         Move::Tick { node, flights, .. } if !flights.is_empty() => (*node, flights[0]),
         Move::Tick { .. } => return Some(now),
         // It may have asked one that is stopped, and the others should not have caught up when it tries them.
         Move::AskAgain { .. } if !outline.turns.is_empty() && now == asked => return Some(now + HOP),
+        Move::AskAgain { .. } if outline.hasty && dice.percent(30) => return Some(now.max(asked)),
         Move::AskAgain { .. } => return about(span(1000) + asked.saturating_sub(now), dice),
         Move::Pause => return Some(now + 4 * HOP),
         Move::GiveUp { .. } if state.clients[0].doubt => return about(outline.longest, dice),

@@ -661,7 +661,11 @@ pub fn code(report: &Report) -> u8 {
         (true, _) => 1,
         (false, Some(_)) => 5,
         (false, None) if !report.cut_short.is_empty() => 5,
-        (false, None) if !report.never_held.is_empty() || report.is_empty() => 4,
+        (false, None)
+            if !report.never_held.is_empty() || !report.untested.is_empty() || report.is_empty() =>
+        {
+            4
+        }
         (false, None) => 0,
     }
 }

@@ -146,6 +146,8 @@ pub struct Report {
     pub timed: Vec<String>,
     /// Atoms of `never` properties that no row has fitted, in words. Of a finished search.
     pub unasked: Vec<String>,
+    /// Properties of which that holds for all atoms.
+    pub untested: Vec<String>,
     /// `eventually` properties that some run never satisfies, with a way to where it cannot any more.
     pub not_reached: Vec<Found>,
     /// Others that had not come about where a timer waited whose firings were used up: the scope does not tell.
@@ -188,6 +190,7 @@ impl Report {
         self.effort = (self.effort.0 + other.effort.0, self.effort.1 + other.effort.1);
         self.never_held.retain(|name| other.never_held.contains(name));
         self.unasked.retain(|atom| other.unasked.contains(atom));
+        self.untested.retain(|name| other.untested.contains(name));
         self.answered.extend(&other.answered);
         self.waits |= other.waits;
         self
@@ -195,6 +198,11 @@ impl Report {
 
     /// Whether everything in scope was seen and nothing is wrong.
     pub fn passed(&self) -> bool {
+        self.is_sound() && self.untested.is_empty()
+    }
+
+    /// The same, though some `never` may have met no row.
+    fn is_sound(&self) -> bool {
         self.stopped.is_none()
             && self.violations.is_empty()
             && self.never_held.is_empty()
@@ -249,11 +257,16 @@ impl fmt::Display for Report {
                 )?;
             }
         }
-        if self.passed() && !self.is_empty() {
+        if self.is_sound() && !self.is_empty() {
             self.unasked
                 .iter()
                 .try_for_each(|atom| writeln!(f, "not tried: {atom}: no such row ever was"))?;
-            writeln!(f, "no violation found")?;
+            match &self.untested[..] {
+                [] => writeln!(f, "no violation found")?,
+                names => {
+                    writeln!(f, "VACUOUS: `{}` met no row: name other requests by --ask", names.join("`, `"))?
+                }
+            }
         }
         for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {
             let verdict = if self.cut_short.iter().any(|short| std::ptr::eq(short, found)) {

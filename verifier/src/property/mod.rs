@@ -172,19 +172,25 @@ impl Properties {
         }
     }
 
-    /// The atoms of a property that no row ever fitted, and whether there is any other; `matched` is of
-    /// [`Monitor::matched`]. As long as no row fitted at all, the property was not put to the test. Of one that forbids single
-    /// rows (`never late(t) <= late(t) at _`) that cannot be told: there is none as long as all is well.
-    pub fn unasked(&self, property: usize, matched: u64) -> (Vec<String>, bool) {
+    /// The atoms of a property that no row ever fitted; `matched` is of [`Monitor::matched`]. One that forbids single
+    /// rows (`never late(t) <= late(t) at _`) has none: there is no such row as long as all is well.
+    pub fn unasked(&self, property: usize, matched: u64) -> Vec<String> {
         let invariant = &self.protocol.invariants[property];
         if let [Literal::Atom(_)] = &invariant.body[..] {
-            return (Vec::new(), true);
+            return Vec::new();
         }
-        let (open, fitted): (Vec<_>, Vec<_>) = self.asks(invariant).partition(|(bit, _)| bit & !matched != 0);
+        let open = self.asks(invariant).filter(|(bit, _)| bit & !matched != 0);
         let text = |atom: &Atom| body_text(&self.protocol, &[Literal::Atom(atom.clone())]);
-        let mut names: Vec<String> = open.iter().map(|(_, atom)| text(atom)).collect();
+        let mut names: Vec<String> = open.map(|(_, atom)| text(atom)).collect();
         names.dedup();
-        (names, !fitted.is_empty())
+        names
+    }
+
+    /// Whether it is a `never` that was not put to the test, since no row fitted at all.
+    pub fn is_untested(&self, property: usize, matched: u64) -> bool {
+        self.of(property).1 == PropertyKind::Never
+            && matched == 0
+            && !self.unasked(property, matched).is_empty()
     }
 
     /// How a property is declared, if it is of a kind that passes more easily for rows that never were.

@@ -79,12 +79,20 @@ impl<'p> Monitor<'p> {
         self.of_nothing.contains(&property)
     }
 
+    /// Whether a property would take a node that has not begun for an empty one.
+    fn lacks_nodes(&self, property: usize) -> bool {
+        let mut body = self.properties.protocol().invariants[property].body.iter();
+        !self.untold.is_empty()
+            && (self.properties.adds_up(property)
+                || body.any(|l| matches!(l, Literal::Atom(atom) if atom.negated)))
+    }
+
     /// Faults have stopped: from here on `eventually` counts, beginning with what is now.
     pub fn calm(&mut self) {
         self.calm = true;
         let eventually = |i: &usize| matches!(self.properties.of(*i).1, PropertyKind::Eventually { .. });
-        let held = (0..self.properties.len()).filter(eventually).filter_map(|i| Some((i, self.holds(i)?)));
-        let held: Vec<_> = held.collect();
+        let judged = (0..self.properties.len()).filter(eventually).filter(|i| !self.lacks_nodes(*i));
+        let held: Vec<_> = judged.filter_map(|i| Some((i, self.holds(i)?))).collect();
         self.holding = held.iter().map(|(i, _)| *i).collect();
         self.held.extend(held);
     }
@@ -218,8 +226,7 @@ impl<'p> Monitor<'p> {
                     _ => None,
                 })
             };
-            // A node that has not begun is not an empty one.
-            if !self.untold.is_empty() && (properties.adds_up(i) || atoms().any(|(_, a)| a.negated)) {
+            if self.lacks_nodes(i) {
                 continue;
             }
             // A row that went can complete a body only through a negated atom; any row through a sum or a count.

@@ -450,7 +450,7 @@ pub fn campaign(
 }
 
 /// A campaign in a test: panics if it does not pass, and says how to look at the run that failed, which it
-/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`.
+/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. Prints the first three of [`Report::untried`].
 ///
 /// # Panics
 /// If something is wrong, or the campaign is vacuous.
@@ -475,6 +475,10 @@ pub fn must_pass(
         }
     }
     assert!(report.vacuous.is_empty(), "vacuous: {}\n{report}", report.vacuous.join("; "));
+    // Past the test's capture, which shows nothing of one that passes. Properties, requests and timers come first.
+    for what in report.untried.iter().take(3) {
+        let _ = writeln!(std::io::stderr(), "not tried: {what}");
+    }
     report
 }
 
@@ -542,6 +546,14 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     for name in report.sometimes.difference(&report.held) {
         report.vacuous.push(format!("`sometimes {name}` never held"));
     }
+    for i in (0..properties.len()).filter(|_| report.reach.never_certain > 0) {
+        if let (name, PropertyKind::Eventually { .. }) = properties.of(i) {
+            report.vacuous.push(format!(
+                "`eventually {name}` was not checked in {} runs, whose nodes never were all certain at once: check it without speculation",
+                report.reach.never_certain
+            ));
+        }
+    }
     if let Some(seed) = report.meagre {
         report.vacuous.push(format!(
             "fewer than {} faults, or fewer than {} answers, in some run (the first has seed {seed})",
@@ -549,8 +561,11 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
         ));
     }
     for check in tester.checks.iter().map(|make| make()) {
-        for request in tester.protocol.requests().iter().filter(|r| check.requests().contains(&r.name)) {
-            if report.reach.requests.get(&request.tag).is_none_or(|[answered, _]| *answered == 0) {
+        for request in tester.protocol.requests() {
+            let asked = report.reach.requests.get(&request.tag);
+            let is_checked =
+                check.requests().contains(&request.name) || check.is_about_all() && asked.is_some();
+            if is_checked && asked.is_none_or(|[answered, _]| *answered == 0) {
                 report.vacuous.push(format!(
                     "`{}` checks `{}`, which was never answered",
                     check.name(),

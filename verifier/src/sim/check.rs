@@ -26,6 +26,10 @@ pub trait Check {
     fn requests(&self) -> &[&'static str] {
         &[]
     }
+    /// Whether that holds of all others, too, if they were asked.
+    fn is_about_all(&self) -> bool {
+        false
+    }
     /// A node has told the application a durable event.
     fn told(&mut self, _node: u32, _event: &str, _row: &[Value]) {}
     /// The run is over: what is wrong, if anything.
@@ -240,7 +244,8 @@ impl<'p> Checks<'p> {
 
     /// Whether the world has to go on at this time, after clients were done and faults had stopped.
     pub fn needs(&self, now_us: u64) -> bool {
-        now_us - self.rest_us <= self.least_us || self.awaits()
+        let is_open = |i: usize| !self.met.contains(&i) && self.met_from_us(i) < u64::MAX;
+        now_us - self.rest_us <= self.least_us || (0..self.properties.map_or(0, Properties::len)).any(is_open)
     }
 
     /// Looks at all nodes that have run since the last look, as they are now, between two macro-steps.
@@ -356,7 +361,7 @@ impl<'p> Checks<'p> {
                 );
             }
         }
-        // The report counts runs whose state was never certain again.
+        // A run whose state was never certain again makes the campaign vacuous.
         let properties = self.properties.filter(|_| self.is_calm || !plan.vary.speculates)?;
         for i in 0..properties.len() {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };

@@ -131,6 +131,10 @@ impl<M: Model> Check for Linearizable<M> {
         "linearizable"
     }
 
+    fn is_about_all(&self) -> bool {
+        true
+    }
+
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
         match linear::check(&self.0, &end.history()) {
             Verdict::Ok => Ok(()),

@@ -131,6 +131,11 @@ impl Pace {
         Some(Span { us, longest_us: us, slow: true })
     }
 
+    /// The longest span of a run.
+    pub(super) fn most(&self) -> Duration {
+        Duration::from_micros(self.most_us)
+    }
+
     /// Until all that waits for timers is over.
     pub fn whole_us(&self) -> u64 {
         self.steps_us.last().map_or(0, |last| (*last).max(self.computed_us).min(self.most_us))

@@ -288,7 +288,9 @@ impl Plan {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
         let mut dice = Dice::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);
-        self.faults.extend(shape.faults.beside(&self.faults).draw(&mut dice, nodes, clients, span));
+        let mut further = shape.faults.beside(&self.faults).draw(&mut dice, nodes, clients, span);
+        pace.leap(&mut further, &mut Dice::part(self.seed, 20 << 32 | more));
+        self.faults.extend(further);
         if let Some(rate) = shape.faults.holds() {
             self.faults.extend(super::storm::draw(protocol, &self.layout, rate, span.us, &mut dice));
         }

@@ -1,9 +1,10 @@
 //! What runs have reached of a protocol, so that a campaign can say what it did not try.
 
 use super::client::{Call, End};
+use super::pace::longest_timer;
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{PropertyKind, RelationKind, Rule, RuleId};
+use anabranch_dsl::ir::{RelationKind, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -21,6 +22,8 @@ pub struct Reach {
     pub(super) watched: u64,
     /// Runs that ended while nodes speculated: properties did not see their last state.
     pub(super) uncertain: u64,
+    /// Runs in which they saw none after the faults.
+    pub(super) never_certain: u64,
 }
 
 impl Reach {
@@ -55,6 +58,7 @@ impl Reach {
         self.fired.extend(&other.fired);
         self.watched += other.watched;
         self.uncertain += other.uncertain;
+        self.never_certain += other.never_certain;
     }
 
     /// Rules that gave nothing in the runs that the interpreter followed, and should have. A ghost may note just what must never be.
@@ -75,10 +79,11 @@ impl Reach {
         let mut out = [Vec::new(), Vec::new()];
         for i in 0..properties.len() {
             let Some(name) = properties.needs_rows(i) else { continue };
-            let (missing, others) = properties.unasked(i, self.matched.get(i).copied().unwrap_or(0));
+            let matched = self.matched.get(i).copied().unwrap_or(0);
+            let missing = properties.unasked(i, matched);
             if !missing.is_empty() {
                 let all: Vec<String> = missing.iter().map(|r| format!("`{r}`")).collect();
-                out[usize::from(others || properties.of(i).1 != PropertyKind::Never)]
+                out[usize::from(!properties.is_untested(i, matched))]
                     .push(format!("`{name}` asks about {}: no such row ever was", all.join(" and ")));
             }
         }
@@ -96,6 +101,14 @@ impl Reach {
                 }
                 Some(_) => {}
             }
+        }
+        let most = tester.pace.most();
+        if let Some((delay, name)) =
+            longest_timer(tester.ir(), &tester.params).filter(|(delay, _)| *delay > most)
+        {
+            out.push(format!(
+                "`{name}` takes {delay:?}, and a quicker timer limits runs to about {most:?}: shorten it for some seeds, by `--param`"
+            ));
         }
         if self.uncertain > 0 && !tester.properties().is_empty() {
             out.push(format!(

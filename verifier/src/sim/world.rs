@@ -495,6 +495,7 @@ impl<'a> World<'a> {
             }
         }
         self.outcome.reach.uncertain += u64::from(!self.is_certain());
+        self.outcome.reach.never_certain += u64::from(self.plan.vary.speculates && !self.checks.is_calm);
         self.outcome.span_us = self.now_us;
         self.outcome.calls = self.clients.iter_mut().flat_map(|c| std::mem::take(&mut c.calls)).collect();
         self.outcome.calls.sort_by_key(|call| (call.invoked_us, call.client, call.number));
