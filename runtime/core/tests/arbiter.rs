@@ -220,7 +220,7 @@ fn a_replaced_arbiter_takes_nothing_that_was_answered() {
         let ends = [ends, &[(life - 1, log.len() as u64)]].concat();
         town.speculate(node, life, log, &ends);
     };
-    for is_down in [false, true] {
+    for (is_down, misleads_arbiter) in [(false, false), (true, false), (true, true)] {
         let mut town = town(|_| {});
         [FRONT, BACK].into_iter().for_each(|node| town.part(ARBITER, node));
         serve(&mut town, 2000);
@@ -245,13 +245,20 @@ fn a_replaced_arbiter_takes_nothing_that_was_answered() {
             assert!(town.host(FRONT).warnings().any(|why| why.starts_with("node.2 ignores")));
             town.kill(FRONT)
         });
+        if misleads_arbiter {
+            town.kill(ARBITER);
+            town.speculate(ARBITER, 20, Vec::new(), &[(19, WHOLE)]);
+            serve(&mut town, 3000);
+        }
         restart(&mut town, FRONT, 2, front, &[]);
         serve(&mut town, 2000);
         assert!(town.ended.is_empty(), "{:?}", town.ended);
 
-        town.kill(ARBITER);
         town.apart.clear();
-        restart(&mut town, ARBITER, 10, new, &[(8, WHOLE)]);
+        if !misleads_arbiter {
+            town.kill(ARBITER);
+            restart(&mut town, ARBITER, 10, new, &[(8, WHOLE)]);
+        }
         serve(&mut town, 12_000);
         ask(&mut town, FRONT, 2);
         serve(&mut town, 1000);

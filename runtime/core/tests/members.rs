@@ -250,6 +250,18 @@ fn the_first_node_hears_that_it_has_moved() {
     assert!(matches!(&town.ended[..], [(FRONT, why)] if why.contains("another address")), "{:?}", town.ended);
 }
 
+#[test]
+fn who_waits_for_a_seat_does_not_end_for_the_one_that_has_left_it() {
+    let mut town = spread();
+    town.kill(1);
+    town.host(FRONT).change(1, None).expect("it is there");
+    town.pass(50);
+    town.address = at(1);
+    town.start(1, 9, 201);
+    town.pass(6000);
+    assert_eq!(town.ended, []);
+}
+
 /// Its data folder says that the node is elsewhere. It may have come from there.
 #[test]
 fn a_process_that_knows_of_another_address_waits_until_its_node_moves_to_it() {

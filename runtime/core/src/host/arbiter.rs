@@ -63,6 +63,8 @@ pub(super) struct Arbiter {
     pub ends_at: Option<u64>,
     /// It may be taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
     explains: bool,
+    /// The arbiter believes in a cut that is refuted, and has to take these ends instead.
+    corrects: bool,
     /// Since when this disk has been at work, and how far it had come then.
     busy: Option<(Duration, u64)>,
     /// Nodes that have asked to be cut off.
@@ -91,6 +93,7 @@ impl Arbiter {
             misled: BTreeMap::new(),
             ends_at: None,
             explains: false,
+            corrects: false,
             busy: None,
             stuck: BTreeSet::new(),
             heard: BTreeMap::new(),
@@ -246,9 +249,13 @@ impl<O: Outside> Host<O> {
         let Some(speculation) = &mut self.speculation else { return on_disk };
         let grew = std::mem::replace(&mut speculation.on_disk, on_disk) < on_disk;
         let Some(arbiter) = speculation.arbiter.other() else { return on_disk };
-        let explains = std::mem::take(&mut speculation.arbiter.explains);
+        let corrects = std::mem::take(&mut speculation.arbiter.corrects);
+        let explains = std::mem::take(&mut speculation.arbiter.explains) || corrects;
         if (grew || explains) && !speculation.ends.on_trial {
             let report = speculation.report(explains);
+            if corrects {
+                self.tell_node(arbiter as usize, Kind::Stable, &report);
+            }
             self.tell_node(arbiter as usize, Kind::Report, &report);
         }
         let vouched = self.speculation.as_ref().and_then(|speculation| speculation.arbiter.vouched);
@@ -317,11 +324,14 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Another node believes in a cut that is refuted.
-    pub(super) fn misled(&mut self, peer: u32) {
+    /// Another node believes in a cut that is refuted. Only a later life of this one can say where that life has ended instead: to the arbiter
+    /// first, and to all once that has vouched for it.
+    pub(super) fn refute(&mut self, peer: u32, said: &Known) {
         let boot = self.peers[peer as usize].boot;
         let Some(speculation) = &mut self.speculation else { return };
-        if speculation.arbiter.misled.insert(peer, boot) != Some(boot) {
+        if said.incarnation <= self.config.incarnation {
+            speculation.arbiter.corrects |= speculation.arbiter.other() == Some(peer);
+        } else if speculation.arbiter.misled.insert(peer, boot) != Some(boot) {
             tracing::error!(node = %self.name(), "{} {MISLED}", self.peer_name(peer));
         }
     }

@@ -29,6 +29,8 @@ pub(super) struct Ends {
     /// The record that holds all ends of others; whether there has to be a newer one.
     noted: u64,
     pub writes: bool,
+    /// How far that record says that this log was vouched for.
+    kept: u64,
 }
 
 impl Ends {
@@ -79,15 +81,16 @@ impl Speculation {
             }
         }
         if self.had_other_arbiter() {
+            self.ends.kept = self.arbiter.kept;
             let kept = Known { stable: self.arbiter.kept, ..Known::default() };
             push_note(record, &Note::Ends(names[self.me as usize].clone(), about(self.me, &kept)));
         }
         (self.ends.noted, self.wanted) = (number, number);
     }
 
-    /// From time to time: has the log say how far it is vouched for, where a cut of a replaced arbiter may yet turn up.
-    pub fn note_kept(&mut self) {
-        self.ends.writes |= self.arbiter.kept > self.ends.noted && self.had_other_arbiter();
+    /// From time to time: has the log say how far its changes are vouched for, where a cut of a replaced arbiter may yet turn up.
+    pub fn note_kept(&mut self, changed: u64) {
+        self.ends.writes |= self.ends.kept < self.arbiter.kept.min(changed) && self.had_other_arbiter();
     }
 
     /// Whether the log still has all ends when the records up to one are gone.
@@ -136,11 +139,8 @@ impl<O: Outside> Host<O> {
         if node != speculation.me {
             speculation.learn(node, said);
             self.remember_stable(node);
-        } else if speculation.is_refuted(&said) {
-            // A later life tells it where the earlier ones ended.
-            if said.incarnation > self.config.incarnation {
-                self.misled(from);
-            }
+        } else if self.config.extent != Extent::default() && speculation.is_refuted(&said) {
+            self.refute(from, &said);
         } else if speculation.arbiter.own(speculation.known[node as usize].clone(), &said) {
             // Nobody knows more of its own, but whether others count on it.
             speculation.ends.untold.insert(node);

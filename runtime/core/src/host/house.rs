@@ -44,7 +44,10 @@ impl<O: Outside> Host<O> {
             self.keep_met(now);
         }
         self.cut_off_silent(now);
-        self.speculation.iter_mut().for_each(|speculation| speculation.assure());
+        if let Some(speculation) = &mut self.speculation {
+            speculation.assure();
+            speculation.note_kept(self.changed);
+        }
         if self.speculation.is_none() && self.appended > self.stable {
             // Nothing may wait for it.
             self.outside.sync();

@@ -176,7 +176,9 @@ impl<O: Outside> Host<O> {
                 }
                 if from < config.me || seat.entry(from) > config.directory.entry(from) {
                     let ours = config.directory.change_of(from);
-                    if ours.entry(from) > seat.entry(from) {
+                    // Whoever waits for an empty seat is not the one that has left it.
+                    let waits = ours.is_absent(from) && hello.incarnation >= ours.since(from);
+                    if ours.entry(from) > seat.entry(from) && !waits {
                         link.conn.push(Header::side(Kind::Directory), ours.to_string().as_bytes());
                     }
                     self.news.merge(&seat);

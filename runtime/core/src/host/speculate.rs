@@ -176,7 +176,6 @@ impl Speculation {
     /// From time to time: has the log say that the state is certain by now, if no record has come that does.
     pub fn assure(&mut self) {
         self.assures = self.unsure && self.on.is_empty();
-        self.note_kept();
     }
 
     /// Adds to the record with this number what the state after it rests on, and ends that are not in the log.
