@@ -651,6 +651,29 @@ fn a_run_lasts_until_nothing_left_to_do_counts() {
     assert_eq!(tester.run(&plan).violation.expect("the chore comes after 100 ms").property, "done");
 }
 
+mod pending {
+    anabranch::protocol! {
+        /// As `chores`, with a variable.
+        protocol pending;
+        role desk;
+        request add() -> () at desk;
+        at desk {
+            table noted(req: Req);
+            var busy(is: bool) = false;
+            timer later(req: Req) after 100ms while noted(req);
+            noted(req) <= add(req);
+            busy(true) <+ later(_);
+            reply add(req) <~ add(req);
+        }
+        eventually idle() within 1s <= busy(false) at every desk;
+    }
+}
+
+#[test]
+fn a_first_value_does_not_count_before_the_work_has_begun() {
+    fails(&run(pending::pending::protocol(), &[1], 1, shape(Faults::none())), "idle");
+}
+
 mod hourly {
     anabranch::protocol! {
         /// A quick timer beside a slow one.
@@ -666,13 +689,15 @@ mod hourly {
             leases(req) <- expires(req);
             reply lease(req) <~ lease(req);
         }
+        never shared(req) <= leases(req) at p, leases(req) at q, if p != q;
     }
 }
 
 #[test]
-fn a_timer_that_no_run_outlasts_is_named() {
+fn a_missing_instance_and_a_timer_that_no_run_outlasts_are_named() {
     let report = run(hourly::hourly::protocol(), &[1], 1, shape(Faults::none()));
-    assert!(report.untried[0].starts_with("`expires` takes 3600s"), "{:?}", report.untried);
+    assert!(report.untried[0].starts_with("`shared` names two"), "{:?}", report.untried);
+    assert!(report.untried[1].starts_with("`expires` takes 3600s"), "{:?}", report.untried);
 }
 
 mod restless {

@@ -3,8 +3,8 @@
 use super::walk::{aggregates, atoms, bound, exprs, idents, lookups, vars};
 use crate::diag::Diagnostic;
 use crate::ir::{
-    AggregateFn, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule, Var,
-    Version,
+    Aggregate, AggregateFn, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind,
+    Rule, Var, Version,
 };
 use crate::resolve::typed::typed;
 use crate::resolve::types::INTEGERS;
@@ -82,11 +82,12 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
 
 /// `let Some(n) = may` where `n` is bound already: in Rust a new `n`, here a comparison with the old one.
 fn compares<'p>(body: &'p [Literal], mut seen: Vec<&'p Var>, errors: &mut Vec<Diagnostic>) {
-    for literal in body {
+    for (at, literal) in body.iter().enumerate() {
         if let Literal::Let(_, e) | Literal::If(e) = literal {
             for hole in &e.holes {
                 let Hole::Aggregate(aggregate) = hole else { continue };
                 compares(&aggregate.over, seen.clone(), errors);
+                scope(aggregate, &seen, &body[at + 1..], errors);
             }
         }
         let found: Vec<&Var> = match literal {
@@ -111,6 +112,32 @@ fn compares<'p>(body: &'p [Literal], mut seen: Vec<&'p Var>, errors: &mut Vec<Di
             }
         }
         seen.extend(found);
+    }
+}
+
+/// In a property's `count` or `sum`, what is bound before it is fixed, and what is bound behind it is another variable.
+fn scope(aggregate: &Aggregate, before: &[&Var], behind: &[Literal], errors: &mut Vec<Diagnostic>) {
+    fn of_atoms(body: &[Literal]) -> impl Iterator<Item = &Var> {
+        let atoms =
+            body.iter().filter_map(|literal| if let Literal::Atom(a) = literal { Some(a) } else { None });
+        atoms.filter(|a| !a.negated).flat_map(|a| a.args.iter().chain(&a.at)).flat_map(bound)
+    }
+    let fixed = |name: &String| before.iter().find(|var| var.name == *name);
+    let counted = aggregate.args.first().and_then(|arg| arg.var.as_ref());
+    if let (AggregateFn::CountDistinct, Some(var)) = (aggregate.function, counted.and_then(fixed)) {
+        let text = format!("`{}` is bound already, so this is 0 or 1", var.name);
+        let warning = Diagnostic::warning("scope", aggregate.place.0, text);
+        errors.push(warning.label(var.place.0, "it comes from here").help("count by another name"));
+    }
+    for inner in
+        of_atoms(&aggregate.over).filter(|var| fixed(&var.name).is_none() && Some(&var.name) != counted)
+    {
+        if let Some(outer) = of_atoms(behind).find(|var| var.name == inner.name) {
+            let text = format!("`{}` is not bound yet, so this goes through all its values", inner.name);
+            let warning = Diagnostic::warning("scope", inner.place.0, text)
+                .label(outer.place.0, "it is bound only here");
+            errors.push(warning.help("move that atom to the left, or give one of the two another name"));
+        }
     }
 }
 

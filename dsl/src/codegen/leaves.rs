@@ -8,7 +8,7 @@ use super::context::{begin, blamed, block, ident, name_of};
 use crate::check::walk::idents;
 use crate::ir::{
     AggregateFn as F, Atom, Expr, Head, Hole, LeafId, Literal, NestedPattern, Pattern, Protocol, RelId,
-    RelationKind, RoleId, Routing, Tokens,
+    RelationKind, RoleId, Routing, Tokens, Var,
 };
 use crate::plan::lower::translate::owned_text;
 use crate::resolve::typed::{Known, Vars, arguments, typed};
@@ -26,6 +26,10 @@ struct Walk<'a> {
     types: Vars,
     /// Types of the arguments of aggregates, as the plan has them.
     args: BTreeMap<LeafId, Tokens>,
+    /// The same as closure bodies, for those of properties: their variables are not in `scope` behind them.
+    inner: BTreeMap<LeafId, TokenStream>,
+    /// Statements that compile if each variable of a property has one type. Those of rules meet in the node's code.
+    joins: Vec<TokenStream>,
     evals: Vec<TokenStream>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
@@ -40,6 +44,8 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         scope: BTreeMap::new(),
         types: Vars::new(),
         args: typed.args,
+        inner: BTreeMap::new(),
+        joins: Vec::new(),
         evals: Vec::new(),
         matches: Vec::new(),
         done: BTreeSet::new(),
@@ -87,7 +93,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         walk.body(&invariant.body);
         invariant.args.iter().for_each(|e| walk.expr(e, None));
     }
-    let (evals, matches) = (&walk.evals, &walk.matches);
+    let Walk { evals, matches, joins, .. } = &walk;
     let machines = protocol.machines.iter().enumerate().map(|(i, m)| {
         let (i, ty) = (i as u32, &m.implementation.0);
         let machine = quote!(#i => Some(::std::boxed::Box::new(__core::machine::Erased(<#ty as ::core::default::Default>::default()))),);
@@ -102,6 +108,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
                 fn eval(&self, __leaf: u32, __values: &[__core::value::Value], __env: &__core::node::Env)
                     -> ::core::option::Option<__core::value::Value>
                 {
+                    #(#joins)*
                     match __leaf {
                         #(#evals)*
                         _ => None,
@@ -180,7 +187,8 @@ impl Walk<'_> {
             .filter(|ty| INTEGERS.contains(&ty.to_string().as_str()))
     }
     fn argument(&self, arg: &Expr) -> TokenStream {
-        self.integer(arg).map_or_else(|| self.witness(arg), |ty| quote!(None::<#ty>))
+        let known = self.integer(arg).map(|ty| quote!(None::<#ty>)).or(self.inner.get(&arg.leaf).cloned());
+        known.unwrap_or_else(|| self.witness(arg))
     }
     fn hole(&self, hole: &Hole) -> TokenStream {
         match hole {
@@ -223,12 +231,17 @@ impl Walk<'_> {
                     }
                 }
                 Hole::Aggregate(a) => {
+                    let outside = (!a.over.is_empty()).then(|| self.scope.clone());
                     self.body(&a.over);
                     let picks = matches!(a.function, F::Min | F::Max | F::Choose | F::MinBy | F::MaxBy);
                     witnessed = given.filter(|_| picks);
                     for (i, arg) in a.args.iter().enumerate() {
                         let given = witnessed.filter(|_| i + 1 == a.args.len()).cloned();
                         self.expr(arg, given.or_else(|| self.integer(arg)));
+                    }
+                    if let Some(outside) = outside {
+                        self.inner.extend(a.args.first().map(|arg| (arg.leaf, self.witness(arg))));
+                        self.scope = outside;
                     }
                 }
                 _ => {}
@@ -300,14 +313,19 @@ impl Walk<'_> {
         }
     }
 
-    fn bind(&mut self, pattern: &NestedPattern, witness: &TokenStream, name: &str) {
-        let ((tokens, _), local) = (super::context::distinct(pattern), ident(name));
+    fn bind(&mut self, pattern: &NestedPattern, witness: &TokenStream, var: &Var) {
+        let ((tokens, _), local) = (super::context::distinct(pattern), ident(&var.name));
         // A variable that is bound already compares: its type is known.
         let entry = quote!({ #[allow(unreachable_patterns)] match (|| #witness)()? { #tokens => Some(#local), _ => None } });
-        self.name(name, entry);
+        self.name(var, entry);
     }
-    fn name(&mut self, name: &str, witness: TokenStream) {
+    fn name(&mut self, Var { name, place }: &Var, witness: TokenStream) {
         let witness = self.sure(name).map_or(witness, |ty| quote!(None::<#ty>));
+        if let (None, Some(first)) = (self.role, self.scope.get(name)) {
+            self.joins.push(
+                quote_spanned!(place.0=> let _ = || [(|| #first)().unwrap(), (|| #witness)().unwrap()];),
+            );
+        }
         self.scope.entry(name.to_string()).or_insert(witness);
     }
 
@@ -315,7 +333,7 @@ impl Walk<'_> {
     fn pattern(&mut self, p: &Pattern, witness: TokenStream, ty: Option<TokenStream>) {
         match p {
             Pattern::Wild(_) => {}
-            Pattern::Var(v) => self.name(&v.name, witness),
+            Pattern::Var(v) => self.name(v, witness),
             Pattern::Value(e) if ty.is_some() => self.expr(e, ty),
             Pattern::Value(e) if syn::parse2::<syn::LitStr>(e.tokens.0.clone()).is_ok() => {
                 self.expr(e, Some(quote!(String)))
@@ -325,8 +343,7 @@ impl Walk<'_> {
                 self.expr_with(e, None, false, Some(fits));
             }
             Pattern::Nested(nested) => {
-                let vars: BTreeSet<&str> = nested.vars.iter().map(|v| &*v.name).collect();
-                vars.iter().for_each(|v| self.bind(nested, &witness, v));
+                nested.vars.iter().for_each(|v| self.bind(nested, &witness, v));
                 if !self.done.insert(nested.leaf.0) {
                     return;
                 }

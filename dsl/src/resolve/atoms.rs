@@ -64,6 +64,12 @@ impl Rules<'_> {
                 );
                 return None;
             }
+            (None, Some(_)) if relation.role.is_none() => {
+                let name = atom.name.text();
+                let error = Diagnostic::error("invariant", atom.span, format!("`{name}` lies at no node"));
+                self.errors.push(error.help(format!("`{name}(p)` names each of its instances")));
+                return None;
+            }
             (None, None) if relation.role.is_some() => {
                 self.errors.push(
                     Diagnostic::error(
@@ -98,6 +104,11 @@ impl Rules<'_> {
                 Diagnostic::error("invariant", atom.span, "`!` and `at every` do not go together")
                     .help(format!("`!{}(..) at _` says that no node has such a row", atom.name.text())),
             );
+            return None;
+        }
+        if atom.version != crate::ir::Version::Now {
+            let text = "a property reads one state: nothing is `old` or `new` there";
+            self.errors.push(Diagnostic::error("invariant", atom.span, text));
             return None;
         }
         let owner = self.anywhere(&atom.name).and_then(|rel| self.relations[rel.index()].role)?;

@@ -20,6 +20,8 @@ struct Txn<'a> {
     commit: Vec<&'a Operation>,
     abort: Vec<&'a Operation>,
     against: Vec<&'a Operation>,
+    is_asked: bool,
+    is_decided: bool,
 }
 
 /// Checks all transactions of a history; operations of other names are left out.
@@ -38,6 +40,8 @@ pub fn atomic_commit(history: &History) -> Verdict {
         // A name may be a tuple itself, and the only argument.
         let name = if names.contains(&op.args) { &op.args } else { first(&op.args) };
         let txn = txns.entry(name).or_default();
+        txn.is_asked |= op.f == "commit";
+        txn.is_decided |= op.f == "decide";
         match (&op.outcome, op.f.as_str()) {
             (Outcome::Ok(Value::Bool(true)), "vote") => {}
             (Outcome::Ok(Value::Bool(false)), "vote") => txn.against.push(op),
@@ -75,6 +79,15 @@ pub fn atomic_commit(history: &History) -> Verdict {
             let because = vec![format!("transaction {name:?} is committed by {yes}, although {no} is a no")];
             return bad("commit against a vote", because, &[yes, no]);
         }
+    }
+    let any = |holds: fn(&Txn) -> bool| txns.values().any(holds);
+    if any(|txn| txn.is_asked && !txn.commit.is_empty())
+        && any(|txn| txn.is_decided)
+        && !any(|txn| txn.is_asked && txn.is_decided)
+    {
+        return Verdict::undecided(
+            "no `decide` names a transaction as a `commit` does, so no answer was checked",
+        );
     }
     Verdict::Ok
 }

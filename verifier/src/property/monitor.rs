@@ -68,13 +68,22 @@ impl<'p> Monitor<'p> {
             matched: vec![0; properties.len()],
             open,
         };
-        let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
-        monitor.of_nothing =
-            (0..properties.len()).filter(once).filter(|i| monitor.holds(*i).is_some()).collect();
+        monitor.begins_with(|_| Facts::new());
         monitor
     }
 
-    /// Whether it is a plain `eventually` that holds without any rows, as "nothing is left to do" does before the work has begun.
+    /// Says which rows nodes have before any input: the first values of variables.
+    pub fn begins_with(&mut self, rows: impl Fn(Seat) -> Facts) {
+        let properties = self.properties;
+        let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
+        for i in (0..properties.len()).filter(once) {
+            let first = Vec::from_iter(self.seats.iter().map(|seat| (*seat, rows(*seat))));
+            let states = Vec::from_iter(first.iter().map(|(seat, rows)| NodeState { seat: *seat, rows }));
+            self.of_nothing.extend(properties.holds(i, &states).map(|_| i));
+        }
+    }
+
+    /// Whether it is a plain `eventually` that holds without any rows but those, as "nothing is left to do" does before the work has begun.
     pub fn holds_of_nothing(&self, property: usize) -> bool {
         self.of_nothing.contains(&property)
     }

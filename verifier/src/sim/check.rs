@@ -7,7 +7,7 @@ use super::shapes::{Shapes, single};
 use crate::engine::Row;
 use crate::history::{History, Recorder};
 use crate::property::{Change, Monitor, Properties};
-use anabranch_core::node::{Layout, Node, NodeIndex};
+use anabranch_core::node::{Layout, Node, NodeIndex, Seat};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use anabranch_dsl::ir::{PropertyKind, RelId};
@@ -199,6 +199,16 @@ impl<'p> Checks<'p> {
             is_calm: false,
             rest_us: u64::MAX,
         }
+    }
+
+    /// Shows properties the nodes as they are before their first start.
+    pub fn begin(&mut self, fresh: impl Fn(Seat) -> Box<dyn Node>) {
+        let Some(monitor) = &mut self.monitor else { return };
+        monitor.begins_with(|seat| {
+            let node = fresh(seat);
+            let rows = |name: &str| node.rows(name).into_iter().flatten().map(items).collect();
+            self.reads[usize::from(seat.role)].iter().map(|(rel, name)| (*rel, rows(name))).collect()
+        });
     }
 
     pub fn wants_ghosts(&self) -> bool {

@@ -4,7 +4,7 @@ use super::client::{Call, End};
 use super::pace::longest_timer;
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{RelationKind, Rule, RuleId};
+use anabranch_dsl::ir::{Literal, Pattern, Protocol, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -24,6 +24,18 @@ pub struct Reach {
     pub(super) uncertain: u64,
     /// Runs in which they saw none after the faults.
     pub(super) never_certain: u64,
+}
+
+/// A role that a property reads `at` two different variables.
+fn of_two_nodes(protocol: &Protocol, body: &[Literal]) -> Option<RoleId> {
+    let mut first = BTreeMap::new();
+    body.iter().find_map(|literal| {
+        let Literal::Atom(atom) = literal else { return None };
+        let (Some(Pattern::Var(at)), Some(role)) = (&atom.at, protocol.relation(atom.rel).role) else {
+            return None;
+        };
+        (*first.entry(role).or_insert(&at.name) != &at.name).then_some(role)
+    })
 }
 
 impl Reach {
@@ -100,6 +112,15 @@ impl Reach {
                     out.push(format!("`{}` was never answered: {n} refused, lost or left open", request.name))
                 }
                 Some(_) => {}
+            }
+        }
+        for property in &tester.ir().invariants {
+            let is_alone = |role: &RoleId| tester.layout.roles[role.index()].instances == 1;
+            if let Some(role) = of_two_nodes(tester.ir(), &property.body).filter(is_alone) {
+                let (name, role) = (&property.name, &tester.ir().role(role).name);
+                out.push(format!(
+                    "`{name}` names two instances of `{role}`, and there is one: `--nodes {role}=3`"
+                ));
             }
         }
         let most = tester.pace.most();

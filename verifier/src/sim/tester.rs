@@ -13,7 +13,7 @@ use super::{Outcome, Violation};
 use crate::property::Properties;
 use crate::trace::Trace;
 use anabranch_core::machine::ErasedMachine;
-use anabranch_core::node::{Env, Layout, Leaves, Protocol};
+use anabranch_core::node::{Env, Layout, Leaves, Protocol, Setup};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use anabranch_dsl::diag::Severity;
@@ -258,7 +258,11 @@ impl Tester {
         let properties = self.properties_for(&plan.layout);
         let names = self.shapes.requests.iter().flatten().map(|request| request.name);
         let owed = names.filter(|name| self.must_answer(name)).collect();
-        let checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, owed);
+        let mut checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, owed);
+        checks.begin(|seat| {
+            self.protocol
+                .node(Setup { params: plan.params.clone(), ..Setup::first(plan.layout.clone(), seat) })
+        });
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
         world.shadow = shadow;
         // Nodes tell all their rows at every tick for this, which in a run of minutes takes as long as hundreds of others.
