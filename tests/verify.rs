@@ -280,7 +280,7 @@ fn a_search_has_a_client_stay_with_one_instance() {
     let said = search("add()", "remove()", 1);
     assert!(said.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{said}");
     search("add() at site.1", "remove() at site.1", 1);
-    search("add() at site.1", "remove() at site.0", 0);
+    search("add() at site.1", "remove() at site.0", 4); // nothing is deleted, so `overtaken` meets no row
     assert!(search("add() at site.2", "remove()", 2).contains("instance 2, and there are 2"));
     assert!(search("add() at server.0", "remove()", 2).contains("write `at site.0`"));
 }
@@ -573,7 +573,7 @@ fn a_search_draws_several_numbers() {
 fn params_of_the_command_line_decide_what_is_required() {
     let with =
         |param, code| check(&["verify", "sites", "--exhaustive", "--ask", "add()", "--param", param], code);
-    assert!(with("spare=3", 0).contains("4 site\n"));
+    assert!(with("spare=3", 4).contains("4 site\n"));
     assert!(with("spare=many", 2).contains("param `spare: u64`"));
     assert!(with("other=1", 2).contains("has the params `spare`"));
 }

@@ -174,10 +174,10 @@ fn a_ballot_leads_though_phase_1_takes_seconds() {
 #[test]
 fn leaders_stop_giving_way_if_long_commands_take_seconds() {
     let slow =
-        |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 5_000_000, for_us: 55_000_000 } };
-    let ballots = sent_under([2, 3, 4].map(slow).into(), 55, 1_000_000, "phase1a");
+        |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 2_700_000, for_us: 45_000_000 } };
+    let ballots = sent_under([2, 3, 4].map(slow).into(), 14, 1_000_000, "phase1a");
     let last_us = ballots.last().unwrap().0;
-    assert!((2_000_000..35_000_000).contains(&last_us), "{ballots:#?}");
+    assert!((2_000_000..22_000_000).contains(&last_us), "{ballots:#?}");
 }
 
 /// All that was chosen in half a second reaches it at once.

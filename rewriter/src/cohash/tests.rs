@@ -521,7 +521,7 @@ fn keys_found() {
     assert!(coordinator[1..].iter().all(|k| k.contains("cohash.")), "{coordinator:?}");
     let p = shipped(MULTI_PAXOS);
     for (role, why) in [
-        ("proposer", "cohash.needs at top(t)"),
+        ("proposer", "cohash.needs at timeout(delay)"),
         ("acceptor", "cohash.start at replaced()"),
         ("replica", "cohash.machine at kv"),
     ] {

@@ -54,16 +54,15 @@ fn limits_that_no_scope_reaches_are_compared() {
 #[test]
 fn an_answer_to_a_repeat_after_a_crash_is_no_difference() {
     let base = program(
-        "role s; request go() -> (v: u64) at s, resend; message m() to s;
+        "role s; request go() -> (v: s) at s, resend; message m() to s;
          at s {
-             var c(n: u64) = 0;
-             event e(r, n) <= go(r), c(n);
+             event e(r, me) <= go(r);
              reply go(r, n) <~ e(r, n);
              m() @ x <~ go(_), s(x), if x != me;
-             c(1) <+ m();
+             on m() {}
          }",
     );
-    let derived = state_machine(&base, &Cut::new("s", "p", &["go"])).expect("a stream").protocol;
+    let derived = state_machine(&base, &Cut::new("s", "part", &["go"])).expect("a stream").protocol;
     let wanted = Wanted { budget: QUICK, ..Wanted::default() };
     let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
     assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");

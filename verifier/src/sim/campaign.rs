@@ -450,7 +450,7 @@ pub fn campaign(
 }
 
 /// A campaign in a test: panics if it does not pass, and says how to look at the run that failed, which it
-/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. Prints the first three of [`Report::untried`].
+/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. Prints what [`Report::untried`] says of properties, requests and timers.
 ///
 /// # Panics
 /// If something is wrong, or the campaign is vacuous.
@@ -475,8 +475,8 @@ pub fn must_pass(
         }
     }
     assert!(report.vacuous.is_empty(), "vacuous: {}\n{report}", report.vacuous.join("; "));
-    // Past the test's capture, which shows nothing of one that passes. Properties, requests and timers come first.
-    for what in report.untried.iter().take(3) {
+    // Past the test's capture, which shows nothing of one that passes. Rules are watched in too few runs to be worth that.
+    for what in report.untried.iter().filter(|what| what.starts_with('`')) {
         let _ = writeln!(std::io::stderr(), "not tried: {what}");
     }
     report
