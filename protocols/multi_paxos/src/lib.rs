@@ -122,7 +122,7 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;             // the most that the commands in them weigh, and those that wait
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of a majority of replicas
     param long_bytes: u64 = 4096;                   // a command that weighs more has one slot at a time, however often it comes
-    param election_timeout: Duration = 250ms;       // the other timeouts are multiples: a command has 6 to get through
+    param election_timeout: Duration = 250ms;       // a command has six times as long to get through
     param at_once: u64 = 1024;                      // slots that a replica executes in one tick
     param piece_bytes: u64 = 500_000;               // an image is sent in pieces of this length
     param pieces_ahead: u64 = 7;                    // under way at most; beyond `pressure_bytes` they would hold requests up

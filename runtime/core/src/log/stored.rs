@@ -29,8 +29,10 @@ impl Stored {
     }
 
     /// All of them in one piece.
-    pub fn whole(mut self) -> Vec<u8> {
-        self.take(usize::MAX)
+    pub fn whole(self) -> Vec<u8> {
+        let mut whole = Vec::with_capacity(self.length());
+        self.0.into_iter().for_each(|piece| whole.extend_from_slice(&piece));
+        whole
     }
 
     /// The first n bytes, or all if there are fewer.
