@@ -148,7 +148,8 @@ impl Function {
     }
 
     /// Says that it does nothing outside the node's process. Then it need not wait until what its arguments rest on is on the disk: if a crash
-    /// loses that, it ends this call, too. Under speculative durability it waits all the same.
+    /// loses that, it ends this call, too. Under speculative durability its arguments may be of a state that turns out void: then its answer is
+    /// dropped, and it must have kept nothing.
     pub fn early(mut self) -> Function {
         self.bounds.early = true;
         self

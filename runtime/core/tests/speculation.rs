@@ -5,7 +5,7 @@ mod town;
 
 use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;
-use anabranch_core::node::{Broken, instance_of};
+use anabranch_core::node::{Broken, Layout, instance_of};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::points::{Point, WHOLE};
 use anabranch_core::value::Value;
@@ -652,6 +652,85 @@ fn what_came_of_a_quick_answer_is_lost_with_it() {
     assert_eq!((noted(&mut town, 1), noted(&mut town, BACK)), (vec![1], vec![1]));
     note(&mut town, 0);
     assert!(answers(&mut town, 0).iter().all(|answer| answer.outcome.is_err()), "it has to begin anew");
+}
+
+/// A relay whose fronts note 100 more than the number of a client that has gone.
+#[derive(Clone, Default)]
+struct Watcher(Relay);
+
+impl Behaviour for Watcher {
+    const WATCHES: bool = true;
+    fn gone(&mut self, args: &[u8]) {
+        self.0.replay(&bytes(&[100 + words(args)[0]]));
+    }
+    fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+        self.0.request(cx, req, args);
+    }
+    fn message(&mut self, cx: &mut Cx<'_>, body: &[u8]) {
+        self.0.message(cx, body);
+    }
+    fn rows(&self) -> Vec<Value> {
+        self.0.rows()
+    }
+}
+
+#[test]
+fn no_client_has_gone_from_a_request_that_is_void() {
+    for goes_first in [false, true] {
+        let mut town = town(Watcher::default(), &["front", "back"], |town| town.quick = true);
+        note(&mut town, 0);
+        let log = town.kill(0);
+        town.still.push(BACK);
+        ask(&mut town, 0, 1, &[5]);
+        town.pass(20);
+        town.clients[0].abandon(|_| goes_first);
+        town.pass(20);
+        assert_eq!(noted(&mut town, 1).contains(&105), goes_first);
+        restart(&mut town, 0, 2, log, Vec::new());
+        town.clients[0].abandon(|_| true);
+        town.still.clear();
+        town.pass(2000);
+        assert_eq!(noted(&mut town, 1), []);
+    }
+}
+
+/// Otherwise its request would wait for ever.
+#[test]
+fn a_client_has_gone_if_its_answer_is_taken_back() {
+    for stands in [false, true] {
+        let mut town = town(Watcher::default(), &["front", "back"], |town| town.quick = true);
+        note(&mut town, 0);
+        assert_eq!(answers(&mut town, 0).len(), 1);
+        if stands {
+            (0..3).for_each(|node| town.sync(node));
+        } else {
+            let log = town.kill(BACK);
+            restart(&mut town, BACK, 2, log, Vec::new());
+        }
+        town.clients[0].barrier(1);
+        assert_eq!(passed(&mut town, 0), [(1, stands)]);
+        town.pass(20);
+        assert_eq!(noted(&mut town, 0).contains(&100), !stands);
+        town.clients.clear();
+        town.pass(20);
+        assert_eq!(noted(&mut town, 0).contains(&100), !stands, "after its connection has ended");
+    }
+}
+
+#[test]
+fn a_barrier_ends_when_the_nodes_were_rescaled() {
+    for fronts in [1, 3] {
+        let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
+        note(&mut town, 0);
+        (0..3).for_each(|node| _ = town.kill(node));
+        town.clients[0].barrier(1);
+        town.pass(2000);
+        assert_eq!(passed(&mut town, 0), []);
+        town.layout = Layout::of(&[fronts, 1]).into();
+        (0..=fronts).for_each(|node| restart(&mut town, node, 2, Vec::new(), Vec::new()));
+        town.pass(2000);
+        assert_eq!(passed(&mut town, 0), [(1, false)]);
+    }
 }
 
 /// The back goes back to before its start, a tick breaks once more, and a message comes while it stands still.

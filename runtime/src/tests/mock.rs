@@ -1,6 +1,6 @@
 //! Protocols without rules: nodes whose behaviour is a Rust type.
 
-use anabranch_core::data::Schema;
+use anabranch_core::data::{Data, Schema};
 use anabranch_core::id::Req;
 use anabranch_core::node::*;
 use anabranch_core::value::Value;
@@ -14,10 +14,16 @@ pub const ASK: u16 = 7;
 /// The only durable event's tag.
 pub const TOLD: u16 = 9;
 
+/// The tag of the message that a client has gone. Who watches must send no body of this length.
+const GONE: u8 = 127;
+
 /// What a node does.
 pub trait Behaviour: Clone + Send + Sync + 'static {
     /// Whether a node begins with a start, which has to come alone.
     const STARTS: bool = false;
+    /// Whether it hears of clients that have gone.
+    const WATCHES: bool = false;
+    fn gone(&mut self, _args: &[u8]) {}
     fn request(&mut self, _cx: &mut Cx<'_>, _req: Req, _args: &[u8]) {}
     fn message(&mut self, _cx: &mut Cx<'_>, _body: &[u8]) {}
     fn rows(&self) -> Vec<Value> {
@@ -124,7 +130,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
     fn requests(&self) -> Vec<RequestInfo> {
         let all = (0..self.roles.len() as u16).collect();
         let info = RequestInfo {
-            gone: None,
+            gone: B::WATCHES.then_some(GONE.into()),
             name: "ask",
             tag: ASK,
             role: 0,
@@ -181,6 +187,7 @@ enum Input {
     Start,
     Request(Req, Vec<u8>),
     Message(Vec<u8>),
+    Gone(Vec<u8>),
 }
 
 #[derive(Clone)]
@@ -193,6 +200,10 @@ struct MockNode<B> {
 impl<B: Behaviour> Node for MockNode<B> {
     fn deliver(&mut self, messages: &mut Reader<'_>) -> Result<u32, WireError> {
         let mut found = Vec::new();
+        if B::WATCHES && messages.rest().first() == Some(&GONE) {
+            <(u8, Req)>::decode(messages)?;
+            found.push(Input::Gone(messages.take(messages.rest().len())?.to_vec()));
+        }
         while !messages.rest().is_empty() {
             let len = u32::from_le_bytes(messages.take(4)?.try_into().expect("four bytes"));
             found.push(Input::Message(messages.take(len as usize)?.to_vec()));
@@ -219,6 +230,7 @@ impl<B: Behaviour> Node for MockNode<B> {
                 Input::Start => cx.broken = Some(Broken { message: "start is not alone".into() }),
                 Input::Request(req, args) => self.behaviour.request(&mut cx, req, &args),
                 Input::Message(body) => self.behaviour.message(&mut cx, &body),
+                Input::Gone(args) => self.behaviour.gone(&args),
             }
         }
         cx.broken.map_or(Ok(()), Err)

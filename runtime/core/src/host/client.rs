@@ -672,6 +672,10 @@ impl<S: Sock> Client<S> {
             let outcome = if tries == 0 { CallError::NotSent(why) } else { CallError::Unknown(why) };
             return self.complete(number, Err(outcome));
         };
+        if let Some(thread) = &mut self.thread {
+            // It was redirected from there, and is to be watched on.
+            thread.unsure.retain(|unsure| (unsure.0, unsure.1) != (node, number));
+        }
         self.remote(node).stream.headed(&head, false);
         self.write(number, tag, node, &args);
         self.pending_mut(number).expect("seen above").sent = true;
@@ -717,6 +721,13 @@ impl<S: Sock> Client<S> {
         let Some(node) = self.pending_mut(number).filter(|p| p.watched && p.sent).map(|p| p.node) else {
             return;
         };
+        match self.thread.as_mut().filter(|thread| word == HEARD && !thread.on.is_empty()) {
+            Some(thread) => thread.unsure.push((node, number, thread.on.clone())),
+            None => self.tell_node(node, number, word),
+        }
+    }
+
+    fn tell_node(&mut self, node: u32, number: u64, word: u16) {
         if self.remote(node).boot.is_some() {
             // It rests on nothing, and is not traced.
             self.remote(node).stream.headed(&[], false);

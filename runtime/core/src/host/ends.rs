@@ -126,10 +126,6 @@ impl<O: Outside> Host<O> {
         if node as usize >= self.peers.len() {
             return Err(WireError::Invalid("a node that there is not"));
         }
-        // The connection is about to be closed, and the process may be one that its node has left behind.
-        if self.news.entry(from) > self.config.directory.entry(from) {
-            return Ok(());
-        }
         // Others may have taken a folder that this node would refuse.
         let refused = self.last_met(node).filter(|_| !said.ends.is_empty()).is_some_and(|life| {
             let began = Extent::of(&said.ends);

@@ -397,12 +397,16 @@ impl<O: Outside> Host<O> {
     }
 
     /// Takes a snapshot if the log has grown enough. What records tell the application must have been told before they may
-    /// be forgotten: where that is so at hardly any time, nothing is read until it is.
+    /// be forgotten: where that is so at hardly any time, nothing is read until it is. A node that stands still may not have had the
+    /// tick that tells what it has recovered.
     pub(super) fn snapshot_if_due(&mut self) {
         if self.speculation.is_some() {
             return self.advance();
         }
-        if self.outside.forgets() || !self.outside.wants_snapshot(self.node.coming_bytes()) {
+        if self.outside.forgets()
+            || self.stands_still()
+            || !self.outside.wants_snapshot(self.node.coming_bytes())
+        {
             return;
         }
         let untold = |events: &Batch| !events.ends.is_empty();

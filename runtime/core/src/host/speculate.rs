@@ -701,6 +701,7 @@ impl<O: Outside> Host<O> {
         if let Some(on) = self.speculation.as_ref().filter(|_| self.is_full()).map(|s| s.on.clone()) {
             self.wait_for(self.appended, &on);
         }
+        let works = !self.stands_still();
         let Some(speculation) = &mut self.speculation else { return };
         let wanted = self.outside.wants_snapshot(self.node.coming_bytes());
         // With `queue_bytes` in the journal the node takes no more.
@@ -720,7 +721,7 @@ impl<O: Outside> Host<O> {
                 self.outside.snapshot(&*base.node, base.record);
                 self.counters.snapshots += 1;
             }
-        } else if speculation.broken.is_none()
+        } else if works
             && (wanted
                 || speculation.has_grown(self.now)
                 || speculation.journal.len() as u64 > snapshot_bytes.min(queue_bytes as u64 / 4))

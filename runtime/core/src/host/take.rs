@@ -245,6 +245,12 @@ impl<O: Outside> Host<O> {
                     };
                     self.news.merge(&said);
                 }
+                // The process may be one that its node has left behind. The next round decides whether the connection stays.
+                (With::Node(peer), _)
+                    if !self.news.is_empty() && self.news.entry(peer) > self.config.directory.entry(peer) =>
+                {
+                    return Ok(true);
+                }
                 // They are lost with this node, as those that come a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
                 (With::Node(peer), kind) => {
@@ -472,7 +478,7 @@ impl<O: Outside> Host<O> {
             self.node.request(tag, req, &mut read)?;
             if let Some(&gone) = self.config.gone.get(&tag) {
                 let message = crate::node::gone(gone, req, &args[..args.len() - read.rest().len()]);
-                self.watched.taken(req, message, self.config.limits.queue_bytes / 4);
+                self.watched.taken(req, (message, on.clone()), self.config.limits.queue_bytes / 4);
             }
             if let Some(speculation) = &mut self.speculation {
                 speculation.on.unite(on);

@@ -60,7 +60,10 @@ impl Stored {
     pub fn replay(mut self, node: &mut dyn Node, images: &[u64]) -> Result<(), WireError> {
         while let Some(piece) = self.0.pop_front() {
             let mut input = Reader::new(&piece);
-            let Err(error) = node.replay(&mut input) else { continue };
+            let Err(error) = node.replay(&mut input) else {
+                assert!(input.is_empty(), "a node reads all that it replays");
+                continue;
+            };
             let Some(following) = self.0.front().map(|piece| piece.len()) else { return Err(error) };
             let entry = input.rest();
             self.0.push_front(piece.slice_ref(entry));

@@ -74,6 +74,7 @@ impl<S: Sock> Client<S> {
             return;
         }
         self.house_at = now + self.pace.look;
+        self.lose_orphans();
         self.ask_barriers();
         for node in 0..self.remotes.len() {
             let Some(remote) = &mut self.remotes[node] else { continue };

@@ -3,9 +3,10 @@
 //! A client that speculates makes itself known to each node, and learns whether that one does, before it asks anything. It keeps no account of
 //! logs itself: nodes know.
 
-use super::{CallError, Client, Completion, Phase};
+use super::{CallError, Client, Completion, HEARD, LEFT, Phase};
 use crate::host::conn::Sock;
 use crate::session::frame::{Cause, Header, Kind};
+use crate::session::hello::Refusal;
 use crate::session::points::{Barrier, Point, Points, Verdict, push_head};
 use crate::wire::WireError;
 use std::time::Duration;
@@ -14,7 +15,9 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct Thread {
     /// What its answers rest on, as far as it may be lost.
-    on: Points,
+    pub on: Points,
+    /// Watched requests whose answers may be taken back, so that they would wait again: node, number, and what the answer rests on.
+    pub unsure: Vec<(u32, u64, Points)>,
     /// Some of it was.
     lost: bool,
     /// Barriers without an answer.
@@ -50,13 +53,15 @@ impl<S: Sock> Client<S> {
         all
     }
 
-    /// If it rests on a node that speculates no more, nobody can say whether that stands.
-    fn lose_orphans(&mut self) {
-        let certain = |node: usize| {
-            let remote = self.remotes.get(node)?.as_ref().filter(|remote| !remote.absent)?;
-            Some(remote.certain)
-        };
-        let nobody = (0..self.remotes.len()).filter_map(certain).min() == Some(true);
+    /// If it rests on a node that speculates no more, or the nodes were rescaled, nobody can say whether that stands.
+    pub(super) fn lose_orphans(&mut self) {
+        let present = |node: usize| self.remotes.get(node)?.as_ref().filter(|remote| !remote.absent);
+        let certain = |node: usize| present(node).map(|remote| remote.certain);
+        let all = (0..self.remotes.len()).filter_map(present);
+        // Those that a rescale has removed refuse nothing.
+        let rescaled = all.clone().any(|remote| remote.refusal == Some(Refusal::Layout))
+            && all.clone().all(|remote| remote.problem.is_some());
+        let nobody = rescaled || all.map(|remote| remote.certain).min() == Some(true);
         let orphan = |point: &Point| nobody || certain(point.node as usize) == Some(true);
         if self.thread.as_ref().is_some_and(|thread| thread.on.iter().any(orphan)) {
             self.lose();
@@ -106,6 +111,13 @@ impl<S: Sock> Client<S> {
             let passed = thread.waiting.remove(at).on;
             thread.on.retain(|point| !passed.cover(point));
             self.passed.push((number, true));
+            let sure = thread.unsure.extract_if(.., |(.., on)| {
+                on.retain(|point| !passed.cover(point));
+                on.is_empty()
+            });
+            for (node, number, _) in Vec::from_iter(sure) {
+                self.tell_node(node, number, HEARD);
+            }
         }
         Ok(())
     }
@@ -122,6 +134,9 @@ impl<S: Sock> Client<S> {
         let Some(thread) = &mut self.thread else { return };
         thread.lost = true;
         self.passed.extend(thread.waiting.drain(..).map(|waits| (waits.number, false)));
+        for (node, number, _) in std::mem::take(&mut thread.unsure) {
+            self.tell_node(node, number, LEFT);
+        }
         for number in self.first..self.next_number() {
             let why = "an earlier answer was taken back".to_string();
             self.complete(number, Err(CallError::Unknown(why)));
