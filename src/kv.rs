@@ -252,11 +252,13 @@ fn keep_file(
                 let error = format!("{error}");
                 let why = error.lines().next().unwrap_or_default();
                 format!(
-                    "{} is damaged: {why}\n  help: remove it; it is written again, with other ports",
+                    "{} is damaged: {why}\n  help: mend it, or remove it: it is written again, with other ports",
                     file.display()
                 )
             };
-            known.map_err(|error| CommandError::usage(damaged(error)))?.roles
+            let known = known.map_err(|error| CommandError::usage(damaged(error)))?;
+            known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
+            known.roles
         }
         false => Vec::new(),
     };
@@ -275,6 +277,7 @@ fn keep_file(
     }
     let mut text = format!(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\
+         # Addresses stay, and so do params that you add.\n\
          protocol = {:?}\nname = {:?}\ndurability = \"group-commit\"\ndata_dir = \".\"\n",
         group.protocol, group.name
     );
@@ -287,7 +290,12 @@ fn keep_file(
         text += &format!("addresses = [{}]\n", all.join(", "));
     }
     text += "\n[params]\n";
-    group.params.iter().for_each(|(name, value)| text += &format!("{name} = {value:?}\n"));
+    for (name, value) in &group.params {
+        text += &match protocol.params().iter().any(|param| param.name == name && param.ty == "Duration") {
+            true => format!("{name} = \"{value:?}ms\"\n"),
+            false => format!("{name} = {value:?}\n"),
+        };
+    }
     keep(&group.data_dir, &file, text).map_err(failed)
 }
 

@@ -129,7 +129,11 @@ fn nodes_are_killed_and_come_back() {
     let replicas = file.split_once("[roles.replica]").expect("a role").1;
     let _taken =
         std::net::TcpListener::bind(replicas.split('"').nth(1).expect("an address")).expect("it is free");
+    // Params that were added stay.
+    let added = "election_timeout = \"300ms\"\n";
+    std::fs::write(dir.join("kv.toml"), file + added).expect("it can be written");
     let (_running, port, _) = start(&dir);
+    assert!(std::fs::read_to_string(dir.join("kv.toml")).expect("it is there").contains(added));
     ask(&mut connect(port), "GET n\r\nINCR n\r\n", "$2\r\n61\r\n:62\r\n");
 }
 
