@@ -415,7 +415,7 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         defaults: BTreeMap::new(),
     };
     let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
-    let checked = check::of_compiled(base, protocol, &params(args, base, BTreeMap::new())?, &wanted)
+    let checked = check::of_compiled(base, protocol, &params(args, protocol, BTreeMap::new())?, &wanted)
         .map_err(CommandError::usage)?;
     drop(comparing);
     match args.json {

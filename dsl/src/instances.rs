@@ -46,6 +46,24 @@ impl Protocol {
         }
     }
 
+    /// Whether a param is known to be permitted this value, whatever the other params and the instances are.
+    pub fn permits(&self, name: &str, n: i128) -> bool {
+        let known = |param: &syn::Path| i64::try_from(n).ok().filter(|_| param.is_ident(name));
+        let mut open = Vec::from_iter(self.parsed_requires().into_iter().map(|(e, _)| e));
+        while let Some(e) = open.pop() {
+            let mut named = BTreeSet::new();
+            idents(&e.to_token_stream(), &mut named);
+            match e {
+                E::Binary(both) if matches!(both.op, BinOp::And(_)) => open.extend([*both.left, *both.right]),
+                _ if named.contains(name) && value_with(self, &e, &Instances::new(), &known) != Some(1) => {
+                    return false;
+                }
+                _ => {}
+            }
+        }
+        true
+    }
+
     /// The text of a `require` that is false with these instances. One that takes more than their numbers, the defaults of params and arithmetic says nothing here.
     pub fn forbids(&self, instances: &Instances) -> Option<String> {
         let is_false = |(e, _): &(E, String)| value(self, e, instances) == Some(0);
@@ -135,12 +153,27 @@ impl Search<'_> {
 
 /// The value of an expression, where these instances decide it. False is 0.
 fn value(p: &Protocol, e: &E, instances: &Instances) -> Option<i64> {
-    let of = |e: &E| value(p, e, instances);
+    value_with(p, e, instances, &|name| match p
+        .params
+        .iter()
+        .find(|param| name.is_ident(&param.name))?
+        .default
+    {
+        Some(Constant::Rust(ref default)) => default.0.to_string().parse().ok(),
+        _ => None,
+    })
+}
+
+/// The same with other values of params than their defaults.
+fn value_with(
+    p: &Protocol,
+    e: &E,
+    instances: &Instances,
+    param: &dyn Fn(&syn::Path) -> Option<i64>,
+) -> Option<i64> {
+    let of = |e: &E| value_with(p, e, instances, param);
     match e {
-        E::Path(name) => match p.params.iter().find(|param| name.path.is_ident(&param.name))?.default {
-            Some(Constant::Rust(ref default)) => default.0.to_string().parse().ok(),
-            _ => None,
-        },
+        E::Path(name) => param(&name.path),
         E::Paren(inner) => of(&inner.expr),
         E::Lit(syn::ExprLit { lit: Lit::Int(number), .. }) => number.base10_parse().ok(),
         E::Unary(syn::ExprUnary { op: syn::UnOp::Not(_), expr, .. }) => Some((of(expr)? == 0).into()),

@@ -147,7 +147,9 @@ impl Compiled {
     pub fn new(protocol: Arc<Protocol>, descriptor: &'static dyn node::Protocol, setup: &Setup) -> Compiled {
         let shapes = RoleShapes::new(&protocol, descriptor, setup.seat.role);
         let setup = setup.clone();
-        let node = fresh(descriptor, &setup);
+        let mut node = fresh(descriptor, &setup);
+        // Views have no rows before.
+        node.begin();
         Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes, fired: None, insists: false }
     }
 

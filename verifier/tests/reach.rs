@@ -1,9 +1,13 @@
 //! What a campaign must reach and must ask: programs that a campaign once called fine without having looked.
 
-use anabranch_core::node::{Layout, Protocol};
+use anabranch_core::node::{Layout, Protocol, Seat, Setup};
+use anabranch_verifier::compiled::Compiled;
+use anabranch_verifier::engine::Engine;
+use anabranch_verifier::equivalence::check::{Judgement, Wanted, of_compiled};
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workload};
+use anabranch_verifier::world::System;
 use std::sync::Arc;
 
 fn shape(faults: Faults) -> Shape {
@@ -669,9 +673,103 @@ mod pending {
     }
 }
 
+mod resting {
+    anabranch::protocol! {
+        /// As `pending`, with a view.
+        protocol resting;
+        role desk;
+        request add() -> () at desk;
+        at desk {
+            table noted(req: Req);
+            var busy(is: bool) = false;
+            view rests() <= busy(false);
+            timer later(req: Req) after 100ms while noted(req);
+            noted(req) <= add(req);
+            busy(true) <+ later(_);
+            reply add(req) <~ add(req);
+        }
+        eventually idle() within 1s <= rests() at every desk;
+    }
+}
+
+#[test]
+fn a_search_sees_the_views_of_a_node_that_has_not_ticked() {
+    let system = System::compiled(resting::resting::protocol(), &[1], Default::default()).unwrap();
+    let rests = system.protocol.relations.iter().position(|relation| relation.name == "rests").unwrap();
+    let setup = Setup::first(system.layout, Seat { role: 0, instance: 0, partition: 0 });
+    let node = Compiled::new(system.protocol, resting::resting::protocol(), &setup);
+    assert!(node.resting().keys().any(|rel| rel.index() == rests));
+}
+
 #[test]
 fn a_first_value_does_not_count_before_the_work_has_begun() {
     fails(&run(pending::pending::protocol(), &[1], 1, shape(Faults::none())), "idle");
+    fails(&run(resting::resting::protocol(), &[1], 1, shape(Faults::none())), "idle");
+}
+
+mod expiring {
+    anabranch::protocol! {
+        /// The newest row goes, too, once nobody asks any more.
+        protocol expiring;
+        role desk;
+        request put() -> () at desk;
+        at desk {
+            table kept(req: Req);
+            timer expire(req: Req) after 30s while kept(req);
+            kept(req) <= put(req);
+            kept(req) <- expire(req);
+            reply put(req) <~ put(req);
+        }
+        eventually always some_kept() within 1s <= kept(_) at _;
+    }
+}
+
+#[test]
+fn timers_have_their_time_after_the_last_answer() {
+    let busy = Shape { requests: 400, ..shape(Faults::none()) };
+    fails(&run(expiring::expiring::protocol(), &[1], 12, busy), "some_kept");
+}
+
+mod door {
+    anabranch::protocol! {
+        /// With a `code` of two digits nobody gets in.
+        protocol door;
+        role desk;
+        param code: u64 = 0;
+        request get(n: u64) -> (n: u64) else String at desk;
+        at desk {
+            reply get(req, n) <~ get(req, n), if code < 10;
+            refuse get(req, String::from("no")) <~ get(req, _), if code >= 10;
+        }
+    }
+    anabranch::protocol! {
+        /// Changed by hand: wrong at a number of its own, or beyond a limit of its own.
+        protocol edited;
+        role desk;
+        param code: u64 = 0;
+        param keep: u64 = 10_000;
+        require desk.len() > 0 && keep > 1;
+        request get(n: u64) -> (n: u64) else String at desk;
+        at desk {
+            var asked(times: u64) = 0;
+            asked(k + 1) <+ get(..), asked(k);
+            reply get(req, n ^ u64::from(code == 1 && n == 7777 || code == 2 && k >= keep)) <~ get(req, n), asked(k),
+                if code < 10;
+            refuse get(req, String::from("no")) <~ get(req, _), if code >= 10;
+        }
+    }
+}
+
+#[test]
+fn a_comparison_tries_the_numbers_of_both_and_needs_more_than_refusals() {
+    use Judgement::{Different, Matched, Vacuous};
+    for (code, judgement) in [(0, Matched), (1, Different), (2, Different), (10, Vacuous)] {
+        let params = [("code".to_string(), anabranch_core::value::Value::Int(code))].into();
+        let wanted = Wanted { budget: 100_000, ..Wanted::default() };
+        let checked =
+            of_compiled(door::door::protocol(), door::edited::protocol(), &params, &wanted).unwrap();
+        assert_eq!(checked.judgement(), judgement, "{code}: {checked}");
+    }
 }
 
 mod hourly {

@@ -144,6 +144,8 @@ pub struct Checked {
     pub requests: BTreeMap<String, (usize, usize)>,
     /// Requests that the base answers in a scope in which all was seen of the derived protocol.
     pub answerable: BTreeSet<String>,
+    /// Requests that got an answer other than a refusal.
+    pub served: BTreeSet<String>,
     /// Crashes were part of it.
     pub crashes: bool,
     /// Timers fired a few times at most, since there is no end otherwise.
@@ -233,7 +235,8 @@ impl Checked {
 
     /// What it comes to.
     pub fn judgement(&self) -> Judgement {
-        let answered = self.requests.values().any(|(_, answered)| *answered > 0);
+        // Who names the requests may mean their refusal.
+        let answered = !self.served.is_empty() || self.named && !self.refused().is_empty();
         match () {
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if !self.new_panics.is_empty() || self.stops_alone().is_some() => Judgement::Different,
@@ -268,7 +271,13 @@ impl Checked {
             .collect()
     }
 
-    /// Those of them that the base answers.
+    /// Requests whose only answers were refusals.
+    fn refused(&self) -> Vec<&str> {
+        let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0);
+        answered.map(|(name, _)| name.as_str()).filter(|name| !self.served.contains(*name)).collect()
+    }
+
+    /// Requests that only the base answers.
     fn withheld(&self) -> Vec<&str> {
         self.unanswered().into_iter().filter(|name| self.answerable.contains(*name)).collect()
     }
@@ -333,6 +342,7 @@ impl Checked {
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
+            "only_refused": self.refused(),
             "answered_by_base_alone": self.withheld(),
             "base_answers_twice": self.contradicts,
             "events_not_compared": self.events,
@@ -435,7 +445,7 @@ impl Checked {
     /// Notes the size of a pair that has been compared, and what was sent.
     fn saw(&mut self, Worlds { base, derived }: &Worlds) {
         self.pause = self.pause.max(base.scope.pause);
-        self.params.clone_from(&base.system.params);
+        self.params.clone_from(&derived.system.params);
         for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
             self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
         }
@@ -450,9 +460,10 @@ impl Checked {
         }
     }
 
-    fn count(&mut self, asked: impl IntoIterator<Item = String>, answered: &BTreeSet<String>) {
+    fn count(&mut self, asked: impl IntoIterator<Item = String>, answered: &BTreeMap<String, bool>) {
+        self.served.extend(answered.iter().filter(|(_, served)| **served).map(|(name, _)| name.clone()));
         for request in asked {
-            let answered = answered.contains(&request);
+            let answered = answered.contains_key(&request);
             let count = self.requests.entry(request).or_default();
             *count = (count.0 + 1, count.1 + usize::from(answered));
         }
@@ -466,7 +477,7 @@ impl Checked {
         self.histories.0 += compared.histories.0;
         self.histories.1 += compared.histories.1;
         self.contradicts = self.contradicts.take().or(compared.contradicts.clone());
-        self.answerable.extend(compared.answerable);
+        self.answerable.extend(compared.answerable.into_keys());
         self.undecided += compared.undecided;
         self.count(script.iter().flatten().map(|call| call.request.clone()), &compared.answered);
         match compared.verdict {
@@ -532,6 +543,9 @@ impl fmt::Display for Checked {
                     "VACUOUS: no rule that the rewrite has made or partitioned gave anything, so it was not compared"
                 )?;
             }
+            Judgement::Vacuous if !self.refused().is_empty() => {
+                writeln!(f, "VACUOUS: all answers were refusals; `--ask` names requests that get further")?;
+            }
             Judgement::Vacuous => {
                 writeln!(
                     f,
@@ -570,6 +584,9 @@ impl fmt::Display for Checked {
             if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
             }
+        }
+        if self.different.is_none() && !self.refused().is_empty() {
+            writeln!(f, "  only refused: {}", self.refused().join(", "))?;
         }
         if self.different.is_none() && !self.unanswered().is_empty() {
             let ended = if self.histories.1 == 0 { " in a run that came to its end" } else { "" };
@@ -663,11 +680,11 @@ pub fn check(
         let breaks = |system: &System| system.breaks.lock().expect("nothing panics with it").clone();
         checked.breaks.extend([base].into_iter().chain(late).flat_map(breaks));
         checked.derived_breaks.extend(breaks(derived));
-        for (name, value) in &base.params {
+        for (name, value) in base.params.iter().chain(&derived.params) {
             checked.values.entry(name.clone()).or_default().insert(value.clone());
         }
     }
-    let (differs, own) = (checked.different.is_some(), &read(0).base.params);
+    let (differs, own) = (checked.different.is_some(), &read(0).derived.params);
     checked.params.retain(|name, value| differs && own.get(name) != Some(value));
     let answers = |rule: &usize| {
         let request = base.rules[*rule].head.relation().map(|rel| &base.relation(rel).name);
@@ -731,23 +748,28 @@ pub fn of_compiled(
     wanted: &Wanted,
 ) -> Result<Checked, String> {
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
-        let layout = layout(&rules_of(descriptor, params)?, &wanted.instances, &wanted.partitions);
+        let mut params = params.clone();
+        params.retain(|name, _| descriptor.params().iter().any(|param| param.name == name));
+        let layout = layout(&rules_of(descriptor, &params)?, &wanted.instances, &wanted.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
-        let system = System::compiled(descriptor, &sizes, params.clone())?.sized(layout);
+        let system = System::compiled(descriptor, &sizes, params)?.sized(layout);
         // Compiled nodes draw by the place of an expression, which is another in each protocol.
         Ok::<System, String>(if system.draws() { system.on_executor() } else { system })
     };
     let two = Two { base: system(base, params)?, derived: system(derived, params)?, late: None };
-    let mut few = few(&two.base.protocol, &two.base.params);
-    few.retain(|name, _| !params.contains_key(name));
+    let both = [&*two.base.protocol, &*two.derived.protocol];
+    let defaults = two.base.params.clone().into_iter().chain(two.derived.params.clone());
+    let few = few(&both, defaults.filter(|(name, _)| !params.contains_key(name)).collect());
     let other = few.into_iter().chain(params.clone()).collect();
     let other = Two { base: system(base, &other)?, derived: system(derived, &other)?, late: None };
-    let mut constants = Constants::of(&two.base.protocol);
-    params.values().for_each(|value| constants.add(value));
+    // One that was changed by hand may have numbers of its own.
+    let mut constants = Constants::of(both[0]).and(both[1]);
+    constants.set(params);
     let places = places(&two.base.protocol, &two.derived.protocol, wanted);
     let requests = Requests::new(Request::all(base), &constants, places);
     let compiled = !two.derived.draws();
-    let readings = 1 + u64::from(other.base.params != two.base.params);
+    let readings =
+        1 + u64::from(other.base.params != two.base.params || other.derived.params != two.derived.params);
     let two = |reading| if reading == 0 { two.clone() } else { other.clone() };
     Ok(Checked { compiled, ..check(&two, readings, &requests, wanted)? })
 }
@@ -761,14 +783,12 @@ fn places(base: &Protocol, derived: &Protocol, wanted: &Wanted) -> Arc<Layout> {
 }
 
 /// Parameters that count to more than small scopes come to, with a number that these reach: `keep = 10_000` slots are never more
-/// than was kept. Those that a `require` speaks of stay as they are.
-fn few(p: &Protocol, defaults: &BTreeMap<String, Value>) -> BTreeMap<String, Value> {
-    let large = defaults.iter().filter(|(_, value)| matches!(value, Value::Int(n) if *n > 8));
-    let required = p.required_names();
-    large
-        .filter(|(name, _)| !required.contains(*name))
-        .map(|(name, _)| (name.clone(), Value::Int(1)))
-        .collect()
+/// than was kept. It is the least that every `require` is known to permit.
+fn few(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
+    const SMALL: i128 = 8;
+    let large = defaults.into_iter().filter(|(_, value)| matches!(value, Value::Int(n) if *n > SMALL));
+    let least = |name: &str| (1..=SMALL).find(|n| protocols.iter().all(|p| p.permits(name, *n)));
+    large.filter_map(|(name, _)| least(&name).map(|n| (name, Value::Int(n)))).collect()
 }
 
 /// What a script costs besides its moves.
@@ -812,7 +832,7 @@ pub fn of_sources(
             "{what} cannot be run from the source; `verify --against` compares compiled protocols"
         ));
     }
-    let few = few(&base, &closed.defaults());
+    let few = few(&[&base], closed.defaults());
     let late = late(&base).map(Arc::new);
     late.iter().for_each(|p| Closed::learn(p, items));
     let mut own = items.clone();

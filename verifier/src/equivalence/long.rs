@@ -15,7 +15,7 @@ use super::shown::Shown;
 use super::{Difference, Worlds, breaks, talk};
 use crate::draw::hash;
 use crate::random::Dice;
-use crate::sim::pace::delay_ms;
+use crate::sim::pace::first_ms;
 use crate::world::local::SEEDS;
 use crate::world::state::Flight;
 use crate::world::{Call, Message, Move, STEP, Scope, State, World};
@@ -172,8 +172,8 @@ pub(super) struct Outcome {
     /// With the number of runs of the base that it was held against.
     pub different: Option<(Difference, usize)>,
     pub undecided: bool,
-    /// Requests that the derived protocol answered.
-    pub answered: BTreeSet<String>,
+    /// Requests that the derived protocol answered, and whether by more than refusals.
+    pub answered: BTreeMap<String, bool>,
     /// Moves that were made, as [`super::Compared::looked`] counts them.
     pub looked: usize,
 }
@@ -432,7 +432,7 @@ fn difference(derived: &mut World, base: &str, run: Run, usual: Shown) -> Differ
 /// How long a timer takes, if the relation is one.
 fn period(world: &World, rel: RelId) -> Option<usize> {
     let RelationKind::Timer(timer) = &world.system.protocol.relation(rel).kind else { return None };
-    Some(span(delay_ms(&world.system.protocol, &world.system.params, timer.schedule.delays()[0])))
+    Some(span(first_ms(&world.system.protocol, &world.system.params, timer)))
 }
 
 /// The same for a row that carries its duration.

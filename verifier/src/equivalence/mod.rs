@@ -43,7 +43,7 @@ use anabranch_dsl::ir::RelationKind;
 use sample::{Runs, some_orders, whole_run};
 use shown::{Shown, Strongest};
 use shrink::shrink;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Two systems under the same clients.
@@ -141,10 +141,10 @@ pub struct Compared {
     pub histories: (usize, usize),
     /// A request that the base answers twice, and differently: which answer comes first may then be told.
     pub contradicts: Option<String>,
-    /// Requests that were answered in a complete history of the derived system.
-    pub answered: BTreeSet<String>,
+    /// Requests that were answered in a complete history of the derived system, and whether by more than refusals.
+    pub answered: BTreeMap<String, bool>,
     /// Those that were in one of the base, if all of the derived system was seen.
-    pub answerable: BTreeSet<String>,
+    pub answerable: BTreeMap<String, bool>,
     /// Whether there was too much to see: of the base, and of the derived system.
     pub open: [bool; 2],
     /// Moves that were made; a macro-step that an engine had to run counts as [`STEP`].
@@ -302,7 +302,9 @@ fn widen(base: &mut World, derived: &World) -> bool {
 fn some_or_all(worlds: &mut Worlds, budget: Budget, runs: usize, last: bool, seed: u64) -> Compared {
     let mut compared = surely(worlds, |worlds| some_or_all_once(worlds, budget, runs, last, seed));
     // The base had a wider scope, which may be why it answers more.
-    if !compared.answerable.is_subset(&compared.answered) && !compared.verdict.refuted() {
+    if compared.answerable.keys().any(|name| !compared.answered.contains_key(name))
+        && !compared.verdict.refuted()
+    {
         compared.answerable.clear();
         if worlds.base.again(worlds.derived.scope.clone()).is_ok() {
             let alike = search(&mut worlds.base, &options(budget.base));
@@ -500,8 +502,8 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
         states: (theirs.states, ours.states),
         histories: (ours.histories.len(), ours.complete.len()),
         contradicts: base.contradicted.clone(),
-        answered: BTreeSet::new(),
-        answerable: BTreeSet::new(),
+        answered: BTreeMap::new(),
+        answerable: BTreeMap::new(),
         open: [theirs.stopped.is_some(), ours.stopped.is_some()],
         looked: permitted.looked + ours.transitions + STEP * (derived.effort().0 - before),
         undecided: 0,

@@ -6,7 +6,7 @@
 use super::search::search;
 use super::{Bound, Options, Report};
 use crate::equivalence::scopes::{counted, layout};
-use crate::sim::pace::delay_ms;
+use crate::sim::pace::first_ms;
 use crate::workload::{self, Constants};
 use crate::world::ask::{reference, replaced};
 use crate::world::local::SEEDS;
@@ -212,7 +212,7 @@ impl Wanted {
     fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
         use Arguments::{Absent, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Two, Zero};
         let mut constants = Constants::of(&system.protocol);
-        system.params.values().for_each(|value| constants.add(value));
+        constants.set(&system.params);
         let requests = if self.asks.is_empty() { self.requests } else { 0 };
         let with = |arguments: &'static [Arguments]| {
             choices(descriptor.requests().len(), requests).map(move |choice| (choice, arguments))
@@ -546,9 +546,8 @@ pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     let p = &system.protocol;
     let repeats =
         p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend));
-    let is_late = |timer: &Timer| {
-        u128::from(delay_ms(p, &system.params, timer.schedule.delays()[0])) > REMEMBERED_FOR.as_millis() / 2
-    };
+    let is_late =
+        |timer: &Timer| u128::from(first_ms(p, &system.params, timer)) > REMEMBERED_FOR.as_millis() / 2;
     let late = p
         .relations
         .iter()

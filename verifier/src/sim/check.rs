@@ -205,7 +205,10 @@ impl<'p> Checks<'p> {
     pub fn begin(&mut self, fresh: impl Fn(Seat) -> Box<dyn Node>) {
         let Some(monitor) = &mut self.monitor else { return };
         monitor.begins_with(|seat| {
-            let node = fresh(seat);
+            let mut node = fresh(seat);
+            // Views have no rows before.
+            node.trace(true);
+            node.begin();
             let rows = |name: &str| node.rows(name).into_iter().flatten().map(items).collect();
             self.reads[usize::from(seat.role)].iter().map(|(rel, name)| (*rel, rows(name))).collect()
         });

@@ -112,6 +112,9 @@ pub struct Vary {
     /// If a timer is due soon, most ask then.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub beat_us: u64,
+    /// For so long at least the run goes on after the last answer: some timers fire only if nobody asks anything.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub silence_us: u64,
 }
 
 fn is_zero(n: &u64) -> bool {
@@ -142,6 +145,7 @@ impl Vary {
         cuts_off: false,
         insists: false,
         beat_us: 0,
+        silence_us: 0,
     };
 
     /// Whether the nodes of a role speculate.
@@ -260,6 +264,8 @@ impl Plan {
             committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
             insists: shape.insists,
             beat_us: if together { think.next_multiple_of(1000) } else { 0 },
+            // A slow span is four times as long as the timers that it is for.
+            silence_us: if span.slow { span_us / 3 } else { 0 },
             cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
             ..Vary::ALL
         };

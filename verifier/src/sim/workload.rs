@@ -34,7 +34,7 @@ impl Workload {
     ) -> Workload {
         let parsed = anabranch_dsl::parse_str(protocol.text()).protocol;
         let mut constants = parsed.map(|p| Constants::of(&p)).unwrap_or_default();
-        params.values().for_each(|value| constants.add(value));
+        constants.set(params);
         let drawn = Requests::new(Request::all(protocol), &constants, layout);
         Workload { requests: protocol.requests(), drawn, generator: None, given: BTreeMap::new() }
     }

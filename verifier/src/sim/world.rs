@@ -287,7 +287,7 @@ impl<'a> World<'a> {
             }
             if rest_until == u64::MAX && self.busy == 0 && self.settled {
                 self.checks.rest_us = self.now_us;
-                rest_until = self.now_us + self.checks.patience_us();
+                rest_until = self.now_us + self.checks.patience_us().max(self.plan.vary.silence_us);
                 looked_us = self.now_us;
             }
             // Signs of life would go on for as long as a property allows.

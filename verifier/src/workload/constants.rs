@@ -1,5 +1,6 @@
 //! The constants that a program mentions.
 
+use crate::sim::pace::unit_ms;
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk;
@@ -29,12 +30,21 @@ pub struct Constants {
     pub clock: bool,
     /// Names of what bounds a range in a `for`. Such an argument says how many rows there will be.
     pub lengths: BTreeSet<String>,
+    /// Params that are numbers, or durations in milliseconds.
+    params: BTreeMap<String, i128>,
+    /// What names are multiplied by: 1000 in `ttl * 1000` and in `Duration::from_secs(ttl)`.
+    factors: BTreeSet<(String, i128)>,
 }
 
 impl Constants {
     /// What a program mentions.
     pub fn of(protocol: &Protocol) -> Constants {
-        let mut out = Constants::default();
+        Constants::default().and(protocol)
+    }
+
+    /// With what another one does.
+    pub fn and(self, protocol: &Protocol) -> Constants {
+        let mut out = self;
         for rule in &protocol.rules {
             // No rule compares with the words of a refusal or an alarm, and as a name they would read like an error.
             let head = rule.head.relation().map(|rel| protocol.relation(rel).name.as_str());
@@ -67,11 +77,18 @@ impl Constants {
             }
         }
         for param in &protocol.params {
-            match &param.default {
-                Some(Constant::Rust(tokens)) => out.tokens(tokens.0.clone()),
-                Some(Constant::Millis(ms)) => drop(out.durations.insert(Duration::from_millis(*ms))),
-                None => {}
-            }
+            let number = match &param.default {
+                Some(Constant::Rust(tokens)) => {
+                    out.tokens(tokens.0.clone());
+                    product(&Vec::from_iter(tokens.0.clone())).1
+                }
+                Some(Constant::Millis(ms)) => {
+                    out.durations.insert(Duration::from_millis(*ms));
+                    Some((*ms).into())
+                }
+                None => None,
+            };
+            out.params.extend(number.map(|n| (param.name.clone(), n)));
         }
         out
     }
@@ -80,7 +97,8 @@ impl Constants {
     pub fn spans(&self) -> Vec<u64> {
         const YEAR: u64 = 366 * 86_400_000;
         let durations = self.durations.iter().map(|d| d.as_millis().try_into().unwrap_or(0));
-        let ints = self.ints.iter().map(|n| (*n).try_into().unwrap_or(0));
+        let scaled = self.factors.iter().filter_map(|(name, by)| self.params.get(name)?.checked_mul(*by));
+        let ints = self.ints.iter().copied().chain(scaled).map(|n| n.try_into().unwrap_or(0));
         let all = durations.chain(ints).chain(AHEAD_MS).filter(|ms| self.clock && (10..=YEAR).contains(ms));
         all.collect::<BTreeSet<u64>>().into_iter().collect()
     }
@@ -90,8 +108,18 @@ impl Constants {
         [0].into_iter().chain(self.spans().pop().map(|span| span + 1)).collect()
     }
 
-    /// Adds the parts of a value, such as a parameter that a deployment sets.
-    pub fn add(&mut self, value: &Value) {
+    /// Adds the parameters that a deployment sets.
+    pub fn set(&mut self, params: &BTreeMap<String, Value>) {
+        for (name, value) in params {
+            self.add(value);
+            if let Value::Int(n) = value {
+                self.params.insert(name.clone(), *n);
+            }
+        }
+    }
+
+    /// Adds the parts of a value.
+    fn add(&mut self, value: &Value) {
         match value {
             Value::Int(n) => drop(self.ints.insert(*n)),
             Value::Duration(d) => drop(self.durations.insert(*d)),
@@ -135,10 +163,20 @@ impl Constants {
         }
     }
 
+    /// Notes what the names in a product are multiplied by.
+    fn scale(&mut self, term: &[TokenTree], unit: u64) {
+        let (names, by) = product(term);
+        let by = by.unwrap_or(1).saturating_mul(unit.into());
+        self.factors.extend(names.into_iter().filter(|_| by > 1).map(|name| (name, by)));
+    }
+
     /// Adds what some Rust mentions.
     pub(crate) fn tokens(&mut self, tokens: TokenStream) {
         let all: Vec<TokenTree> = tokens.into_iter().collect();
         let is = |i: usize, c: char| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == c);
+        let ends_term =
+            |token: &TokenTree| matches!(token, TokenTree::Punct(p) if !"*.".contains(p.as_char()));
+        all.split(ends_term).for_each(|term| self.scale(term, 1));
         // Of `60 * 60 * 1000` it is the product that matters.
         let mut product = None;
         for (i, token) in all.iter().enumerate() {
@@ -176,6 +214,9 @@ impl Constants {
                     let upper = |s: &str| s.starts_with(|c: char| c.is_ascii_uppercase());
                     self.ints.extend(limit(&ty, &name));
                     self.durations.extend(duration(&name, all.get(i + 1)));
+                    if let (Some(unit), Some(TokenTree::Group(argument))) = (unit_ms(&name), all.get(i + 1)) {
+                        self.scale(&Vec::from_iter(argument.stream()), unit);
+                    }
                     // Neither a function of a module nor a constant.
                     if !upper(&ty) || !upper(&name) || !name.contains(|c: char| c.is_ascii_lowercase()) {
                         continue;
@@ -193,10 +234,26 @@ impl Constants {
     }
 }
 
+/// The names that the factors of a product begin with, and the product of its literals if it has any.
+fn product(term: &[TokenTree]) -> (Vec<String>, Option<i128>) {
+    let (mut names, mut literals) = (Vec::new(), Vec::new());
+    for factor in term.split(|token| matches!(token, TokenTree::Punct(p) if p.as_char() == '*')) {
+        match factor.first() {
+            Some(TokenTree::Ident(name)) => names.push(name.to_string()),
+            Some(TokenTree::Literal(literal)) => {
+                if let syn::Lit::Int(n) = syn::Lit::new(literal.clone()) {
+                    literals.extend(n.base10_parse::<i128>());
+                }
+            }
+            _ => {}
+        }
+    }
+    (names, literals.into_iter().reduce(i128::saturating_mul))
+}
+
 /// The value of `Duration::from_secs(5 * 60)` and its like.
 fn duration(function: &str, argument: Option<&TokenTree>) -> Option<Duration> {
-    let units = [("from_millis", 1), ("from_secs", 1000), ("from_mins", 60_000), ("from_hours", 3_600_000)];
-    let (_, unit) = units.into_iter().find(|(name, _)| *name == function)?;
+    let unit = unit_ms(function)?;
     let TokenTree::Group(argument) = argument? else { return None };
     let mut inside = Constants::default();
     inside.tokens(argument.stream());

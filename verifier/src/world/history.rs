@@ -7,6 +7,7 @@
 use super::World;
 use super::intern::Interner;
 use anabranch_core::value::Value;
+use std::collections::BTreeMap;
 
 /// What a client was told.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -80,10 +81,13 @@ impl World {
         operation.told.map(|(answer, _)| self.answers.get(answer))
     }
 
-    /// Adds the requests that a history has answers to.
-    pub(crate) fn answered_in(&self, history: &History, names: &mut std::collections::BTreeSet<String>) {
+    /// Adds the requests that a history has answers to, each with whether one was no refusal.
+    pub(crate) fn answered_in(&self, history: &History, names: &mut BTreeMap<String, bool>) {
         let calls = self.scope.clients.iter().flatten();
-        let told = calls.zip(&history.0).filter(|(_, operation)| operation.told.is_some());
-        names.extend(told.map(|(call, _)| call.request.clone()));
+        for (call, operation) in calls.zip(&history.0) {
+            if let Some(given) = self.given(operation) {
+                *names.entry(call.request.clone()).or_default() |= !given.refused;
+            }
+        }
     }
 }

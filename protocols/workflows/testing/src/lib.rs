@@ -128,6 +128,7 @@ const NOTHING: Vary = Vary {
     cuts_off: false,
     insists: true,
     beat_us: 0,
+    silence_us: 0,
 };
 
 /// Results of what is done outside take longer than this.
