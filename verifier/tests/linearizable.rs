@@ -386,6 +386,26 @@ fn an_acceptor_is_not_there_without_all_its_partitions() {
     assert_eq!(ends, [(false, true), (true, true)], "the wish is refused, and the command answered");
 }
 
+/// Were it to recover as a member, one more lost disk at that moment would leave two of four for good.
+#[test]
+fn an_acceptor_counts_only_once_it_can_vote() {
+    let tester = of_five(anabranch_protocols::multi_paxos::multi_paxos::protocol()).unwrap();
+    let wish = vec![Value::List([Value::Addr(1, 3)].into()), Value::List([].into()), Value::Bool(true)];
+    let generator = move |_: &mut Dice, _| ("membership".to_string(), wish.clone());
+    let workload = Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator));
+    let shape = Shape { clients: 1, requests: 1, faults: Faults::none(), ..Shape::default() };
+    for (down_us, granted) in [(1000, true), (20_000_000, false)] {
+        let mut plan = tester.plan(&shape, &workload, 1);
+        plan.clients[0][0].think_us = 3_000_000;
+        plan.vary.uneven = false;
+        plan.faults = vec![Fault { at_us: 2_000_000, what: FaultKind::Replace { node: 6, down_us } }];
+        plan.calm_us = plan.faults[0].ends_us();
+        let outcome = tester.run(&plan);
+        assert_eq!(outcome.violation, None);
+        assert_eq!(matches!(outcome.calls[0].end, End::Ok(_)), granted);
+    }
+}
+
 #[test]
 fn members_change_among_all_faults() {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();

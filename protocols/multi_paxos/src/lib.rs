@@ -41,7 +41,8 @@
 //! A node that begins without its disk (`anabranch replace`) asks the leader, who answers with a ballot that he begins after
 //! he was asked, and with the slot from which on that ballot's commands are new. An acceptor is silent until its floor has
 //! reached that slot, then it joins that ballot. A replica does not say how far it is until it has reached the slot.
-//! Proposers ask nobody.
+//! Proposers ask nobody. An acceptor that is no member must not vote: it promises a ballot that nobody has, just below the leader's
+//! and above all earlier ones. So it recovers before it counts, and its joining costs no tolerance.
 //!
 //! **Why acceptors lose nothing.** Say that a ballot *leads* from the moment at which a majority holds it as their promise.
 //! 1. *Ballots that lead grow.* From that moment on a majority of its acceptors holds this ballot or a higher one, or is silent:
@@ -53,7 +54,7 @@
 //!    majority of replicas has executed the slot durably.
 //!
 //! Neither counts lost disks. So they may be lost one after the other, again during recovery, and with a leader at work. If
-//! a majority is silent at once, nothing is chosen any more, and nothing is contradicted either.
+//! half or more are silent at once, nothing is chosen any more, and nothing is contradicted either.
 //!
 //! Messages from before a loss may still come. An answer to an earlier loss has another `life`. A *vote* stays true, and
 //! 2. holds for it. A *promise* does not: its giver may have lost it before the others gave theirs, and have joined a lower
@@ -95,11 +96,11 @@ pub fn toward<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool) -> Vec<A
     now.iter().filter(|a| Some(*a) != next).chain(next.filter(|_| count)).copied().collect()
 }
 
-/// Whether the service goes on with the next members, if only these are there. One that is not there joins only where all others are:
-/// one that was replaced has to, since it recovers as a member.
+/// Whether the service goes on with the next members, if only these are there. One that is not there does not join: it would make
+/// the majority larger, and one more lost disk could be the last.
 pub fn bears<A: PartialEq>(now: &[A], next: &[A], there: &[A]) -> bool {
     let away: Vec<&A> = next.iter().filter(|a| !there.contains(a)).collect();
-    2 * away.len() < next.len() && (away.len() <= 1 || away.iter().all(|a| now.contains(a)))
+    2 * away.len() < next.len() && away.iter().all(|a| now.contains(a))
 }
 
 /// The k-th largest of the values, counting from 1; 0 if there are fewer. The values are sorted upwards, as
@@ -210,7 +211,7 @@ anabranch::protocol! {
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
         view alarm(why: String);
-        alarm(String::from("it was replaced, and votes again once it counts and a majority of those who do can vote without it")) <=
+        alarm(String::from("it was replaced, and can vote again once a majority of those who count does without it")) <=
             absent(_);
         timer recall(life: Id) every 100ms..1s while absent(life);
         forgot(life) @ p <~ recall(life), proposer(p);
@@ -344,7 +345,8 @@ anabranch::protocol! {
         table losses(ballot: Ballot, life: Id);
         losses(b, life) <= campaign(b), lives(life);
         on forgot(life), losses(b, life), begun(b, high) {
-            rejoin(life, b, high) @ a <~ members(m), if m.0 == b.0, for a in m.1;
+            rejoin(life, if m.1.contains(&a) { b } else { (b.0, b.1, b.2, 0) }, high) @ a <~ members(m),
+                if m.0 == b.0, acceptor(a);
             resume(life, high) @ r <~ replica(r);
         }
 
@@ -353,6 +355,8 @@ anabranch::protocol! {
         newest(m) <= pace(_, _, m);
         durable var members(now: Max<Members>);
         members(m) <= new (newest(m), settled(low), if low >= m.0);
+        // Their ballots, or their successors, show that another proposer has seen that. He may be gone, and one of the replicas with him.
+        members(m) <= pace(_, _, m), newest(n), old top(t), if m.0 < n.0 || m.0 <= t.0;
         table discord(by: replica);                  // it has other first members, by another deployment file
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
         discord(r) <- pace(r, _, m), members(m);

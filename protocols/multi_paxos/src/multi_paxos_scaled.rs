@@ -262,12 +262,14 @@ anabranch::protocol! {
         lives(life) <= forgot(life);
         losses(b, life) <= campaign(b), lives(life);
         on forgot(life), losses(b, life), begun(b, high) {
-            rejoin(life, b, high) @ a <~ members(m), if m.0 == b.0, for a in m.1;
+            rejoin(life, if m.1.contains(&a) { b } else { (b.0, b.1, b.2, 0) }, high) @ a <~ members(m),
+                if m.0 == b.0, acceptor(a);
             resume(life, high) @ r <~ replica(r);
         }
 
         newest(m) <= pace(_, _, m);
         members(m) <= new (newest(m), settled(low), if low >= m.0);
+        members(m) <= pace(_, _, m), newest(n), old top(t), if m.0 < n.0 || m.0 <= t.0;
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
         discord(r) <- pace(r, _, m), members(m);
         alarm(String::from("replicas began with different `acceptors` or `replicas` under [params], and may have decided apart: stop them, use one file, and `replace` all nodes of one side")) <=
@@ -775,7 +777,7 @@ anabranch::protocol! {
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
-        alarm(String::from("it was replaced, and votes again once it counts and a majority of those who do can vote without it")) <=
+        alarm(String::from("it was replaced, and can vote again once a majority of those who count does without it")) <=
             absent(_);
         forgot(life) @ p <~ recall(life), proposer(p);
         event rejoined(life, b) <= rejoin_now(life, b, high), lost(life), floor(low), if low >= high;

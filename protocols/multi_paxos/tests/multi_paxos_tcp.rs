@@ -226,6 +226,7 @@ fn no_member_joins_without_whom_there_is_no_majority() {
         let refused = count(3, true).await;
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         increments(&client, "n", 1, 2).await;
+        says(&cluster, "warning", "acceptor.0 counts, and does not vote");
         // As the refusal says.
         assert_eq!(count(0, false).await.expect("two are a majority of two").0.len(), 2);
         says(&cluster, "warning", "only two");
@@ -234,8 +235,6 @@ fn no_member_joins_without_whom_there_is_no_majority() {
             matches!(&refused, Err(CallError::Refused(why)) if why.contains("must count")),
             "{refused:?}"
         );
-        assert_eq!(count(3, true).await.expect("and of three").0.len(), 3);
-        says(&cluster, "warning", "acceptor.3 counts, and does not vote");
         check_counter(&client, 4).await;
     });
 }
@@ -381,4 +380,9 @@ fn leaders_that_are_deposed_while_they_live_get_more_time() {
 #[test]
 fn what_a_late_replica_owes_is_answered_from_the_record() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/late_replica.transcript");
+}
+
+#[test]
+fn a_change_that_only_dead_nodes_have_executed_stops_no_election() {
+    anabranch::transcript::check(multi_paxos::protocol(), "tests/unseen_change.transcript");
 }
