@@ -9,6 +9,7 @@ use anabranch::deploy::Deployment;
 use anabranch::storage::DISKS;
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -159,11 +160,14 @@ impl Logs {
 
     /// An offset below which all lies that was acknowledged so far. The last of that can be read once a leader has said that it is decided.
     pub async fn end(&self, log: &str) -> Result<u64, LogError> {
-        Ok(self
-            .ends(log)
-            .await?
-            .into_iter()
-            .fold(0, |end, ((decided, voted), _)| end.max(decided).max(voted)))
+        Ok(self.undecided(log).await?.end)
+    }
+
+    /// The offsets from the first one that is not known to be decided up to that.
+    pub(crate) async fn undecided(&self, log: &str) -> Result<Range<u64>, LogError> {
+        let ends = self.ends(log).await?.into_iter();
+        Ok(ends
+            .fold(0..0, |all, ((decided, voted), _)| all.start.max(decided)..all.end.max(decided).max(voted)))
     }
 
     /// What a majority of the stores answers to `end`, each with its number.

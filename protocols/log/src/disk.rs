@@ -17,6 +17,7 @@ use anabranch::deploy::Deployment;
 use anabranch::storage::FsDisk;
 use anabranch::{Bytes, Data};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -145,21 +146,7 @@ async fn begin(
     tracing::info!("reading {log} from its storage, which takes a majority of the stores there");
     let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
     let failed = |error: LogError| fault("open", log, &error);
-    let writer = logs.writer(log).await.map_err(failed)?;
-    let last = logs.last(log, writer.next()).await.map_err(failed)?;
     let noted: Option<Seen> = copy.read(SEEN).ok().and_then(|bytes| bytes.as_chunks().0.try_into().ok());
-    let amiss = match (&last, noted.map(|noted| u64::from_le_bytes(noted[0]))) {
-        (None, _) => Some("empty"),
-        (Some(last), Some(offset)) if last.offset < offset => Some("shorter than it was"),
-        (_, Some(offset)) => {
-            // Of one that is trimmed nothing can be said.
-            let there = logs.last(log, offset + 1).await.map_err(failed)?;
-            there
-                .filter(|there| Some(seen(there.offset, &there.records)) != noted)
-                .map(|_| "another one than it was")
-        }
-        (_, None) => None,
-    };
     let has_state = !is_new(&mut copy)?;
     let refuse = |amiss: &str| {
         let why = format!(
@@ -169,7 +156,26 @@ async fn begin(
         );
         if has_state { Err(fault("open", log, &why)) } else { Ok(()) }
     };
-    amiss.map_or(Ok(()), refuse)?;
+    let judge = async |undecided: Range<u64>| match noted.map(|noted| u64::from_le_bytes(noted[0])) {
+        _ if undecided.end == 0 => refuse("empty"),
+        Some(offset) if undecided.end <= offset => refuse("shorter than it was"),
+        // Of one that is trimmed nothing can be said.
+        Some(offset) if offset < undecided.start => match logs.last(log, offset + 1).await.map_err(failed)? {
+            Some(there) if Some(seen(there.offset, &there.records)) != noted => {
+                refuse("another one than it was")
+            }
+            _ => Ok(()),
+        },
+        _ => Ok(()),
+    };
+    // As far as can be told beforehand, a start that is refused does not end the one that runs.
+    if has_state && let Ok(undecided) = logs.undecided(log).await {
+        judge(undecided).await?;
+    }
+    let writer = logs.writer(log).await.map_err(failed)?;
+    let last = logs.last(log, writer.next()).await.map_err(failed)?;
+    let end = last.as_ref().map_or(0, |last| last.offset + 1);
+    judge(end..end).await?;
     let (mut next, mut born, mut changes, mut bytes) = (0, Born::new(), Vec::new(), 0);
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;

@@ -162,6 +162,15 @@ anabranch::protocol! {
         table lives(of: store, life: Max<u64>);
         lives(s, l) <= promise(_, _, _, _, _, _, _, ls, _), for (s, l) in ls;
         lives(s, l) <= written(_, _, _, _, ls), for (s, l) in ls;
+        event spoke(s, life_of(s, &ls) < l) <= promise(_, _, s, _, _, _, _, ls, _), lives(s, l);
+        spoke(s, life_of(s, &ls) < l) <= written(_, _, _, s, ls), lives(s, l);
+        table outdated(by: store);
+        outdated(s) <= spoke(s, true);
+        outdated(s) <- spoke(s, false);
+        timer doubted(by: store) after 30s while outdated(by); // it may have been a late message
+        outdated(s) <- doubted(s);
+        alarm(format!("store.{} has voted from a folder that was replaced, which does not count: if that folder was put back, `replace` it again",
+                s.index())) <= outdated(s);
 
         // Phase 1: a promise is whole when all the votes that it announced are here.
         table promises(ballot: Ballot, log: String, by: store => low: u64, epoch: u64, since: Since,
@@ -412,7 +421,7 @@ anabranch::protocol! {
         view losses(0 => collect((s, life))) <= lives(s, life);
         view absent(life) <= lost(life), !back(life);
         view alarm(why: String);
-        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, only their old folders help")) <=
+        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, nothing is appended any more: copy what `anabranch log read` shows to a new deployment")) <=
             absent(_);
         timer recall(life: u64) every 100ms..1s while absent(life);
         forgot(me, life) @ s <~ recall(life), store(s), if s != me, !heard(life, s);

@@ -147,18 +147,20 @@ fn a_copy_stays_whose_log_has_gone_back() {
     let cluster = logs(&folder);
     let open =
         |log, machine| LogDisk::open(cluster.deployment().clone(), log, FsDisk::open(&folder.join(machine))?);
-    for (log, writes) in [("old", 1), ("new", 2)] {
+    for (log, writes) in [("old", 1), ("new", 5)] {
         let mut disk = open(log, log).expect("logs are there");
         disk.create("node").unwrap();
         (0..writes)
             .try_for_each(|at| disk.write("node", at, &log.as_bytes()[..1]).and_then(|()| disk.sync("node")))
             .unwrap();
     }
+    let mut running = open("old", "elsewhere").expect("logs are there");
     for _ in 0..3 {
         let error = open("old", "new").err().expect("it is refused");
         assert!(error.to_string().contains("shorter than it was"), "{error}");
     }
-    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"nn");
+    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"nnnnn");
+    running.write("node", 0, b"r").and_then(|()| running.sync("node")).expect("it was not fenced");
     let error = open("new", "old").err().expect("so is one that is longer");
     assert!(error.to_string().contains("another one than it was"), "{error}");
     drop(cluster);
