@@ -430,6 +430,18 @@ fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
 }
 
+/// The folder of a spare seat, if nothing says any more who has joined, and some first node has none.
+fn forgotten(group: &Deployment) -> Option<PathBuf> {
+    let layout = group.layout();
+    let folders = |spare: bool| {
+        let nodes = (0..layout.nodes()).map(NodeIndex).filter(move |node| group.is_spare(*node) == spare);
+        nodes.filter_map(|node| Some(group.node_dir(layout.seat(node)?)))
+    };
+    let begins =
+        group.directory().ok()?.changes().is_empty() && folders(false).any(|folder| !folder.exists());
+    folders(true).find(|folder| begins && folder.exists())
+}
+
 /// The folders that have nodes are those of the groups: all of them, and no others.
 fn are_there(dir: &Path, args: &Kv) -> Result<()> {
     let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
@@ -447,6 +459,12 @@ fn are_there(dir: &Path, args: &Kv) -> Result<()> {
             "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
              the group begins without keys once its folder has nothing but an empty one named `{FIRST_NODE}`",
             gone.display()
+        )
+    } else if let Some(joined) = deployments(args).iter().find_map(forgotten) {
+        format!(
+            "{} is of a node that has joined, and no file `*.directory` beside it says so: the first nodes would begin without the keys\n  help: \
+             restore those files. If it has never joined, remove its folder",
+            joined.display()
         )
     } else {
         return Ok(());

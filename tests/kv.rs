@@ -191,13 +191,6 @@ fn other_groups_than_those_of_the_store_are_refused() {
     let _ = std::fs::remove_dir_all(&dir);
     let options = ["--nodes", "1", "--shards", "2"];
     let (mut running, ..) = start_with(&dir, &options);
-    let refused =
-        |command: &mut Command| String::from_utf8(command.output().expect("it starts").stderr).expect("text");
-    let kv = || {
-        let mut command = Command::new(BIN);
-        command.args(["kv", "--port", "0"]);
-        command
-    };
     for groups in [&["1", "0"][..], &["0", "0"], &["0"]] {
         let files = groups.iter().flat_map(|group| ["--deployment".into(), dir.join(group).join("kv.toml")]);
         assert!(refused(kv().args(files)).contains("the store has the groups kv-0, kv-1"), "{groups:?}");
@@ -259,6 +252,17 @@ fn parts_join_and_leave_with_their_instance() {
     assert!(has("arbiter.3") && !has("arbiter.0"), "{names:?}");
 }
 
+fn kv() -> Command {
+    let mut command = Command::new(BIN);
+    command.args(["kv", "--port", "0"]);
+    command
+}
+
+/// What a command says that fails.
+fn refused(command: &mut Command) -> String {
+    String::from_utf8(command.output().expect("it starts").stderr).expect("text")
+}
+
 /// Gives the nodes that there are in the end.
 fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kv-members-{count}"));
@@ -286,6 +290,20 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     }
     kill("-TERM", &running.0.id().to_string());
     assert!(running.0.wait().expect("it ends").success());
+
+    // Without the files that say who has joined, the first nodes do not begin anew.
+    let lost = dir.join("lost");
+    std::fs::create_dir(&lost).expect("a folder");
+    let shift = |from: &Path, to: &Path| {
+        for name in std::fs::read_dir(from).expect("a folder").flatten().map(|entry| entry.file_name()) {
+            if name == "acceptor.0" || name.to_string_lossy().ends_with(".directory") {
+                std::fs::rename(from.join(&name), to.join(&name)).expect("it is there");
+            }
+        }
+    };
+    shift(&dir, &lost);
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("a node that has joined"));
+    shift(&lost, &dir);
 
     // The folder knows how much room there is, and who is there.
     let (_running, port, nodes) = start_with(&dir, options);
