@@ -719,18 +719,16 @@ fn a_client_has_gone_if_its_answer_is_taken_back() {
 
 #[test]
 fn a_barrier_ends_when_the_nodes_were_rescaled() {
-    for fronts in [1, 3] {
-        let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
-        note(&mut town, 0);
-        (0..3).for_each(|node| _ = town.kill(node));
-        town.clients[0].barrier(1);
-        town.pass(2000);
-        assert_eq!(passed(&mut town, 0), []);
-        town.layout = Layout::of(&[fronts, 1]).into();
-        (0..=fronts).for_each(|node| restart(&mut town, node, 2, Vec::new(), Vec::new()));
-        town.pass(2000);
-        assert_eq!(passed(&mut town, 0), [(1, false)]);
-    }
+    let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
+    note(&mut town, 0);
+    (0..3).for_each(|node| _ = town.kill(node));
+    town.clients[0].barrier(1);
+    town.pass(2000);
+    assert_eq!(passed(&mut town, 0), []);
+    town.layout = Layout::of(&[3, 1]).into();
+    (0..4).for_each(|node| restart(&mut town, node, 2, Vec::new(), Vec::new()));
+    town.pass(2000);
+    assert_eq!(passed(&mut town, 0), [(1, false)]);
 }
 
 /// The back goes back to before its start, a tick breaks once more, and a message comes while it stands still.

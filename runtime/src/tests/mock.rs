@@ -14,8 +14,8 @@ pub const ASK: u16 = 7;
 /// The only durable event's tag.
 pub const TOLD: u16 = 9;
 
-/// The tag of the message that a client has gone. Who watches must send no body of this length.
-const GONE: u8 = 127;
+/// The tag of the message that a client has gone. Who watches sends no body whose length reads as that.
+const GONE: u16 = 127;
 
 /// What a node does.
 pub trait Behaviour: Clone + Send + Sync + 'static {
@@ -130,7 +130,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
     fn requests(&self) -> Vec<RequestInfo> {
         let all = (0..self.roles.len() as u16).collect();
         let info = RequestInfo {
-            gone: B::WATCHES.then_some(GONE.into()),
+            gone: B::WATCHES.then_some(GONE),
             name: "ask",
             tag: ASK,
             role: 0,
@@ -200,8 +200,8 @@ struct MockNode<B> {
 impl<B: Behaviour> Node for MockNode<B> {
     fn deliver(&mut self, messages: &mut Reader<'_>) -> Result<u32, WireError> {
         let mut found = Vec::new();
-        if B::WATCHES && messages.rest().first() == Some(&GONE) {
-            <(u8, Req)>::decode(messages)?;
+        if B::WATCHES && messages.clone().varint() == Ok(GONE.into()) {
+            <(u64, Req)>::decode(messages)?;
             found.push(Input::Gone(messages.take(messages.rest().len())?.to_vec()));
         }
         while !messages.rest().is_empty() {

@@ -285,8 +285,8 @@ mod tests {
                  at n {{
                      table doubt(x: u64 => d: Duration);
                      timer late(x: u64) after {delay} while doubt(x, asked), timeout(grown), owed(x, doubled);
-                     table owed(x: u64, d: Duration);
-                     owed(x, mercy * 2) <= go(_, x, _);
+                     table owed(x: u64 => d: Duration);
+                     owed(x, mercy * 2) <= go(_, x, _), !old owed(x, _);
                      owed(x, d * 2) <+ late(x), owed(x, d);
                      doubt(x, min(d)) <+ go(_, x, d);
                      reply go(req) <~ go(req, ..);
