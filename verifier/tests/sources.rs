@@ -183,6 +183,58 @@ fn ids_are_tried_at_both_partitions() {
     }
 }
 
+/// Each protocol matches itself, and differs from itself with one change.
+#[test]
+fn repeats_timers_and_pauses_tell_protocols_apart() {
+    let counter = "request add() -> (n: u64) at s, resend;
+        at s {
+            durable var total(n: u64) = 0;
+            durable table done(req: Req => n: u64);
+            on add(req), !old done(req, _), total(n) { done(req, n) <=; total(n + 1) <+; }
+            reply add(req, n) <~ add(req), done(req, n);
+        }";
+    let relay = "role back; request put() -> () at s, resend; message work(req: Req, from: s) to back; message ack(req: Req) to s;
+        at s {
+            durable table seen(req: Req);
+            seen(req) <= put(req);
+            work(req, me) @ back.at(0) <~ put(req), seen(req);
+            reply put(req) <~ ack(req);
+        }
+        at back { ack(req) @ from <~ work(req, from); }";
+    let lease = "request take() -> () at s; request valid() -> (is: bool) at s;
+        at s {
+            table since(=> ms: u64);
+            since(now_ms()) <+ take(_);
+            reply take(req) <~ take(req);
+            reply valid(req, since[].is_some_and(|ms| now_ms() < ms + 100)) <~ valid(req);
+            var epoch(n: u64) = 0;
+            timer beat every 1s;
+            epoch(n + 1) <+ beat(), epoch(n);
+        }";
+    for (rules, (from, to), asks, repeats) in [
+        (counter, ("durable table", "table"), &[][..], 1),
+        (counter, ("reply", "done(req, _) <- add(req); reply"), &["add", "add"], 2),
+        (relay, (", seen(req)", ", !old seen(req)"), &[], 1),
+        (lease, ("100", "1000"), &["take", "valid"], 1),
+        (lease, ("timer", "since(_) <- beat(); timer"), &["take", "valid"], 1),
+    ] {
+        let parse = |rules: &str| {
+            let parsed =
+                anabranch_dsl::parse_str(&format!("protocol p; role s; require s.len() == 1; {rules}"));
+            parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
+        };
+        let asks = asks.iter().map(|&name| Call { request: name.into(), at: 0, args: Vec::new() }).collect();
+        let wanted = Wanted { asks, repeats, budget: 100_000, ..Wanted::default() };
+        for (other, judgement) in
+            [(rules, Judgement::Matched), (&rules.replace(from, to), Judgement::Different)]
+        {
+            let checked =
+                of_sources(&parse(rules), &parse(other), &Items::default(), &wanted).expect("it runs");
+            assert_eq!(checked.judgement(), judgement, "{to}: {checked}");
+        }
+    }
+}
+
 /// The comparison goes on with some value, and says so.
 #[test]
 fn what_would_panic_is_named() {

@@ -400,7 +400,16 @@ impl Requests {
             return 0;
         }
         let span = *dice.pick(&spans);
-        *dice.pick(&[span / 2 + 1, span, span + 1])
+        *dice.pick(&Requests::pauses_for(span))
+    }
+
+    /// All of those but 0.
+    pub fn all_pauses(&self) -> impl Iterator<Item = u64> {
+        self.constants.spans().into_iter().flat_map(Requests::pauses_for)
+    }
+
+    fn pauses_for(span: u64) -> [u64; 3] {
+        [span / 2 + 1, span, span + 1]
     }
 
     /// See [`Constants::pauses`].

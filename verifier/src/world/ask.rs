@@ -60,6 +60,8 @@ pub(crate) struct Ask {
     needs: Vec<u32>,
     /// The node that is asked, and the fact, if it needs none.
     fixed: Option<(u32, u32)>,
+    /// Whether the request is declared `resend`.
+    pub resend: bool,
 }
 
 impl Ask {
@@ -81,7 +83,7 @@ impl Ask {
         // Also what needs answers must fit, so that nothing is wrong later.
         let asked = system.call(client, op, &plain, facts)?;
         let fixed = needs.is_empty().then_some(asked);
-        Ok(Ask { call: call.clone(), needs, fixed })
+        Ok(Ask { call: call.clone(), needs, fixed, resend: !system.is_asked_once(facts.get(asked.1).rel) })
     }
 
     /// Whether it holds a part of the answer to an earlier operation.

@@ -191,7 +191,7 @@ impl World {
             let most = if quiet { self.scope.repeats } else { self.scope.hasty };
             let patient = !asking.doubt && asking.repeats < most;
             // An answer counts as soon as it is given: who asks again while it is on its way does so before that.
-            let hasty = patient && !quiet;
+            let hasty = patient && asking.repeats < self.scope.hasty;
             if self.may_give_up(state, client) {
                 out.push(Move::GiveUp { client: client as u32 });
             }
@@ -378,7 +378,7 @@ impl World {
                     }
                 }
                 for flight in flights {
-                    self.requested(&mut next, *node, flight.message);
+                    self.requested(&mut next, *node, *flight);
                     self.left(&mut next, flight.message);
                 }
                 let given = self.given_of(state, *node, flights, fired, *choice);
@@ -453,16 +453,21 @@ impl World {
         step.next == without.next && step.ticks == without.ticks
     }
 
+    /// Whether a crash that loses the answer to an operation leaves its client waiting.
+    fn waits_on(&self, client: usize, op: usize) -> bool {
+        self.scope.persistent || self.scope.crashes > 0 && self.calls[client][op].resend
+    }
+
     /// A client goes on to its next request.
     fn proceed(&mut self, state: &mut State, client: usize) {
         let asking = &mut state.clients[client];
+        let waits_on = self.waits_on(client, asking.op as usize);
         asking.op += 1;
         asking.taken = 0;
         asking.doubt = false;
         asking.repeats = 0;
         let op = asking.op as usize;
-        // A persistent client may turn out to be waiting still.
-        let ahead = &self.calls[client][op - usize::from(self.scope.persistent)..];
+        let ahead = &self.calls[client][op - usize::from(waits_on)..];
         asking.told.retain(|(earlier, _)| ahead.iter().any(|a| a.needs(*earlier)));
         self.ask(state, client);
     }
@@ -517,7 +522,7 @@ impl World {
     }
 
     /// Notes that a node takes a request, if the message is one.
-    fn requested(&mut self, state: &mut State, node: u32, message: u32) {
+    fn requested(&mut self, state: &mut State, node: u32, Flight { message, risk, .. }: Flight) {
         let from = self.messages.get(message).from as usize;
         let Some(client) = from.checked_sub(self.seats.len()) else { return };
         let fact = self.messages.get(message).fact;
@@ -529,11 +534,13 @@ impl World {
         if self.scope.histories {
             let number = self.offsets[client] + op;
             let history = self.histories.get(state.history);
-            if !history.0[number].taken {
-                // It was on its way when a node crashed, or was asked afterwards: those who doubt have given up before.
-                if state.clients[client].op as usize == op {
-                    state.clients[client].doubt = false;
-                }
+            let is_first = !history.0[number].taken;
+            // It was on its way when a node crashed, or was asked or repeated afterwards: those who doubt have given up before.
+            if state.clients[client].op as usize == op && (is_first || !risk && self.calls[client][op].resend)
+            {
+                state.clients[client].doubt = false;
+            }
+            if is_first {
                 let ended = history.ended();
                 state.history = self.histories.change(state.history, |h| {
                     h.0[number].taken = true;
@@ -726,7 +733,7 @@ impl World {
                 state.clients[client].doubt = false;
                 let lost = (number - self.offsets[client]) as u32;
                 state.clients[client].told.retain(|(operation, _)| *operation != lost);
-                if self.scope.persistent {
+                if self.waits_on(client, lost as usize) {
                     self.wait_again(state, client, number);
                     continue;
                 }

@@ -105,7 +105,7 @@ pub struct Scope {
     pub repeats: u32,
     /// How often a client that waits repeats such a request although something is under way, perhaps its answer.
     pub hasty: u32,
-    /// Whether a client whose answer a crash loses may go on waiting, for another answer. Else it gives up at once.
+    /// Whether a client whose answer a crash loses may go on waiting, for another answer. Else only one that repeats its request does.
     /// Any node's crash may then make it miss an answer that is on its way.
     pub persistent: bool,
     /// A tick takes at most so many messages, requests and timer rows.

@@ -228,7 +228,7 @@ impl<'a> Stages<'a> {
             );
         }
         let pauses = self.requests.pauses();
-        for size in sizes {
+        for &size in &sizes {
             let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(size));
             let ways = [false, true].into_iter().take(1 + usize::from(self.partitioned));
             let ways = ways.flat_map(|way| pauses.iter().map(move |pause| (way, *pause)));
@@ -259,6 +259,27 @@ impl<'a> Stages<'a> {
                 }
             }
         }
+        self.named_in_time(checked, sizes[0])
+    }
+
+    /// The same with the other timers and the shorter pauses, for a tenth of the budget.
+    fn named_in_time(&self, checked: &mut Checked, size: usize) -> Result<(), String> {
+        let wanted = self.wanted;
+        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(size));
+        let Some(clients) = lists.first().filter(|_| checked.open.is_none()) else { return Ok(()) };
+        let (crashes, timers) = (wanted.crashes.unwrap_or(0), wanted.timers.unwrap_or(0));
+        let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
+        let pauses = self.requests.all_pauses().map(|pause| self.chosen(clients, crashes, pause));
+        // Where the base comes to an end, all timers have fired freely.
+        let weathers = self.course.weathers(&plan).iter().skip(1).filter(|_| !self.ends);
+        let (mut pair, until) = (self.worlds((size, 0))?, checked.looked + wanted.budget / 10);
+        for scope in pauses.chain(weathers.map(|weather| self.scope(clients, plan, weather))) {
+            if checked.is_done(until) || !self.in_all_orders(checked, &mut pair, (size, 0), &scope)? {
+                break;
+            }
+        }
+        // The list itself was gone through.
+        checked.open = None;
         Ok(())
     }
 
@@ -566,6 +587,7 @@ impl<'a> Stages<'a> {
             unhurried: true,
             draws: self.draws,
             repeats: self.wanted.repeats,
+            hasty: self.wanted.repeats.saturating_sub(1),
             together: self.wanted.together.max(if meet { 2 } else { 0 }),
             ..Scope::default()
         }
