@@ -154,8 +154,7 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
             if Instant::now() > until {
                 return Err(CommandError::failure(format!(
                     "{} of such a store runs at {address} already: is {} a copy?\n  help: stop the other one, or remove \
-                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own for all nodes that have not \
-                     joined or moved",
+                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own",
                     group.node_name(node),
                     group.data_dir.display()
                 )));
@@ -247,16 +246,11 @@ fn keep_file(
     let failed = |error: io::Error| CommandError::failure(format!("{}: {error}", file.display()));
     let known = match file.is_file() {
         true => {
-            let known = Deployment::load(&file, protocol);
-            let damaged = |error| {
-                let error = format!("{error}");
-                let why = error.lines().next().unwrap_or_default();
-                format!(
-                    "{} is damaged: {why}\n  help: mend it, or remove it: it is written again, with other ports",
-                    file.display()
-                )
-            };
-            let known = known.map_err(|error| CommandError::usage(damaged(error)))?;
+            let known = Deployment::load(&file, protocol).map_err(|error| {
+                let help =
+                    format!("mend {}, or remove it: it is written again, with other ports", file.display());
+                CommandError::usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
+            })?;
             known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
             known.roles
         }
@@ -274,6 +268,10 @@ fn keep_file(
                 chosen.push(listener);
             }
         }
+    }
+    // In a copy of the folder, one that kept its port would answer the clients of the original.
+    if known.is_empty() {
+        group.undo_moves().map_err(failed)?;
     }
     let mut text = format!(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\

@@ -305,6 +305,11 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("a node that has joined"));
     shift(&lost, &dir);
 
+    let copy = dir.with_extension("copy");
+    let _ = std::fs::remove_dir_all(&copy);
+    assert!(Command::new("cp").arg("-R").args([&dir, &copy]).status().expect("it starts").success());
+    std::fs::remove_file(copy.join("kv.toml")).expect("it is there");
+
     // The folder knows how much room there is, and who is there.
     let (_running, port, nodes) = start_with(&dir, options);
     let names: Vec<&str> = nodes.iter().map(|(name, _)| name.as_str()).collect();
@@ -313,5 +318,12 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
         "{names:?}"
     );
     ask(&mut connect(port), "INCR n\r\n", ":12\r\n");
+    let (_other, other, _) = start_with(&copy, options);
+    ask(&mut connect(other), "INCRBY n 100\r\n", ":111\r\n");
+    let status = Command::new(BIN).arg("status").arg(copy.join("kv.toml")).args(["--wait", "60s"]).output();
+    assert!(
+        status.expect("it starts").status.success(),
+        "those that have joined have ports of their own, too"
+    );
     nodes.into_iter().map(|(name, _)| name).collect()
 }

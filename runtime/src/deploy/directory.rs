@@ -66,6 +66,21 @@ impl Deployment {
         }
     }
 
+    /// Notes in the data folder that nodes which have joined or moved on this machine are at the addresses of this deployment. None may run.
+    pub fn undo_moves(&self) -> io::Result<()> {
+        let mut directory = self.directory()?;
+        for (node, address) in (0..).zip(self.addresses().unwrap_or_default()) {
+            if directory.address(node).is_some_and(|old| old.ip().is_loopback())
+                && let Some(file) =
+                    self.layout().seat(NodeIndex(node)).and_then(|seat| self.directory_file(seat))
+            {
+                directory.set(node, Some(address), 0, 0);
+                file.keep(&directory)?;
+            }
+        }
+        Ok(())
+    }
+
     fn read_directory(&self, path: &Path) -> io::Result<Directory> {
         let text = fs::read_to_string(path)?;
         // Earlier versions wrote no sum.
