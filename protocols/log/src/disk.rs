@@ -193,27 +193,38 @@ async fn begin(
     if !born.contains_key("node") {
         refuse("trimmed too far")?;
     }
+    changes.push(Change::Create(SEEN.into()));
+    let last = last.map(|last| Bytes::copy_from_slice(seen(last.offset, &last.records).as_flattened()));
+    changes.extend(last.map(|last| Change::Write(SEEN.into(), 0, last)));
     // Only now: the stores may fail for good while they are read.
-    clear(copy.as_mut())?;
-    changes.into_iter().try_for_each(|change| carry_out(copy.as_mut(), &change))?;
-    copy.create(SEEN)?;
-    if let Some(last) = last {
-        copy.write(SEEN, 0, seen(last.offset, &last.records).as_flattened())?;
-    }
+    renew(copy.as_mut(), changes)?;
     Ok((logs, writer, born, bytes))
 }
 
-fn clear(copy: &mut dyn Disk) -> Result<(), DiskError> {
-    copy.list()?.iter().filter(|name| *name != "lock").try_for_each(|old| copy.remove(old))
+/// The ending of a new copy's files until all are whole.
+const NEW: &str = ".copy.tmp";
+
+/// Makes the copy anew, beside the old one: the beginning of a log would pass for an earlier state if the start ended there.
+fn renew(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
+    let (unfinished, mut old): (Vec<_>, Vec<_>) =
+        copy.list()?.into_iter().partition(|name| name.ends_with(NEW));
+    unfinished.iter().try_for_each(|name| copy.remove(name))?;
+    changes.into_iter().try_for_each(|change| carry_out(copy, change))?;
+    for new in copy.list()? {
+        let Some(name) = new.strip_suffix(NEW) else { continue };
+        copy.rename(&new, name)?;
+        old.retain(|old| old != name);
+    }
+    old.iter().filter(|name| *name != "lock").try_for_each(|old| copy.remove(old))
 }
 
 /// Changes of a file whose beginning was trimmed mean nothing: it is gone in the end.
-fn carry_out(copy: &mut dyn Disk, change: &Change) -> Result<(), DiskError> {
+fn carry_out(copy: &mut dyn Disk, change: Change) -> Result<(), DiskError> {
     let done = match change {
-        Change::Create(name) => copy.create(name),
-        Change::Write(name, at, bytes) => copy.write(name, *at, bytes),
-        Change::Rename(from, to) => copy.rename(from, to),
-        Change::Remove(name) => copy.remove(name),
+        Change::Create(name) => copy.create(&(name + NEW)),
+        Change::Write(name, at, bytes) => copy.write(&(name + NEW), at, &bytes),
+        Change::Rename(from, to) => copy.rename(&(from + NEW), &(to + NEW)),
+        Change::Remove(name) => copy.remove(&(name + NEW)),
     };
     match done {
         Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => Ok(()),
