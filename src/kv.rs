@@ -20,7 +20,7 @@ use serde_json::json;
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,6 +95,7 @@ pub fn run(args: &Kv) -> Result {
         keep_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
+    let _ports = groups.iter().map(hold_ports).collect::<Result<Vec<_>>>()?;
     groups.iter().try_for_each(|group| runs_nowhere(protocol, group))?;
     // Last: from now on a group without its folder is missed.
     let file = dir.join(CLUSTER);
@@ -142,7 +143,26 @@ fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     )))
 }
 
-/// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients.
+/// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients. Nodes come and go, so the
+/// launcher holds the ports of UDP with their numbers, as a lock. A few may belong to other programs.
+fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
+    let addresses = group.addresses().unwrap_or_default();
+    let held = Vec::from_iter(addresses.iter().flat_map(UdpSocket::bind));
+    match 2 * held.len() > addresses.len() {
+        true => Ok(held),
+        false => Err(is_a_copy("another `anabranch kv` has these ports", group)),
+    }
+}
+
+fn is_a_copy(why: &str, group: &Deployment) -> CommandError {
+    CommandError::failure(format!(
+        "{why} already: is {} a copy?\n  help: stop the other one, or remove `{DEPLOYMENT}` from each group's folder of the copy, \
+         which then gets ports of its own",
+        group.data_dir.display()
+    ))
+}
+
+/// Nor may the nodes run without their launcher.
 fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
     let mut group = group.clone();
     group.follow(&group.directory().unwrap_or_default());
@@ -152,12 +172,10 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
         // One that hangs serves nobody, and must not keep the others from starting.
         while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
-                return Err(CommandError::failure(format!(
-                    "{} of such a store runs at {address} already: is {} a copy?\n  help: stop the other one, or remove \
-                     `{DEPLOYMENT}` from each group's folder of the copy, which then gets ports of its own",
-                    group.node_name(node),
-                    group.data_dir.display()
-                )));
+                return Err(is_a_copy(
+                    &format!("{} of such a store runs at {address}", group.node_name(node)),
+                    &group,
+                ));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -275,7 +293,7 @@ fn keep_file(
     }
     let mut text = format!(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\
-         # Addresses stay, and so do params that you add.\n\
+         # Addresses stay, and so do params that you add; other changes are lost.\n\
          protocol = {:?}\nname = {:?}\ndurability = \"group-commit\"\ndata_dir = \".\"\n",
         group.protocol, group.name
     );
@@ -421,6 +439,13 @@ fn has_nodes(group: &Path) -> bool {
     folders(group).any(|(name, _)| is_node(&name))
 }
 
+/// Whether a group has only empty folders, and not just the one that it begins with.
+fn is_emptied(group: &Path) -> bool {
+    let is_empty = |folder: PathBuf| folder.read_dir().is_ok_and(|mut files| files.next().is_none());
+    let nodes = || folders(group).filter(|(name, _)| name.contains('.'));
+    nodes().all(|(_, folder)| is_empty(folder)) && nodes().any(|(name, _)| name != FIRST_NODE)
+}
+
 /// The folders in one, with their names.
 fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let entries =
@@ -452,7 +477,7 @@ fn are_there(dir: &Path, args: &Kv) -> Result<()> {
             options(args),
             dir.join(CLUSTER).display()
         )
-    } else if let Some(gone) = groups.iter().find(|group| !has_nodes(group)) {
+    } else if let Some(gone) = groups.iter().find(|group| !has_nodes(group) || is_emptied(group)) {
         format!(
             "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
              the group begins without keys once its folder has nothing but an empty one named `{FIRST_NODE}`",

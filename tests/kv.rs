@@ -213,6 +213,9 @@ fn other_groups_than_those_of_the_store_are_refused() {
     std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
     std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
+    std::fs::create_dir(dir.join("1/replica.0")).expect("a folder");
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
+    std::fs::remove_dir(dir.join("1/replica.0")).expect("it is empty");
     let (_running, port, _) = start_with(&dir, &options);
     ask(&mut connect(port), "SHARD 1\r\nDBSIZE\r\n", "+OK\r\n:0\r\n");
 }
@@ -308,7 +311,6 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     let copy = dir.with_extension("copy");
     let _ = std::fs::remove_dir_all(&copy);
     assert!(Command::new("cp").arg("-R").args([&dir, &copy]).status().expect("it starts").success());
-    std::fs::remove_file(copy.join("kv.toml")).expect("it is there");
 
     // The folder knows how much room there is, and who is there.
     let (_running, port, nodes) = start_with(&dir, options);
@@ -318,6 +320,8 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
         "{names:?}"
     );
     ask(&mut connect(port), "INCR n\r\n", ":12\r\n");
+    assert!(refused(kv().arg("--dir").arg(&copy).args(options)).contains("has these ports already"));
+    std::fs::remove_file(copy.join("kv.toml")).expect("it is there");
     let (_other, other, _) = start_with(&copy, options);
     ask(&mut connect(other), "INCRBY n 100\r\n", ":111\r\n");
     let status = Command::new(BIN).arg("status").arg(copy.join("kv.toml")).args(["--wait", "60s"]).output();

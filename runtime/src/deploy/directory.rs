@@ -74,7 +74,7 @@ impl Deployment {
                 && let Some(file) =
                     self.layout().seat(NodeIndex(node)).and_then(|seat| self.directory_file(seat))
             {
-                directory.set(node, Some(address), 0, 0);
+                directory.readdress(node, address);
                 file.keep(&directory)?;
             }
         }

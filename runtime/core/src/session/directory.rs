@@ -66,6 +66,13 @@ impl Directory {
         self.entry(seat).map_or(0, |entry| entry.since)
     }
 
+    /// Gives a node that has joined or moved another address, and keeps its incarnations.
+    pub fn readdress(&mut self, seat: u32, address: SocketAddr) {
+        if let Some(entry) = self.entries.get_mut(&seat) {
+            (entry.version, entry.address) = (entry.version.saturating_add(1), Some(address));
+        }
+    }
+
     /// Changes a seat. `incarnation` is the last that was met there: if the seat had a node, that one's time is over. Its
     /// first one is in any case, also if whoever decides has not met it: so an empty folder is not taken for the node's.
     pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
