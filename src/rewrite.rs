@@ -199,12 +199,10 @@ fn check(
             (Exit::Violation, message)
         }
         (Judgement::Matched, _) => {
-            let unanswered = checked.unanswered().join("`, `");
-            let but = if unanswered.is_empty() {
-                "".into()
-            } else {
-                format!("; `{unanswered}` was never answered")
-            };
+            let missed = [(checked.unanswered(), "never answered"), (checked.refused(), "only refused")];
+            let missed = missed.iter().filter(|(requests, _)| !requests.is_empty());
+            let but: String =
+                missed.map(|(requests, how)| format!("; `{}` was {how}", requests.join("`, `"))).collect();
             let order = match checked.contradicts.is_some() {
                 true => {
                     "; it may answer some request, or a repeat of it, twice and differently, and which answer comes first was not compared"

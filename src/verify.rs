@@ -241,9 +241,13 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
     if let Some(path) = &args.deployment {
         let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
         let speculates = deployment.speculates(protocol).contains(&true);
-        return Ok(((*deployment.layout()).clone(), params(args, protocol, deployment.params)?, speculates));
+        return Ok((
+            (*deployment.layout()).clone(),
+            params(args, &[protocol], deployment.params)?,
+            speculates,
+        ));
     }
-    let params = params(args, protocol, BTreeMap::new())?;
+    let params = params(args, &[protocol], BTreeMap::new())?;
     let mut layout = usual_layout(protocol, &numbers(protocol, &args.nodes)?, &params);
     let infos = protocol.role_infos();
     let partitions = numbers(protocol, &args.partitions)?;
@@ -270,13 +274,16 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
 /// These params, and those of the command line.
 fn params(
     args: &Verify,
-    protocol: &dyn Protocol,
+    protocols: &[&dyn Protocol],
     mut all: BTreeMap<String, Value>,
 ) -> Result<BTreeMap<String, Value>> {
     for given in &args.param {
-        all.extend([parse_param(protocol, given).map_err(|e| CommandError::usage(format!("--param: {e}")))?]);
+        let parsed =
+            protocols.iter().map(|protocol| parse_param(*protocol, given)).reduce(|one, other| one.or(other));
+        all.extend(parsed.transpose().map_err(|e| CommandError::usage(format!("--param: {e}")))?);
     }
-    match protocol.params().iter().find(|param| param.default.is_none() && !all.contains_key(param.name)) {
+    let mut declared = protocols.iter().flat_map(|protocol| protocol.params());
+    match declared.find(|param| param.default.is_none() && !all.contains_key(param.name)) {
         Some(ParamInfo { name, ty, .. }) => Err(CommandError::usage(format!(
             "the param `{name}: {ty}` has no default\n  help: give it by `--param {name}=VALUE`"
         ))),
@@ -358,7 +365,7 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
     let wanted = Wanted {
         instances: numbers(protocol, &args.nodes)?,
         partitions: numbers(protocol, &args.partitions)?,
-        params: params(args, protocol, BTreeMap::new())?,
+        params: params(args, &[protocol], BTreeMap::new())?,
         requests: args.requests.unwrap_or(2) as usize,
         asks: args.ask.clone(),
         clients: args.clients.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }) as usize,
@@ -415,8 +422,9 @@ fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Pr
         defaults: BTreeMap::new(),
     };
     let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
-    let checked = check::of_compiled(base, protocol, &params(args, protocol, BTreeMap::new())?, &wanted)
-        .map_err(CommandError::usage)?;
+    let checked =
+        check::of_compiled(base, protocol, &params(args, &[base, protocol], BTreeMap::new())?, &wanted)
+            .map_err(CommandError::usage)?;
     drop(comparing);
     match args.json {
         true => println!("{}", checked.json()),

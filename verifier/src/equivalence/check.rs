@@ -272,7 +272,7 @@ impl Checked {
     }
 
     /// Requests whose only answers were refusals.
-    fn refused(&self) -> Vec<&str> {
+    pub fn refused(&self) -> Vec<&str> {
         let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0);
         answered.map(|(name, _)| name.as_str()).filter(|name| !self.served.contains(*name)).collect()
     }
@@ -445,7 +445,8 @@ impl Checked {
     /// Notes the size of a pair that has been compared, and what was sent.
     fn saw(&mut self, Worlds { base, derived }: &Worlds) {
         self.pause = self.pause.max(base.scope.pause);
-        self.params.clone_from(&derived.system.params);
+        self.params.clone_from(&base.system.params);
+        self.params.extend(derived.system.params.clone());
         for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
             self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
         }
@@ -684,8 +685,8 @@ pub fn check(
             checked.values.entry(name.clone()).or_default().insert(value.clone());
         }
     }
-    let (differs, own) = (checked.different.is_some(), &read(0).derived.params);
-    checked.params.retain(|name, value| differs && own.get(name) != Some(value));
+    let differs = checked.different.is_some();
+    checked.params.retain(|name, value| differs && ours.get(name).or(theirs.get(name)) != Some(value));
     let answers = |rule: &usize| {
         let request = base.rules[*rule].head.relation().map(|rel| &base.relation(rel).name);
         request.is_some() && request == checked.contradicts.as_ref()

@@ -166,11 +166,13 @@ impl<'p> Estimate<'p> {
                     _ => None,
                 }
             }
-            Expr::Binary(ExprBinary { left, op, right, .. }) => self.number(left)?.checked_mul(match op {
-                BinOp::Mul(_) => self.number(right).unwrap_or(1),
-                BinOp::Shl(_) => 1 << self.number(right).unwrap_or(0).min(63),
-                _ => return None,
-            }),
+            Expr::Binary(ExprBinary { left, op, right, .. }) => match op {
+                BinOp::Mul(_) => {
+                    self.number(left).into_iter().chain(self.number(right)).reduce(u64::saturating_mul)
+                }
+                BinOp::Shl(_) => self.number(left)?.checked_mul(1 << self.number(right).unwrap_or(0).min(63)),
+                _ => None,
+            },
             _ => None,
         }
     }
@@ -274,6 +276,7 @@ mod tests {
             ("Duration::from_millis(count << x)", 1200),
             ("count as u32 * mercy", 2_400_000),
             ("grown * 6", 12_000),
+            ("Duration::from_secs(x * 60)", 60_000),
             ("doubled", 4000),
             ("3 * asked", UNTOLD_MS),
             ("mercy.min(asked)", UNTOLD_MS),

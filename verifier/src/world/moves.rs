@@ -455,7 +455,8 @@ impl World {
 
     /// Whether a crash that loses the answer to an operation leaves its client waiting.
     fn waits_on(&self, client: usize, op: usize) -> bool {
-        self.scope.persistent || self.scope.crashes > 0 && self.calls[client][op].resend
+        self.scope.persistent
+            || self.scope.histories && self.scope.crashes > 0 && self.calls[client][op].resend
     }
 
     /// A client goes on to its next request.
@@ -480,7 +481,7 @@ impl World {
             state.net.retain(|flight| self.messages.get(flight.message).fact != asking.fact);
         }
         asking.op -= 1;
-        asking.doubt = true;
+        (asking.doubt, asking.repeats) = (true, 0);
         (_, asking.fact) = self.asked(client, asking).expect("it was asked before");
     }
 

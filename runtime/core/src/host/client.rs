@@ -674,7 +674,7 @@ impl<S: Sock> Client<S> {
         };
         if let Some(thread) = &mut self.thread {
             // It was redirected from there, and is to be watched on.
-            thread.unsure.retain(|unsure| (unsure.0, unsure.1) != (node, number));
+            thread.unsure.remove(&(number, node));
         }
         self.remote(node).stream.headed(&head, false);
         self.write(number, tag, node, &args);
@@ -721,9 +721,11 @@ impl<S: Sock> Client<S> {
         let Some(node) = self.pending_mut(number).filter(|p| p.watched && p.sent).map(|p| p.node) else {
             return;
         };
-        match self.thread.as_mut().filter(|thread| word == HEARD && !thread.on.is_empty()) {
-            Some(thread) => thread.unsure.push((node, number, thread.on.clone())),
-            None => self.tell_node(node, number, word),
+        let thread = self.thread.as_mut().filter(|_| word == HEARD);
+        if let Some((number, node)) =
+            thread.map_or(Some((number, node)), |thread| thread.heard((number, node)))
+        {
+            self.tell_node(node, number, word);
         }
     }
 

@@ -269,7 +269,8 @@ impl<'a> Stages<'a> {
         let Some(clients) = lists.first().filter(|_| checked.open.is_none()) else { return Ok(()) };
         let (crashes, timers) = (wanted.crashes.unwrap_or(0), wanted.timers.unwrap_or(0));
         let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        let pauses = self.requests.all_pauses().map(|pause| self.chosen(clients, crashes, pause));
+        let pauses = self.requests.all_pauses().filter(|pause| !self.requests.pauses().contains(pause));
+        let pauses = pauses.map(|pause| self.chosen(clients, crashes, pause));
         // Where the base comes to an end, all timers have fired freely.
         let weathers = self.course.weathers(&plan).iter().skip(1).filter(|_| !self.ends);
         let (mut pair, until) = (self.worlds((size, 0))?, checked.looked + wanted.budget / 10);

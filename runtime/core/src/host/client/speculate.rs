@@ -9,21 +9,36 @@ use crate::session::frame::{Cause, Header, Kind};
 use crate::session::hello::Refusal;
 use crate::session::points::{Barrier, Point, Points, Verdict, push_head};
 use crate::wire::WireError;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What a client that speculates has heard.
 #[derive(Default)]
 pub(super) struct Thread {
     /// What its answers rest on, as far as it may be lost.
-    pub on: Points,
-    /// Watched requests whose answers may be taken back, so that they would wait again: node, number, and what the answer rests on.
-    pub unsure: Vec<(u32, u64, Points)>,
+    on: Points,
+    /// Watched requests whose answers may be taken back, so that they would wait again: by number and node, what the answer rests on.
+    pub unsure: BTreeMap<(u64, u32), Points>,
     /// Some of it was.
     lost: bool,
     /// Barriers without an answer.
     waiting: Vec<Barrier>,
     /// Which node is asked next.
     turn: usize,
+}
+
+/// A node watches only so much of a client, and must not drop a request that waits for those that were answered long ago.
+const UNSURE: usize = 1024;
+
+impl Thread {
+    /// A watched request has its answer. Gives the one whose node is to be told so now, if any.
+    pub fn heard(&mut self, request: (u64, u32)) -> Option<(u64, u32)> {
+        if self.on.is_empty() {
+            return Some(request);
+        }
+        self.unsure.insert(request, self.on.clone());
+        (self.unsure.len() > UNSURE).then(|| self.unsure.pop_first())?.map(|(oldest, _)| oldest)
+    }
 }
 
 impl<S: Sock> Client<S> {
@@ -111,11 +126,13 @@ impl<S: Sock> Client<S> {
             let passed = thread.waiting.remove(at).on;
             thread.on.retain(|point| !passed.cover(point));
             self.passed.push((number, true));
-            let sure = thread.unsure.extract_if(.., |(.., on)| {
+            let mut sure = Vec::new();
+            thread.unsure.retain(|request, on| {
                 on.retain(|point| !passed.cover(point));
-                on.is_empty()
+                sure.extend(on.is_empty().then_some(*request));
+                !on.is_empty()
             });
-            for (node, number, _) in Vec::from_iter(sure) {
+            for (number, node) in sure {
                 self.tell_node(node, number, HEARD);
             }
         }
@@ -134,7 +151,7 @@ impl<S: Sock> Client<S> {
         let Some(thread) = &mut self.thread else { return };
         thread.lost = true;
         self.passed.extend(thread.waiting.drain(..).map(|waits| (waits.number, false)));
-        for (node, number, _) in std::mem::take(&mut thread.unsure) {
+        for (number, node) in std::mem::take(&mut thread.unsure).into_keys() {
             self.tell_node(node, number, LEFT);
         }
         for number in self.first..self.next_number() {
