@@ -146,10 +146,10 @@ fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
 /// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients. Nodes come and go, so the
 /// launcher holds the ports of UDP with their numbers, as a lock. A few may belong to other programs.
 fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
-    let addresses = group.addresses().unwrap_or_default();
-    let held = Vec::from_iter(addresses.iter().flat_map(UdpSocket::bind));
-    match 2 * held.len() > addresses.len() {
-        true => Ok(held),
+    let tried = Vec::from_iter(group.addresses().into_iter().flatten().map(UdpSocket::bind));
+    let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
+    match 2 * taken.count() < tried.len() {
+        true => Ok(tried.into_iter().flatten().collect()),
         false => Err(is_a_copy("another `anabranch kv` has these ports", group)),
     }
 }

@@ -749,8 +749,8 @@ pub fn of_compiled(
     wanted: &Wanted,
 ) -> Result<Checked, String> {
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
-        let mut params = params.clone();
-        params.retain(|name, _| descriptor.params().iter().any(|param| param.name == name));
+        let (mut params, declared) = (params.clone(), descriptor.params());
+        params.retain(|name, _| declared.iter().any(|param| param.name == name));
         let layout = layout(&rules_of(descriptor, &params)?, &wanted.instances, &wanted.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let system = System::compiled(descriptor, &sizes, params)?.sized(layout);

@@ -403,15 +403,12 @@ impl<O: Outside> Host<O> {
         if self.speculation.is_some() {
             return self.advance();
         }
-        if self.outside.forgets()
-            || self.stands_still()
-            || !self.outside.wants_snapshot(self.node.coming_bytes())
-        {
+        if self.outside.forgets() || !self.outside.wants_snapshot(self.node.coming_bytes()) {
             return;
         }
         let untold = |events: &Batch| !events.ends.is_empty();
         self.telling = untold(&self.events) || self.held.iter().any(|held| untold(&held.events));
-        if !self.telling {
+        if !self.telling && !self.stands_still() {
             self.outside.snapshot(&*self.node, self.appended);
             self.counters.snapshots += 1;
         }

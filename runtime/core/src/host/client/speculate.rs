@@ -70,6 +70,7 @@ impl<S: Sock> Client<S> {
 
     /// If it rests on a node that speculates no more, or the nodes were rescaled, nobody can say whether that stands.
     pub(super) fn lose_orphans(&mut self) {
+        let Some(thread) = &self.thread else { return };
         let present = |node: usize| self.remotes.get(node)?.as_ref().filter(|remote| !remote.absent);
         let certain = |node: usize| present(node).map(|remote| remote.certain);
         let all = (0..self.remotes.len()).filter_map(present);
@@ -78,7 +79,7 @@ impl<S: Sock> Client<S> {
             && all.clone().all(|remote| remote.problem.is_some());
         let nobody = rescaled || all.map(|remote| remote.certain).min() == Some(true);
         let orphan = |point: &Point| nobody || certain(point.node as usize) == Some(true);
-        if self.thread.as_ref().is_some_and(|thread| thread.on.iter().any(orphan)) {
+        if thread.on.iter().any(orphan) {
             self.lose();
         }
     }
