@@ -7,8 +7,8 @@
 //!   message is taken in a later macro-step, units never melt. With the `go`, the unit's facts hold as events under the
 //!   messages' names.
 //! - If the sender is `held` ([`super::held`]), the receiver answers each unit in the tick that takes it.
-//! - Numbers begin anew with each incarnation; both ends share fate, so what an earlier incarnation sent is told apart
-//!   by the incarnation's number.
+//! - Numbers begin anew with each incarnation; both ends share fate, so what an earlier one sent never arrives. Their
+//!   `start(n)` need not agree.
 //!
 //! A unit is a tick here, not a macro-step: a receiver that defers facts of its own takes them before the sender's next
 //! sub-tick, and its own inputs may come in between. Who relies on streams must not be able to tell (the rewrites ask for
@@ -48,8 +48,8 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     for ((sender, receiver), kinds) in streams {
         let (source, target) = (&p.role(sender).name, &p.role(receiver).name);
         let called = names.stem(&format!("{source}_{target}"));
-        let [used, numbered, taken, life] =
-            ["used", "numbered", "taken", "life"].map(|name| names.fresh(&format!("{called}_{name}")));
+        let [used, numbered, taken] =
+            ["used", "numbered", "taken"].map(|name| names.fresh(&format!("{called}_{name}")));
         let [lane, list] = ["lane", "list"].map(|name| names.clone().fresh(name));
         let (mut gathered, mut types) = (Vec::new(), Vec::new());
         for (i, (message, sent)) in kinds.iter().enumerate() {
@@ -67,7 +67,7 @@ pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
             types.push(ty);
         }
         let (gathered, ty) = (nested(&gathered, ""), nested(&types, ""));
-        let ends = format!("{numbered}, {taken}, {life}");
+        let ends = format!("{numbered}, {taken}");
         uses.push(format!(
             "stream({source}, {target}, ({lane}: u64), {used}, {gathered}, {ty}, {ends}) as {called}"
         ));
@@ -133,9 +133,9 @@ mod tests {
         let text = plain(HELD).expect("it runs");
         for part in [
             "for q in [b.partition_of(c0)]",
-            "message a_b_receipts_ack(era: u64, part: u64, p: u64, number: u64) to a routed to part;",
-            "one(c0) <= a_b_taken(_, _, _, (list, _)), for c0 in list;",
-            "none() <= a_b_taken(_, _, _, (_, list)), for true in list;",
+            "message a_b_receipts_ack(part: u64, p: u64, number: u64) to a routed to part;",
+            "one(c0) <= a_b_taken(_, _, (list, _)), for c0 in list;",
+            "none() <= a_b_taken(_, _, (_, list)), for true in list;",
             "ask_hold_kept(n, c0, c1) <= ask_hold(c0, c1), a_held_now(n);",
             "ask_hold_leaves(c0, c1) <= new a_held_free(n), ask_hold_kept(n, c0, c1);",
             "reply ask(c0, c1) <~ ask_hold_leaves(c0, c1);",

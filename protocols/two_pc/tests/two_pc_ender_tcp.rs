@@ -158,3 +158,24 @@ fn parts_crash_and_nothing_is_lost() {
     stop(cluster);
     let _ = std::fs::remove_dir_all(&folder);
 }
+
+/// The new partitions have had fewer starts than the coordinator.
+#[test]
+fn streams_flow_after_a_rescale() {
+    let folder = std::env::temp_dir().join(format!("anabranch-ender-rescaled-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&folder);
+    let protocol: Arc<dyn Protocol> = Arc::new(two_pc_ender::protocol());
+    let serve = |deployment| {
+        let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
+        runtime().block_on(async {
+            let client = Client::connect(cluster.deployment()).await.expect("connect");
+            assert_eq!(client.commit(payload("yes")).await, Ok(true));
+        });
+        stop(cluster);
+    };
+    let deployment = deployment(protocol.as_ref(), 60_000).durable_in(&folder);
+    serve(deployment.clone());
+    anabranch::rescale::rescale(protocol.as_ref(), &deployment, "ender", 3).expect("rescaled");
+    serve(deployment.with_partitions("ender", 3));
+    let _ = std::fs::remove_dir_all(&folder);
+}

@@ -5,7 +5,7 @@ use super::text::{Names, request};
 use crate::deploy::Deployment;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
-use anabranch_core::node::{Answer, CallInfo, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs};
+use anabranch_core::node::{Answer, CallInfo, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs, fate_of};
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 use std::path::Path;
@@ -561,10 +561,19 @@ impl World {
     fn crash(&mut self, rest: &str) -> Step {
         let i = self.seat(rest)?;
         self.live(i)?;
-        self.seats[i].node = None;
+        let group = self.fate(i);
+        group.iter().for_each(|&i| self.seats[i].node = None);
+        self.pending.retain(|m| group.len() == 1 || !(group.contains(&m.from) && group.contains(&m.to)));
         // What they give does not reach the next incarnation.
-        self.called.retain(|called| called.from != i);
+        self.called.retain(|called| !group.contains(&called.from));
         Ok(Vec::new())
+    }
+
+    /// A node and those that share its fate.
+    fn fate(&self, i: usize) -> Vec<usize> {
+        let layout = self.deployment.as_ref().expect("there are nodes").layout();
+        let group = fate_of(&self.protocol.role_infos(), &layout, NodeIndex(i as u32));
+        group.iter().map(|node| node.0 as usize).collect()
     }
 
     fn restart(&mut self, rest: &str, without_disk: bool) -> Step {
@@ -572,10 +581,14 @@ impl World {
         if self.seats[i].node.is_some() {
             return Err(format!("{rest} runs: `crash` it first"));
         }
-        if without_disk {
-            (self.seats[i].log, self.seats[i].replaced) = (Vec::new(), true);
+        let mut lines = Vec::new();
+        for i in self.fate(i) {
+            if without_disk {
+                (self.seats[i].log, self.seats[i].replaced) = (Vec::new(), true);
+            }
+            lines.extend(self.start(i)?);
         }
-        self.start(i)
+        Ok(lines)
     }
 
     fn show(&mut self, rest: &str) -> Step {
