@@ -27,11 +27,9 @@
 //! anabranch call protocols/craq/craq.toml put colour green
 //! ```
 
-use anabranch::core::id::Req;
-
 /// The minute after which a request need not be known any more: it is numbered by the microseconds of its client's clock.
-pub fn known_until(req: &Req) -> u64 {
-    req.number / 60_000_000 + 10
+pub fn known_until(number: u64) -> u64 {
+    number / 60_000_000 + 10
 }
 
 /// Whether a message of an epoch counts in another.
@@ -79,7 +77,9 @@ anabranch::protocol! {
             open: Vec<(Version, Bytes, Bytes, Req)>, done: Vec<(u64, Req, Version)>) to server;
     message arrived(by: server) to server, once;
 
-    use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
+    param patience: Duration = 1s; // with a silent server; more than one takes to save, or to load and sync, a copy
+    use module configuration(keeper, server, config, full, patience = patience, apart = patience * 5 / 2,
+            wants = wants, alarm = alarm);
 
     at server {
         durable table object(key: Bytes, last: Max<(Version, Bytes)>);
@@ -99,8 +99,8 @@ anabranch::protocol! {
         view tail(max(p => s)) <= config(_, p, s, _);
 
         // The head gives each write a version. A repeated request has one already.
-        event again(req, w) <= put(req, ..), let t = known_until(&req), old known(t, req, w);
-        event late(req) <= put(req, ..), old minute(t), if known_until(&req) + 10 <= t;
+        event again(req, w) <= put(req, ..), let t = known_until(req.number), old known(t, req, w);
+        event late(req) <= put(req, ..), old minute(t), if known_until(req.number) + 10 <= t;
         event fresh(index(req), req, k, v) <= put(req, k, v), leads(_), !again(req, _), !late(req);
         redirect put(req, h) <~ put(req, ..), !leads(_), !again(req, _), let h = head[].unwrap_or(me);
         reply put(req) <~ again(req, w), !dirty(w, ..);
@@ -112,7 +112,7 @@ anabranch::protocol! {
         on accept(w, k, v, req) {
             newest(w) <=;
             dirty(w, k, v, req) <=;
-            known(known_until(&req), req, w) <=;
+            known(known_until(req.number), req, w) <=;
         }
 
         // Down the chain. A crash or another chain may stop a write, or the word: but one that is only late is not sent again.
@@ -210,9 +210,12 @@ anabranch::protocol! {
         }
 
         durable var minute(last: Max<u64>);
-        minute(known_until(&req)) <= accept(_, _, _, req);
+        minute(known_until(req.number)) <= accept(_, _, _, req);
         forget known(t, ..) <- new minute(hi), old minute(lo),
             for t in lo.max(hi.saturating_sub(1000)).saturating_sub(10)..hi.saturating_sub(10);
+        // After a long pause the rows are far below those minutes.
+        forget known(t, ..) <- new minute(hi), old minute(lo), if hi - lo > 1000,
+            for t in lo.saturating_sub(10)..lo + 1;
     }
 
     /// A version is one write.

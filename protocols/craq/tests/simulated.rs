@@ -1,13 +1,12 @@
 //! CRAQ in the simulator: linearizable under all faults, also when one disk after the other is lost; and with mistakes in what the
 //! rules call, each of which must be noticed. `SEEDS=10000` tries more.
 
-use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::check::models::Builtin;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign, must_pass};
 use anabranch_verifier::sim::file::{Counterexample, rerun};
 use anabranch_verifier::sim::kv::{Linearizable, puts_and_gets};
-use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
+use anabranch_verifier::sim::{Fault, FaultKind, Faults, Kind, Plan, Shape, Tester, Violation, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -37,8 +36,8 @@ static MADE: AtomicU8 = AtomicU8::new(0);
 fn made(mistake: Mistake) -> bool {
     MADE.load(Ordering::SeqCst) == mistake as u8
 }
-fn known_until(req: &Req) -> u64 {
-    anabranch_craq::known_until(req)
+fn known_until(number: u64) -> u64 {
+    anabranch_craq::known_until(number)
 }
 fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
     made(Mistake::Unfenced) || anabranch_craq::counts(said, now)
@@ -89,25 +88,41 @@ fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
         .unwrap()
 }
 
+/// The tail's answers are held while the head loses its disk, and reach its next life. Storms hardly ever draw that.
+fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Violation)> {
+    let tester = tester(protocol).unwrap();
+    let shape = Shape { clients: 12, requests: 180, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload(protocol), seed);
+    for (at, ask) in plan.clients.iter_mut().flat_map(|asks| asks.iter_mut().enumerate()) {
+        ask.think_us = if at == 0 { 1_000_000 } else { 1_000 };
+    }
+    (plan.vary.uneven, plan.vary.speculates, plan.vary.beat_us) = (false, false, 0);
+    let hold = FaultKind::Hold { message: "found".into(), from: vec![3], to: vec![1], for_us: 110_000 };
+    plan.faults = vec![
+        Fault { at_us: 1_000_000, what: hold },
+        Fault { at_us: 1_080_000, what: FaultKind::Replace { node: 1, down_us: 1_000 } },
+    ];
+    plan.calm_us = 1_110_000;
+    tester.run(&plan).violation.map(|violation| (plan, violation))
+}
+
 #[test]
-fn a_read_from_an_empty_disk_is_noticed_in_a_storm() {
+fn a_read_from_an_empty_disk_is_noticed() {
     let _alone = make(Mistake::Replaced);
-    // About one run in a hundred shows it; from here on one of the first does.
-    let found = storms(rules::craq::protocol(), Options { first: 58, ..options(3000) })
-        .failure
-        .expect("it is noticed");
-    assert_eq!(found.smallest().1.property, "linearizable", "{found}");
-    let text = Counterexample::new(
-        &tester(rules::craq::protocol()).unwrap(),
-        found.smallest().0,
-        found.smallest().1,
-    )
-    .text();
+    let (plan, violation) =
+        (0..20).find_map(|seed| late_answers(rules::craq::protocol(), seed)).expect("it is noticed");
+    assert_eq!(violation.property, "linearizable", "{violation}");
+    let text = Counterexample::new(&tester(rules::craq::protocol()).unwrap(), &plan, &violation).text();
     let names = rules::craq::protocol().messages().into_iter().map(|message| format!("{:?}", message.name));
     let text = names.fold(text, |text, name| text.replace(&name, "\"other\""));
     let renamed = rerun(rules::craq::protocol(), &[], &text).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
-    let shipped = storms(anabranch_craq::craq::protocol(), Options { first: found.seed, ..options(5) });
+    assert_eq!(late_answers(anabranch_craq::craq::protocol(), plan.seed).map(|(_, wrong)| wrong), None);
+}
+
+#[test]
+fn it_is_linearizable_in_storms() {
+    let shipped = storms(anabranch_craq::craq::protocol(), options(5));
     assert!(shipped.failure.is_none(), "{shipped}");
 }
 
@@ -141,7 +156,7 @@ fn noticed(mistake: Mistake) {
     let _alone = make(mistake);
     let broken = rules::craq::protocol();
     // From here on it is found soon; from 0 on it takes twenty times as long.
-    let first = if mistake == Mistake::Unconfirmed { 140 } else { 0 };
+    let first = if mistake == Mistake::Unconfirmed { 190 } else { 0 };
     // That it is found is the point. To make it smaller takes a hundred times as long.
     let options = Options { compare: 0, shrink: 0, first, ..options(3000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();

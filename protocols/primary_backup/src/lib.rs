@@ -58,7 +58,9 @@ anabranch::protocol! {
     message image(epoch: Epoch, upto: u64, state: Bytes) to server;
     message arrived(by: server) to server, once;
 
-    use module configuration(keeper, server, config, full, wants = wants, alarm = alarm);
+    param patience: Duration = 1s; // with a silent server; more than one takes to save, or to load and sync, a copy
+    use module configuration(keeper, server, config, full, patience = patience, apart = patience * 5 / 2,
+            wants = wants, alarm = alarm);
 
     at server {
         durable machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;

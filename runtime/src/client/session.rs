@@ -358,7 +358,7 @@ impl Task {
             if until > now {
                 self.held.push_back((until, call));
             } else {
-                let why = "it waited behind a much earlier request with `resend` that has no answer";
+                let why = "it waited behind a much earlier request that has no answer";
                 let _ = call.answer.send(Err(CallError::NotSent(why.into())));
             }
         }

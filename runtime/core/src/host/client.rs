@@ -40,6 +40,8 @@ const QUICK_REDIRECTS: u32 = 3;
 const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 /// With more than this on its way to a node, further requests for it wait, as if it were out of reach.
 const QUEUE_BYTES: usize = 4 << 20;
+/// While requests are open, numbers go up by one. Replicas would forget a session that is never idle, and take none of its requests any more.
+const MOST_LAG_US: u64 = REMEMBERED_FOR.as_micros() as u64 / 5;
 /// So often a client that reaches nobody tries the seats that its deployment file calls spare: all others may have left.
 const SPARE_PAUSE: Duration = Duration::from_millis(500);
 /// A frame of several requests has so many bytes at most: a node takes it whole, and can begin on the first while the next is on its way.
@@ -167,6 +169,9 @@ pub struct Client<S> {
     first: u64,
     /// How long after 1970 time began, if numbers follow the time.
     epoch: Option<Duration>,
+    numbers_tell_time: bool,
+    /// They do, and are more than [`MOST_LAG_US`] behind it.
+    lags: bool,
     open: usize,
     /// How long answers take, on average of late.
     usual: Duration,
@@ -298,6 +303,9 @@ impl<S: Sock> Client<S> {
             pending: VecDeque::new(),
             first: 1,
             epoch: None,
+            numbers_tell_time: super::clock::numbers_tell_time(protocol)
+                && protocol.requests().iter().any(|request| request.resend),
+            lags: false,
             open: 0,
             usual: Duration::ZERO,
             alarms: Alarms::default(),
@@ -332,6 +340,8 @@ impl<S: Sock> Client<S> {
             pending: VecDeque::new(),
             first: 1,
             epoch: None,
+            numbers_tell_time: self.numbers_tell_time,
+            lags: false,
             open: 0,
             usual: Duration::ZERO,
             alarms: Alarms::default(),
@@ -404,10 +414,12 @@ impl<S: Sock> Client<S> {
         self.open
     }
 
-    /// Whether no more may be submitted: an old request that is repeated would be so far behind that replicas take it for forgotten.
+    /// Whether no more may be submitted: an old request that is repeated would be so far behind that replicas take it for forgotten. Or
+    /// numbers have to catch up with the time, which would put all open requests that far behind.
     pub fn is_far_ahead(&self) -> bool {
-        self.pending.len() as u64 >= REMEMBERED
-            && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend)
+        self.lags && !self.pending.is_empty()
+            || self.pending.len() as u64 >= REMEMBERED
+                && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend)
     }
 
     /// The same, or requests for some node would only pile up here.
@@ -539,7 +551,7 @@ impl<S: Sock> Client<S> {
             return;
         }
         if let (Some(epoch), true) = (self.epoch, self.pending.is_empty()) {
-            self.first = self.first.max((epoch + now).as_micros() as u64);
+            (self.first, self.lags) = (self.first.max((epoch + now).as_micros() as u64), false);
         }
         let number = self.next_number();
         let Some(partition) = self.partition(tag, number, args) else {

@@ -10,6 +10,12 @@ use crate::sessions::REMEMBERED_FOR;
 /// The numbers of requests may be so many microseconds ahead.
 const AHEAD: u64 = REMEMBERED_FOR.as_micros() as u64 / 2;
 
+/// Whether a protocol may take the numbers of requests for the time: in a machine with sessions, or in its rules.
+pub(super) fn numbers_tell_time(protocol: &dyn crate::node::Protocol) -> bool {
+    let mut lines = protocol.text().lines().filter(|line| !line.trim_start().starts_with("//"));
+    lines.any(|line| line.contains("machine ") || line.contains("req.number"))
+}
+
 impl<O: Outside> Host<O> {
     /// Tells a node that has just been met what this one's clock says.
     pub(super) fn introduce_clock(&mut self, link: &mut Link<O::Sock>) {

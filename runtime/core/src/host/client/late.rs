@@ -76,8 +76,13 @@ impl<S: Sock> Client<S> {
         self.house_at = now + self.pace.look;
         self.lose_orphans();
         self.ask_barriers();
+        let time =
+            self.epoch.filter(|_| self.numbers_tell_time).map_or(0, |epoch| (epoch + now).as_micros() as u64);
+        self.lags = self.next_number() + super::MOST_LAG_US < time;
         for node in 0..self.remotes.len() {
             let Some(remote) = &mut self.remotes[node] else { continue };
+            // It may be down for weeks.
+            remote.waiting.retain(|number| *number >= self.first);
             let Some(conn) = &mut remote.conn else { continue };
             if now.saturating_sub(conn.last_heard) > SILENT {
                 remote.problem = Some("silent for too long".into());
