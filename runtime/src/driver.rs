@@ -59,6 +59,11 @@ pub enum Exit {
         /// The last record that stays.
         record: u64,
     },
+    /// A node that shares its fate was restarted without it.
+    Outlived {
+        /// That node.
+        fellow: String,
+    },
     /// Work that was done again gave something else than before.
     Differs,
     /// The log cannot be written.
@@ -77,6 +82,9 @@ impl fmt::Display for Exit {
                 write!(f, "{}", host::Exit::<io::Error>::Superseded { by: by.clone() })
             }
             Exit::CutOff { record } => write!(f, "{}", host::Exit::<io::Error>::CutOff { record: *record }),
+            Exit::Outlived { fellow } => {
+                write!(f, "{}", host::Exit::<io::Error>::Outlived { fellow: fellow.clone() })
+            }
             Exit::Differs => write!(f, "{}", host::Exit::<io::Error>::Differs),
             Exit::Store(error) => write!(f, "{error}"),
             Exit::Io(error) => write!(f, "{error}"),
@@ -102,6 +110,7 @@ impl From<host::Exit<Exit>> for Exit {
             host::Exit::GivenUp { by } => Exit::GivenUp { by },
             host::Exit::Superseded { by } => Exit::Superseded { by },
             host::Exit::CutOff { record } => Exit::CutOff { record },
+            host::Exit::Outlived { fellow } => Exit::Outlived { fellow },
             host::Exit::Differs => Exit::Differs,
             host::Exit::Outside(exit) => exit,
         }

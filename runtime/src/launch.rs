@@ -119,6 +119,8 @@ struct Slot {
     has_run: bool,
     /// Whether the last one ends since others have given it up.
     given_up: bool,
+    /// Whether it ends since the node was removed or moved.
+    has_left: bool,
     process: Option<Process>,
     /// How the last one ended, until somebody asks.
     ended: Option<Ended>,
@@ -170,6 +172,7 @@ impl Cluster {
             incarnation: 0,
             has_run: false,
             given_up: false,
+            has_left: false,
             process: None,
             ended: None,
         };
@@ -275,7 +278,8 @@ impl Cluster {
     fn start(&mut self, node: NodeIndex) {
         let number = node.0 as usize;
         let slot = &mut self.nodes[number];
-        slot.incarnation += 1;
+        // The others may remember lives of this node that somebody else has started.
+        slot.incarnation = slot.incarnation.max(if self.apart { child::clock_incarnation() } else { 0 }) + 1;
         let monitor = match self.apart {
             true => self.deployment.monitor_address(node),
             // All are on this host.
@@ -357,6 +361,7 @@ impl Cluster {
                 self.introduce();
             }
             ("behind", "") => slot.given_up = true,
+            ("left", "") => slot.has_left = true,
             ("runs", "") => slot.has_run = true,
             ("ready", "") => {
                 process.stage = Stage::Ready;

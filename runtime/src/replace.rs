@@ -154,7 +154,7 @@ fn begin_anew(
         if !empty {
             moved(&folder, &aside).map_err(own)?;
         }
-        store::draw_origin(&mut disk, &begun, &node)?;
+        store::draw_origin(&mut disk, &deployment.data_dir, &node)?;
         Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)
     };
     if let Err(error) = begin() {

@@ -183,6 +183,10 @@ pub fn rescale(
     let mut least = left.iter().map(|&node| directory.since(node)).max().unwrap_or(0);
     for seat in seats(&stay) {
         let (recovered, log) = open(protocol, deployment, seat, 0)?;
+        // Of any role: new folders do not say where the old logs ended, and nodes get other numbers.
+        if recovered.is_uncertain() {
+            return Err(RescaleError::Rebuild(deployment.seat_name(seat), RebuildError::Uncertain));
+        }
         least = least.max(recovered.incarnation);
         old.push((seat, recovered, log));
     }
@@ -375,6 +379,30 @@ fn outboxes(tables: &[TableInfo]) -> impl Iterator<Item = Outbox<'_>> {
     })
 }
 
+/// The tables of a role whose rows go where their routing says.
+fn movable(tables: &[TableInfo], role: u16) -> impl Iterator<Item = &TableInfo> {
+    let of_outbox = |table: &TableInfo| {
+        outboxes(tables)
+            .any(|(_, kept, have)| [kept.name, have.name, &beside(kept, "below")].contains(&table.name))
+    };
+    tables.iter().filter(move |t| t.role == role && t.durable && !t.ghost && !of_outbox(t))
+}
+
+/// A table of which a node has rows that belong to other partitions. Another routing moves most rows, so a sample tells.
+pub(crate) fn misplaced(
+    protocol: &dyn Protocol,
+    seat: Seat,
+    partitions: u32,
+    node: &dyn Node,
+) -> Option<&'static str> {
+    let has_strays = |table: &&TableInfo| {
+        let TableRouting::By(route) = table.routing else { return false };
+        let rows = node.some_rows(table.name, 0, 10_000).unwrap_or_default();
+        rows.iter().filter_map(route).any(|by| partition_of(by, partitions) != seat.partition)
+    };
+    movable(&protocol.tables(), seat.role).find(has_strays).map(|table| table.name)
+}
+
 /// The name of another table of the outbox that has this one.
 fn beside(kept: &TableInfo, table: &str) -> String {
     format!("{}_{table}", kept.name.trim_end_matches("_kept"))
@@ -480,11 +508,7 @@ fn distribute(
     let mut records: Vec<(Seat, Vec<u8>)> = seats.map(|seat| (seat, Vec::new())).collect();
     let (mut counts, mut moved) = (BTreeMap::new(), 0);
     let tables = protocol.tables();
-    let of_outbox = |table: &TableInfo| {
-        outboxes(&tables)
-            .any(|(_, kept, have)| [kept.name, have.name, &beside(kept, "below")].contains(&table.name))
-    };
-    for table in tables.iter().filter(|t| t.role == role && t.durable && !t.ghost && !of_outbox(t)) {
+    for table in movable(&tables, role) {
         let mut count = vec![0; records.len()];
         let mut same: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
         let mut seen: BTreeMap<(u32, u32), Vec<Value>> = BTreeMap::new();

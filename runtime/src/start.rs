@@ -7,6 +7,7 @@ use crate::observe::{EventFile, Observer, Telling};
 use crate::store::{self, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
+use anabranch_core::data::StableHasher;
 use anabranch_core::host::{Config, STRANGERS, Speculates};
 use anabranch_core::log::RebuildError;
 use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
@@ -205,7 +206,7 @@ pub(crate) fn driver(
         params: deployment.params.clone(),
         incarnation,
         replaced: opened.as_ref().is_some_and(Store::replaced),
-        ids: Ids::Counted,
+        ids: Ids::Counted { name: StableHasher::of_text(5, &name) as u16 },
     };
     let mut node = protocol.node(setup);
     let nodes = deployment.speculates(protocol.as_ref());
@@ -213,6 +214,8 @@ pub(crate) fn driver(
     let mut speculates = None;
     if let Some(store) = &mut opened {
         let recovered = store.recover(protocol.as_ref(), seat, node.as_mut(), own).map_err(failed)?;
+        let partitions = layout.roles[usize::from(seat.role)].partitions;
+        store.check_routing(protocol.as_ref(), seat, partitions, node.as_ref()).map_err(failed)?;
         // Nor can a node be asked that does not speculate any more.
         let records = recovered.iter().flat_map(|(past, _)| &past.records);
         if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {

@@ -7,7 +7,8 @@
 //! The file also says how many instances and partitions each role had. With other numbers rows would lie where nobody looks for them,
 //! and two majorities might have no node in common: so a role with anything durable keeps them ([`crate::rescale`] moves its rows).
 //!
-//! And it has the number that each folder drew when it began (`origin`), so that one of another deployment with the same name is refused.
+//! And it has the number that each start has drawn and left in the node's folder (`origin`). So a folder is refused that last ran elsewhere: in
+//! another deployment with the same name, or in a copy of this one.
 //!
 //! If that list is lost as well, and its launcher has not seen it run, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
 //! it ([`Extent`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
@@ -45,8 +46,13 @@ pub enum StoreError {
         /// The folder.
         folder: PathBuf,
     },
-    /// The node has only ever run here with other folders than this one.
-    Foreign(PathBuf),
+    /// The node has run here, and this folder last ran elsewhere.
+    Foreign {
+        /// Its name.
+        node: String,
+        /// The folder.
+        folder: PathBuf,
+    },
     /// The file is damaged that says which lives of other nodes it has met.
     Met(PathBuf),
     /// The deployment keeps folders in logs, and this one holds state that is in none.
@@ -71,6 +77,15 @@ pub enum StoreError {
         now: String,
         /// Where that is noted.
         list: PathBuf,
+    },
+    /// Another version of the program has put rows into this partition that this one looks for in others.
+    Rerouted {
+        /// Their table.
+        table: &'static str,
+        /// Its role.
+        role: &'static str,
+        /// How many partitions that has.
+        partitions: u32,
     },
     /// Another node knows a life of this one that its folder does not.
     Superseded {
@@ -154,16 +169,22 @@ impl fmt::Display for StoreError {
                  run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
             ),
+            StoreError::Rerouted { table, role, partitions } => write!(
+                f,
+                "`{table}` has rows here that belong to other partitions by the `routed by` of this version, so they would not be found\n  help: stop all \
+                 nodes, and have this version move them: `anabranch rescale DEPLOYMENT --partitions {role}={partitions}`. If that is refused, go back to the earlier version"
+            ),
             StoreError::Met(file) => write!(
                 f,
                 "{} is damaged, by which the node tells whether another one has lost its folder\n  help: see that all other nodes have their own \
                  folders, with volumes mounted, and delete the file",
                 file.display()
             ),
-            StoreError::Foreign(folder) => write!(
+            StoreError::Foreign { node, folder } => write!(
                 f,
-                "{} is not the folder with which the node has run here: it may be of another deployment with the same name. Bring the \
-                 right one; if it is this one (the node was replaced elsewhere, or began here with another), remove the file `{ORIGIN}` in it",
+                "{} is not the folder with which the node has run here: it last ran elsewhere, perhaps in a copy of this deployment or in another \
+                 one with the same name. Bring the right one, or run `anabranch replace DEPLOYMENT {node}`. Only if it has served in this very \
+                 deployment ever since (the node has moved away and back, say), remove the file `{ORIGIN}` in it",
                 folder.display()
             ),
             StoreError::Data(folder, error) => {
@@ -202,8 +223,14 @@ const ARBITER: &str = "arbiter";
 /// In a node's folder: the last life of each other node that it has met.
 const MET: &str = "met";
 
-/// In a node's folder: a number that no other folder has.
+/// In a node's folder: a number that its last start has drawn.
 const ORIGIN: &str = "origin";
+
+/// In the folder of a partition: the fingerprint of the program that last ran there.
+const VERSION: &str = "version";
+
+/// In the folder of a node that speculates: the names of all nodes, in the order in which its records number them.
+const NUMBERS: &str = "numbers";
 
 /// In the list of nodes: an origin with which a node was refused by others.
 const REFUSED: &str = "refused";
@@ -251,8 +278,9 @@ pub(crate) fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) 
     }
 }
 
-/// Gives a folder that begins its origin.
-pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str) -> Result<(), StoreError> {
+/// Gives a folder a new origin, which only this data folder knows.
+pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, data: &Path, node: &str) -> Result<(), StoreError> {
+    let begun = Nodes::of(data).map_err(|error| StoreError::Data(data.to_owned(), error))?;
     let origin = crate::transport::fresh_boot();
     // In this order, or a crash between the two would make it foreign.
     begun.list(node, ORIGIN, origin)?;
@@ -260,20 +288,28 @@ pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str) -
 }
 
 /// Refuses a folder that is not among those with which the node has served here, if there are any.
-fn know_origin(disk: &mut Box<dyn Disk>, begun: &Nodes, node: &str, folder: &Path) -> Result<(), StoreError> {
-    let Some(origin) = read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()) else {
-        return draw_origin(disk, begun, node);
-    };
+fn check_origin(
+    disk: &mut Box<dyn Disk>,
+    begun: &Nodes,
+    node: &str,
+    folder: &Path,
+) -> Result<(), StoreError> {
+    let Some(origin) = origin(disk)? else { return Ok(()) };
     let (known, refused) = (begun.listed(node, ORIGIN), begun.listed(node, REFUSED));
     let unused = !disk.list()?.iter().any(|name| name.ends_with(".log"));
+    let (node, folder) = (node.to_owned(), folder.to_owned());
     match known.contains(&origin) {
-        true if known.last() == Some(&origin) => Ok(()),
         // `replace` made it, and then the node ran with another one: on a volume that was mounted over it, say.
-        true if unused => Err(StoreError::Gone { node: node.to_owned(), folder: folder.to_owned() }),
-        true => begun.list(node, ORIGIN, origin),
-        false if known.iter().all(|origin| refused.contains(origin)) => begun.list(node, ORIGIN, origin),
-        false => Err(StoreError::Foreign(folder.to_owned())),
+        true if unused && known.last() != Some(&origin) => Err(StoreError::Gone { node, folder }),
+        false if known.iter().any(|origin| !refused.contains(origin)) => {
+            Err(StoreError::Foreign { node, folder })
+        }
+        _ => Ok(()),
     }
+}
+
+fn origin(disk: &mut Box<dyn Disk>) -> Result<Option<u64>, DiskError> {
+    Ok(read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()))
 }
 
 /// Beside a folder that is a copy of what is in a log, and is made anew at each start.
@@ -429,8 +465,9 @@ pub(crate) fn folder(
         }
         begun.add(&node, 0).map_err(data)?;
     }
-    if !forgets && deployment.storage.is_none() && !(begun_before && new) {
-        know_origin(&mut disk, &begun, &node, &folder)?;
+    // Also without anything durable: by what it has met elsewhere, it would have healthy nodes end.
+    if deployment.storage.is_none() && !(begun_before && new) {
+        check_origin(&mut disk, &begun, &node, &folder)?;
     }
     match read_note(&mut disk, SUPERSEDED)? {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
@@ -573,7 +610,7 @@ impl Store {
         let contested = deployment.storage.is_some();
         let names = deployment.node_names();
         let mut notes = BTreeMap::new();
-        for name in [MET, ARBITER] {
+        for name in [MET, ARBITER, VERSION, NUMBERS] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
         }
         let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
@@ -587,8 +624,12 @@ impl Store {
         }
         let options = WalOptions { log, snapshot_bytes, incarnation, delay: deployment.syncs.delay };
         let identity = identity(protocol, deployment, seat);
-        let folder = disk.beside()?;
+        let mut folder = disk.beside()?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
+        // All nodes of a machine share the list, so a full disk under it stops none.
+        if !contested && let Err(error) = draw_origin(&mut folder, &deployment.data_dir, &identity.node) {
+            tracing::warn!(node = %identity.node, "this start is not listed: {error}");
+        }
         if let Some(cut) = &recovered.cut {
             tracing::warn!(node = %identity.node, ?cut, "the log's torn end was cut off");
         }
@@ -622,9 +663,34 @@ impl Store {
             let Life { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
             format!("{} {incarnation} {boot} {seat} {epoch} {record}\n", self.names[*node as usize])
         };
-        let text = summed(&lives.iter().map(line).collect::<String>());
-        self.notes.insert(MET, text.clone());
-        self.wal.note(MET, text);
+        self.note(MET, summed(&lives.iter().map(line).collect::<String>()));
+    }
+
+    fn note(&mut self, name: &'static str, text: String) {
+        self.notes.insert(name, text.clone());
+        self.wal.note(name, text);
+    }
+
+    /// Refuses rows that an earlier version has routed in another way. Those of this version lie where its rules look, whatever it declares.
+    pub fn check_routing(
+        &mut self,
+        protocol: &dyn Protocol,
+        seat: Seat,
+        partitions: u32,
+        node: &dyn Node,
+    ) -> Result<(), StoreError> {
+        let version = format!("{:016x}", protocol.fingerprint());
+        if partitions > 1 && self.notes.get(VERSION) != Some(&version) {
+            if let Some(table) = crate::rescale::misplaced(protocol, seat, partitions, node) {
+                return Err(StoreError::Rerouted {
+                    table,
+                    role: protocol.roles()[usize::from(seat.role)],
+                    partitions,
+                });
+            }
+            self.note(VERSION, version);
+        }
+        Ok(())
     }
 
     pub fn extent(&self) -> Extent {
@@ -658,9 +724,10 @@ impl Store {
             tracing::error!(node = %self.node, "its folder may not be marked as out of date: {error}");
         }
         // Or the right folder would be taken for another deployment's, and its message says what to do then.
-        let origin = read_note(folder, ORIGIN).ok().flatten().and_then(|origin| origin.parse().ok());
-        if let (Some(origin), Ok(begun)) = (origin, Nodes::of(&self.data_dir)) {
-            let _ = begun.list(&self.node, REFUSED, origin);
+        if let (Ok(Some(origin)), Ok(begun)) = (origin(folder), Nodes::of(&self.data_dir)) {
+            // One that had met nobody may have had several starts.
+            let all = if self.met.is_empty() { begun.listed(&self.node, ORIGIN) } else { vec![origin] };
+            let _ = all.into_iter().try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
         }
     }
 
@@ -674,6 +741,13 @@ impl Store {
         speculates: bool,
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
+        let (names, before) = (self.names.join("\n"), self.notes.get(NUMBERS));
+        if speculates && before != Some(&names) {
+            if before.is_some() && recovered.is_uncertain() {
+                return Err(StoreError::Rebuild(RebuildError::Uncertain));
+            }
+            self.note(NUMBERS, names);
+        }
         let ends = recovered.ends.clone();
         let (dropped, past) = match speculates {
             true => recovered.rebuild_past(protocol, seat.role, node).map(|(d, past)| (d, Some(past))),

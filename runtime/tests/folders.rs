@@ -78,6 +78,19 @@ mod parted {
     }
 }
 
+mod rerouted {
+    anabranch::protocol! {
+        protocol halves;
+        role store, partitioned, shares fate;
+        request put(key: u64) -> () at store routed by key / 2;
+        at store {
+            durable table seen(key: u64) routed by key / 2;
+            seen(key) <= put(_, key);
+            reply put(req) <~ put(req, _);
+        }
+    }
+}
+
 /// A folder that goes with the test.
 struct Folder(PathBuf);
 impl Folder {
@@ -341,6 +354,25 @@ fn a_folder_of_a_namesake_is_refused() {
     start(1).expect("somebody has decided so");
 }
 
+/// A copy of all folders serves as a deployment of its own, and then somebody restores a node of the original from it.
+#[test]
+fn a_folder_of_a_copy_that_has_run_is_refused() {
+    let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    for node in ["store.0", "front.0"] {
+        let folder = Folder::new("diverged");
+        let [original, copy] = ["original", "copy"].map(|name| folder.0.join(name));
+        let deployment = |data| Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(data);
+        let start = |data| LocalCluster::start(protocol.clone(), deployment(data)).map(drop);
+        start(&original).expect("starts");
+        std::process::Command::new("cp").arg("-r").args([&original, &copy]).status().expect("copied");
+        start(&copy).expect("a whole copy starts");
+        std::fs::remove_dir_all(original.join(node)).expect("lost");
+        std::fs::rename(copy.join(node), original.join(node)).expect("restored");
+        let error = start(&original).expect_err("it does not start");
+        assert!(matches!(error, StartError::Store { error: StoreError::Foreign { .. }, .. }), "{error}");
+    }
+}
+
 /// The volume turns up after all, and is mounted over what `replace` has prepared. Much later it is missing once more.
 #[test]
 fn a_replacement_that_was_not_used_is_over() {
@@ -379,4 +411,26 @@ fn nodes_that_share_fate_are_replaced_together() {
     assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), None);
     assert!(folder.0.join("store.0.0/lost-1").join("node").exists(), "what the other knew is kept");
     assert_eq!(lost(&start()), [1, 1]);
+}
+
+#[test]
+fn a_version_with_another_routing_starts_once_rows_have_moved() {
+    let folder = Folder::new("rerouted");
+    let before: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
+    let after: Arc<dyn Protocol> = Arc::new(rerouted::halves::protocol());
+    let deployment =
+        Deployment::local(before.as_ref(), &[1]).with_partitions("store", 2).durable_in(&folder.0);
+    let cluster = LocalCluster::start(before, deployment.clone()).expect("starts");
+    runtime().block_on(async {
+        let client = parted::halves::Client::connect(cluster.deployment()).await.expect("connect");
+        for key in 0..20 {
+            client.put(key).await.expect("put");
+        }
+    });
+    drop(cluster);
+    let start = || LocalCluster::start(after.clone(), deployment.clone()).map(drop);
+    let error = start().expect_err("rows would not be found").to_string();
+    assert!(error.contains("rescale DEPLOYMENT --partitions store=2"), "{error}");
+    anabranch::rescale::rescale(after.as_ref(), &deployment, "store", 2).expect("as the message says");
+    start().expect("starts");
 }

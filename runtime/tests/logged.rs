@@ -6,6 +6,7 @@ use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
+use anabranch::embed::LocalCluster;
 use anabranch::launch::{Cluster, LaunchOptions, child};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,6 +51,22 @@ anabranch::protocol! {
     }
 }
 
+mod later {
+    anabranch::protocol! {
+        protocol crossing;
+        role taker;
+        role worker of taker;
+        request put(x: u64) -> () at taker;
+        message job(x: u64) to worker;
+        at taker {
+            on put(req, x) { job(x) @ me <~; reply put(req) <~; }
+        }
+        at worker {
+            on job(_) {}
+        }
+    }
+}
+
 fn main() {
     if std::env::args().nth(1).is_some_and(|arg| arg == "node") {
         std::process::exit(child(|name| match name {
@@ -59,7 +76,7 @@ fn main() {
         }));
     }
     let filter = std::env::args().nth(1).filter(|arg| !arg.starts_with('-'));
-    let tests: [(&str, fn()); 4] = [
+    let tests: [(&str, fn()); 5] = [
         ("both_ends_die_and_the_fact_arrives", || assert_eq!(both_ends_die(true), [0, 1, 2])),
         ("without_the_word_it_is_lost", || {
             // Even what the worker had taken may be, if it was killed before that was on disk.
@@ -68,6 +85,7 @@ fn main() {
         }),
         ("under_load_nothing_is_lost_or_repeated", under_load),
         ("a_receiver_keeps_little_of_what_has_come", little_is_kept),
+        ("no_upgrade_drops_what_is_under_way", outbox_stays),
     ];
     for (name, test) in tests {
         if filter.as_ref().is_none_or(|f| name.contains(f.as_str())) {
@@ -161,18 +179,50 @@ fn both_ends_die(logged: bool) -> Vec<u64> {
     all
 }
 
+/// Also by one that has lost its disk, and never sees the first units.
 fn little_is_kept() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
-    let (cluster, folder) = launch(&protocol, "little");
+    let (mut cluster, folder) = launch(&protocol, "little");
+    for _ in 0..2 {
+        runtime().block_on(async {
+            let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
+            for x in 0..40 {
+                client.put(x).await.expect("it is taken");
+                wait_for(|| rows(protocol.as_ref(), &cluster, TAKER, "work_log_kept").is_empty());
+            }
+        });
+        assert_eq!(worked(protocol.as_ref(), &cluster).len(), 40);
+        assert!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len() <= 17);
+        cluster.kill(WORKER);
+        let seat = cluster.deployment().layout().seat(WORKER).expect("a node");
+        anabranch::replace::replace(protocol.as_ref(), cluster.deployment(), seat).expect("replaced");
+        cluster.restart(WORKER).expect("restart");
+        cluster.wait_ready(WORKER).expect("ready");
+    }
+    end(cluster, &folder);
+}
+
+/// A version without the message has no outbox.
+fn outbox_stays() {
+    let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
+    let (mut cluster, folder) = launch(&protocol, "outbox");
+    cluster.kill(WORKER);
     runtime().block_on(async {
         let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
-        for x in 0..50 {
-            client.put(x).await.expect("it is taken");
-        }
+        client.put(1).await.expect("it is taken");
     });
-    wait_for(|| worked(protocol.as_ref(), &cluster).len() == 50);
-    assert_eq!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len(), 50 % 16 - 1);
-    end(cluster, &folder);
+    cluster.stop(Duration::from_secs(10));
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder);
+    let upgrade = || LocalCluster::start(Arc::new(later::crossing::protocol()), deployment.clone()).map(drop);
+    let error = upgrade().expect_err("the work would be lost").to_string();
+    assert!(error.contains("`work_log_kept` has `logged` messages that have not arrived"), "{error}");
+    let options = LaunchOptions::this_program(&["node"]).expect("this program");
+    let cluster =
+        Cluster::launch(protocol.clone(), deployment.clone(), options, &mut |_| {}).expect("launch");
+    wait_for(|| rows(protocol.as_ref(), &cluster, TAKER, "work_log_kept").is_empty());
+    cluster.stop(Duration::from_secs(10));
+    upgrade().expect("the outbox is empty");
+    let _ = std::fs::remove_dir_all(folder);
 }
 
 fn under_load() {

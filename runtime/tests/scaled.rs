@@ -465,3 +465,50 @@ fn a_client_names_an_instance_and_its_time_limit() {
     });
     cluster.stop();
 }
+
+/// With one more leader, `counter.0` has the number that `counter.1` had.
+#[test]
+fn nodes_draw_no_ids_of_those_whose_numbers_they_get() {
+    let drawn = |leaders, instance| {
+        let deployment = Deployment::local(works::protocol(), &[leaders, 1]);
+        let cluster = LocalCluster::start(protocol(), deployment).expect("start");
+        let (id, ..) = runtime().block_on(async {
+            let client = works::Client::connect(cluster.deployment()).await.expect("connect");
+            client.at(instance).begin(1).await.expect("an answer")
+        });
+        (id.node, id.serial)
+    };
+    assert_ne!(drawn(2, 1), drawn(3, 0));
+}
+
+/// The worker's last record rests on one of a node that it knows by its number.
+#[test]
+fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
+    use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
+    use anabranch::core::session::points::Point;
+    let folder = std::env::temp_dir().join(format!("anabranch-numbers-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&folder);
+    let with = |counters| Deployment {
+        durability: anabranch::deploy::Durability::Speculative,
+        ..deployment(counters, 2).durable_in(&folder)
+    };
+    let start = |counters| LocalCluster::start(protocol(), with(counters)).map(drop);
+    start(1).expect("start");
+    start(2).expect("all have stopped in good order");
+
+    let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
+    let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
+    let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
+    let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
+    let (mut batch, mut record) = (log.batch(), Vec::new());
+    push_note(&mut record, &Note::On(Point { node: 7, incarnation: 2, record: 500 }.into()));
+    batch.push(recovered.tick + 1, &mut record, log.stable());
+    log.commit(&batch).and_then(|_| log.close()).expect("written");
+
+    let rescaled = anabranch::rescale::rescale(works::protocol(), &with(2), "counter", 3);
+    for error in [rescaled.expect_err("refused").to_string(), start(3).expect_err("refused").to_string()] {
+        assert!(error.contains("rest on what other nodes may have lost"), "{error}");
+    }
+    start(2).expect("as before");
+    let _ = std::fs::remove_dir_all(&folder);
+}

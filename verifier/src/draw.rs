@@ -41,7 +41,7 @@ impl Minter {
     pub fn new(ids: Ids, node: u32, incarnation: u64, tick: u64, seed: u64) -> Minter {
         match ids {
             Ids::Seeded => Minter { node, incarnation: seed, tick: 0 },
-            Ids::Counted | Ids::Hashed => Minter { node, incarnation, tick },
+            Ids::Counted { .. } | Ids::Hashed => Minter { node, incarnation, tick },
         }
     }
 }

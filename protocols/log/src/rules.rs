@@ -416,7 +416,7 @@ anabranch::protocol! {
         durable table lives(of: store, life: Max<u64>);
         durable table lost(life: u64);
         durable table back(life: u64);
-        lost(unique().serial) <= replaced();
+        lost(n << 40) <= start(n), replaced();          // above the serials of ids, which earlier versions took
         lives(me, life) <= lost(life);
         view losses(0 => collect((s, life))) <= lives(s, life);
         view absent(life) <= lost(life), !back(life);

@@ -533,14 +533,15 @@ pub struct Minter {
     ids: Ids,
     /// The tick's seed.
     seed: u64,
-    /// Ids of this tick by a stable hash of place and binding, where a binding may come up again. Where ids are hashes: how often each was drawn.
+    /// The counts of this tick's ids by a stable hash of place and binding, where a binding may come up again. Where ids are hashes: how often each was drawn.
     drawn: BTreeMap<u64, u64>,
 }
 
 impl Minter {
     /// For a node.
     pub fn new(setup: &Setup) -> Minter {
-        let node = setup.layout.index(setup.seat).0;
+        let name = if let Ids::Counted { name } = setup.ids { name } else { 0 };
+        let node = u32::from(name) << 16 | setup.layout.index(setup.seat).0;
         Minter {
             node,
             incarnation: setup.incarnation,
@@ -561,9 +562,9 @@ impl Minter {
         binding: impl FnOnce(&mut StableHasher),
     ) -> Id {
         let serial = match self.ids {
-            Ids::Counted => {
+            Ids::Counted { .. } => {
                 self.counter += 1;
-                self.incarnation << 40 | self.counter
+                return self.counted(route, self.counter);
             }
             // If a plan draws twice for a binding after all, a counter gives two ids. So must a hash, or no simulation would show it.
             Ids::Hashed | Ids::Seeded => {
@@ -573,6 +574,13 @@ impl Minter {
             }
         };
         Id { route, node: self.node, serial }
+    }
+
+    /// A busy node uses up the serial's 40 bits within weeks. What is beyond them changes the hash of its name.
+    #[inline]
+    fn counted(&self, route: u32, count: u64) -> Id {
+        let node = self.node ^ (((count >> 40) as u32) << 16);
+        Id { route, node, serial: self.incarnation << 40 | (count & ((1 << 40) - 1)) }
     }
 
     fn hash(&self, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableHasher)) -> u64 {
@@ -594,15 +602,15 @@ impl Minter {
         route: u32,
         binding: impl FnOnce(&mut StableHasher),
     ) -> Id {
-        if self.ids != Ids::Counted {
+        if !matches!(self.ids, Ids::Counted { .. }) {
             return Id { route, node: self.node, serial: self.hash(leaf, hole, binding) };
         }
         let key = random(self.tick, leaf, hole, binding);
-        if let Some(&serial) = self.drawn.get(&key) {
-            return Id { route, node: self.node, serial };
+        if let Some(&count) = self.drawn.get(&key) {
+            return self.counted(route, count);
         }
         let id = self.unique(leaf, hole, route, |_| {});
-        self.drawn.insert(key, id.serial);
+        self.drawn.insert(key, self.counter);
         id
     }
     /// How far it has counted: ids, or ticks where their numbers decide.

@@ -25,7 +25,7 @@ pub struct Id {
     /// Routing value, inherited from the event that drew it, so that an id belongs to the partition that
     /// drew it, also after rescaling.
     pub route: u32,
-    /// Dense number of the node that drew it.
+    /// Dense number of the node that drew it; in a deployment, with a hash of its name in the upper 16 bits.
     pub node: u32,
     /// Incarnation of the node in the upper 24 bits, counter in the lower 40.
     pub serial: u64,

@@ -123,7 +123,14 @@ pub struct Setup {
 impl Setup {
     /// For a node's first life, with parameters as they are declared.
     pub fn first(layout: Arc<Layout>, seat: Seat) -> Setup {
-        Setup { layout, seat, params: BTreeMap::new(), incarnation: 1, replaced: false, ids: Ids::Counted }
+        Setup {
+            layout,
+            seat,
+            params: BTreeMap::new(),
+            incarnation: 1,
+            replaced: false,
+            ids: Ids::Counted { name: 0 },
+        }
     }
 }
 
@@ -131,7 +138,10 @@ impl Setup {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ids {
     /// From a counter: fast; ids depend on the order of evaluation.
-    Counted,
+    Counted {
+        /// A hash of the node's name. Its number may have been another node's, when the deployment had other roles or sizes.
+        name: u16,
+    },
     /// By a stable hash of node, incarnation, tick, place and binding: two evaluators of the same tick draw
     /// the same ids. For simulation and for comparing engine with interpreter.
     Hashed,
@@ -410,7 +420,7 @@ pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
     asks_majority(protocol, role) || protocol.text().contains(&members)
 }
 
-/// Nodes that share fate: the parts and partitions of one instance whose roles say so. They are one incarnation:
+/// Nodes that share fate: the parts and partitions of one instance whose roles say so. They have one life, which each counts for itself:
 /// when one of them ends, all are stopped, and none runs again before all have stopped (a *barrier*), since what a
 /// half that has not noticed says to a client cannot be taken back. Nodes in none of the groups restart by
 /// themselves. Groups are in order of their first node, and have at least two.

@@ -4,10 +4,11 @@
 #[allow(dead_code)]
 mod town;
 
+use anabranch_core::code::Minter;
 use anabranch_core::host::client::{CallError, Completion};
 use anabranch_core::host::{Host, Input, Sock};
 use anabranch_core::id::Req;
-use anabranch_core::node::{NodeIndex, instance_of};
+use anabranch_core::node::{Layout, NodeIndex, Setup, instance_of};
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{Hello, Refusal, Who, layout_hash};
 use anabranch_core::session::version::Version;
@@ -138,6 +139,25 @@ fn a_node_that_runs_twice_is_told() {
     assert_eq!(town.ended.len(), 1, "{:?}", town.ended);
     assert!(town.ended[0].1.contains("later start"), "{:?}", town.ended);
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);
+}
+
+/// Whichever of the two dials, the one that was left ends, and its next life does not end the other.
+#[test]
+fn no_node_meets_two_lives_of_one_whose_fate_it_shares() {
+    for (restarted, left) in [(0, 1), (1, 0)] {
+        let mut town =
+            Town::new(Mock { fate: true, ..Mock::new(Echo, &["front", "back"]) }.shared(), &[1, 1]);
+        (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        town.pass(50);
+        town.kill(restarted);
+        town.start(restarted, 2, 200);
+        town.pass(2000);
+        town.start(left, 2, 201);
+        town.pass(2000);
+        let [(ended, why)] = &town.ended[..] else { panic!("{:?}", town.ended) };
+        assert!(*ended == left && why.contains("was restarted without it"), "{ended}: {why}");
+        assert!(town.host(0).peer(NodeIndex(1), Duration::ZERO).connected);
+    }
 }
 
 /// The first start in an empty folder looks like the first one in the folder that was lost. Whoever has met that one knows better.
@@ -274,6 +294,39 @@ fn one_wrong_clock_neither_keeps_clients_out_nor_lets_the_future_in() {
             |client: usize| town.ask(client, b"now?", 100).is_some_and(|(done, _)| done.outcome.is_ok());
         assert_eq!((answered(right), answered(ahead)), (true, false), "with a clock at {wrong} h");
     }
+}
+
+/// Else `Sessions` would forget it as soon as another client writes.
+#[test]
+fn the_numbers_of_a_client_that_is_never_idle_keep_up_with_the_time() {
+    for (text, waits) in [("machine m", true), ("", false)] {
+        let protocol = Mock { text, resend: true, ..Mock::new(Echo, &["front", "back"]) };
+        let mut town = Town::new(protocol.shared(), &[1, 1]);
+        (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        let client = town.client(7);
+        town.pass(50);
+        let submit = |town: &mut Town, minutes: u64| {
+            town.still = vec![0];
+            town.clients[client].number_by_time(Duration::from_secs(60 * minutes));
+            town.clients[client].submit(ASK, b"?", None, minutes, Duration::from_secs(9), town.now);
+            town.pass(600);
+            town.still.clear();
+            town.clients[client].is_far_ahead()
+        };
+        assert_eq!([0, 1, 3].map(|minutes| submit(&mut town, minutes)), [false, false, waits]);
+        town.pass(500);
+        assert!(!town.clients[client].is_far_ahead() && !submit(&mut town, 3));
+    }
+}
+
+#[test]
+fn ids_differ_beyond_forty_bits() {
+    let layout = std::sync::Arc::new(Layout::of(&[1]));
+    let mut minter = Minter::new(&Setup::first(layout.clone(), layout.seat(NodeIndex(0)).expect("a node")));
+    let first = minter.unique(0, 0, 0, |_| {});
+    minter.skip(1 << 40);
+    let later = minter.unique_again(0, 0, 0, |_| {});
+    assert!(later != first && later == minter.unique_again(0, 0, 0, |_| {}));
 }
 
 /// Clients that are too many are told so, and nodes still find their way.

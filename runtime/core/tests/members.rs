@@ -378,3 +378,20 @@ fn changes_settle_in_any_order() {
         }
     }
 }
+
+#[test]
+fn nothing_is_lost_between_nodes_that_share_fate_and_join_one_after_the_other() {
+    // The new one is the part of the second front.
+    let protocol = Mock { fate: true, ..Mock::new(Spread::default(), &["front", "back"]) };
+    let mut town = Town::new(protocol.shared(), &[2, 2]);
+    town.directory = Directory::without([NEW]);
+    (0..=NEW).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    town.client(7);
+    town.pass(50);
+    // Fronts are asked in turn.
+    (0..2).for_each(|_| tell(&mut town, 1));
+    town.pass(1500);
+    town.host(FRONT).change(NEW, at(3)).expect("there is a seat");
+    town.pass(1500);
+    assert_eq!(kept(&mut town, NEW), numbers(&[1]));
+}

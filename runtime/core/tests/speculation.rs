@@ -444,6 +444,24 @@ fn a_fault_in_a_certain_state_ends_the_node() {
     }
 }
 
+/// All that the back took is certain, but the arbiter could still cut off what it made of that.
+#[test]
+fn a_fault_waits_for_the_arbiters_word() {
+    let mut town = town(Strict::default(), &["front", "back"], |town| {
+        (town.cut_off, town.committing) = (Some(Duration::from_secs(5)), vec![1]);
+    });
+    for value in [10, 20] {
+        send(&mut town, 1, &[1, value]);
+        town.pass(20);
+        (0..2).for_each(|front| town.sync(front));
+        town.pass(300);
+    }
+    assert!(town.ended.is_empty() && town.host(BACK).is_in_doubt(), "{:?}", town.ended);
+    town.sync(BACK);
+    town.pass(300);
+    assert!(matches!(&town.ended[..], [(BACK, _)]), "{:?}", town.ended);
+}
+
 /// Fronts pass numbers on; the back has each called outside, and tells the archive, which answers.
 #[derive(Clone, Default)]
 struct Reports(BTreeSet<u64>);

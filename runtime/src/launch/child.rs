@@ -18,8 +18,10 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
     let why = match launched(find) {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {
-            if let Exit::GivenUp { .. } = exit {
-                say("behind");
+            match &exit {
+                Exit::GivenUp { .. } => say("behind"),
+                Exit::Superseded { by } if by == anabranch_core::host::DEPLOYMENT => say("left"),
+                _ => {}
             }
             exit.to_string()
         }
@@ -139,11 +141,11 @@ fn stop_on_signals(driver: &Driver) -> io::Result<()> {
     Ok(())
 }
 
-/// Seconds since 2025, in the 24 bits that ids have for it: grows with each start for half a year, and a
-/// node without a log that is down for longer has no peers left that remember it.
+/// Seconds since 2025, for a node without a log. Ids have only the lowest 24 bits of it, but others refuse a life that is not later
+/// than the last.
 pub(super) fn clock_incarnation() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    (now.as_secs().saturating_sub(1_735_689_600) & 0xff_ffff).max(1)
+    now.as_secs().saturating_sub(1_735_689_600).max(1)
 }
 
 /// A restarted node may find its port still taken for a moment.

@@ -1,6 +1,5 @@
 //! A deployment whose nodes are kept running.
 
-use super::child::clock_incarnation;
 use super::process::Process;
 use super::supervisor::{Order, Supervisor};
 use super::{Cluster, Ended, LaunchOptions, Progress, Restart};
@@ -66,9 +65,6 @@ impl Supervised {
             ));
         }
         cluster.apart = true;
-        // The others remember earlier lives of these nodes, which a launcher before this one counted.
-        let now = clock_incarnation();
-        cluster.nodes.iter_mut().for_each(|slot| slot.incarnation = now);
         Ok(Supervised::of(groups, cluster))
     }
 
@@ -90,7 +86,11 @@ impl Supervised {
         }
         self.cluster.hear(patience, &mut |progress| tell(Event::Progress(progress)));
         for ended in self.cluster.take_ended() {
-            let given_up = std::mem::take(&mut self.cluster.nodes[ended.node.0 as usize].given_up);
+            let slot = &mut self.cluster.nodes[ended.node.0 as usize];
+            if std::mem::take(&mut slot.has_left) {
+                self.supervisor.left(ended.node, self.began.elapsed());
+            }
+            let given_up = std::mem::take(&mut slot.given_up);
             let follows = self.supervisor.ended(ended.node, given_up, self.began.elapsed());
             match self.stopped.iter().position(|node| *node == ended.node) {
                 Some(at) => drop(self.stopped.swap_remove(at)),

@@ -29,6 +29,8 @@ struct Group {
     failures: u32,
     /// Whether it was given up when it last ended. Once is no failure of its own.
     given_up: bool,
+    /// None of its nodes is stopped before then.
+    spared_until: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +72,7 @@ impl Supervisor {
             state: State::Down { until: Duration::ZERO },
             failures: 0,
             given_up: false,
+            spared_until: Duration::ZERO,
         };
         Supervisor { groups: groups.into_iter().map(group).collect() }
     }
@@ -79,12 +82,13 @@ impl Supervisor {
         let mut orders = Vec::new();
         for group in &mut self.groups {
             let State::Down { until } = group.state else { continue };
-            for (node, life) in group.nodes.iter_mut().filter(|(_, life)| *life == Life::Runs) {
+            let stops = group.spared_until <= now;
+            for (node, life) in group.nodes.iter_mut().filter(|(_, life)| stops && *life == Life::Runs) {
                 *life = Life::Stops;
                 orders.push(Order::Stop(*node));
             }
             if until <= now && group.nodes.iter().all(|(_, life)| *life == Life::Ended) {
-                group.state = State::Up { since: now };
+                (group.state, group.spared_until) = (State::Up { since: now }, now);
                 for (node, life) in &mut group.nodes {
                     *life = Life::Runs;
                     orders.push(Order::Start(*node));
@@ -92,6 +96,12 @@ impl Supervisor {
             }
         }
         orders
+    }
+
+    /// A node has left the deployment. Those that share its fate leave after it, for which they may have to run.
+    pub fn left(&mut self, node: NodeIndex, now: Duration) {
+        let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node));
+        group.into_iter().for_each(|group| group.spared_until = now + LAST_PAUSE);
     }
 
     /// A node has ended, or could not be started. Says what follows, unless that was said of its group before.
@@ -122,6 +132,17 @@ fn pause(failures: u32) -> Duration {
 mod tests {
     use super::Order::{Start, Stop};
     use super::*;
+
+    #[test]
+    fn the_rest_of_a_group_has_time_to_leave() {
+        let (first, second, now) = (NodeIndex(0), NodeIndex(1), Duration::ZERO);
+        let mut supervisor = Supervisor::new([vec![first, second]]);
+        supervisor.orders(now);
+        supervisor.left(first, now);
+        supervisor.ended(first, false, now);
+        assert_eq!(supervisor.orders(FIRST_PAUSE), []);
+        assert_eq!(supervisor.orders(LAST_PAUSE), [Stop(second)]);
+    }
 
     const A: NodeIndex = NodeIndex(0);
     const B: NodeIndex = NodeIndex(1);

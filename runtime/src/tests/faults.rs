@@ -27,7 +27,7 @@ fn garbage_closes_the_connection_and_harms_nothing_else() {
     let mut frames: Vec<(&str, Vec<u8>)> =
         vec![("random bytes", (0..200u32).map(|i| (i * 37 % 251) as u8).collect())];
     let mut oversized = Vec::new();
-    frame::push(&mut oversized, side(Kind::Hello), &[0; 10_000]);
+    frame::push(&mut oversized, side(Kind::Hello), &[0; 17_000]);
     frames.push(("oversized", oversized));
     let mut corrupt = Vec::new();
     frame::push(&mut corrupt, side(Kind::Hello), &[0; 88]);

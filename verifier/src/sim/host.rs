@@ -318,12 +318,18 @@ impl World<'_> {
         let identity = self.identity(node);
         let options = LogOptions { segment_bytes: 20_000, reserve_bytes: 500 };
         let disk = self.homes[node as usize].disk.clone();
-        let (mut recovered, log) = match Log::open(disk, &identity, options) {
-            Ok(opened) => opened,
-            Err(error) => {
-                return self.violation("recovery", format!("{}: {error}", self.place(node)));
-            }
-        };
+        // Starts that came to nothing count, so nodes that share fate need not agree on their number.
+        let last = self.homes[node as usize].incarnation;
+        let skips = last > 0
+            && self.fates.iter().any(|group| group.contains(&NodeIndex(node)))
+            && Dice::part(self.plan.seed, 21 << 32 | u64::from(node) << 16 | last).percent(30);
+        let (mut recovered, log) =
+            match Log::open_from(disk, &identity, options, if skips { last + 2 } else { 0 }) {
+                Ok(opened) => opened,
+                Err(error) => {
+                    return self.violation("recovery", format!("{}: {error}", self.place(node)));
+                }
+            };
         if self.plan.runtime.loses_a_record {
             recovered.records.pop();
         }
@@ -526,7 +532,7 @@ impl World<'_> {
                 return self
                     .violation("log", format!("{} has its own folder, but: {exit}", self.place(node)));
             }
-            Err(exit @ Exit::GivenUp { .. }) => {
+            Err(exit @ (Exit::GivenUp { .. } | Exit::Outlived { .. })) => {
                 self.tell_note(format!("{} ends: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }

@@ -57,7 +57,13 @@ impl<O: Outside> Host<O> {
     ) -> io::Result<usize> {
         let number = self.link_number();
         let sock = open(&mut self.outside, number).inspect_err(|_| self.free.push(number))?;
-        let link = Link { conn: Conn::new(sock, now), with: With::Stranger, readable: false, opened: now };
+        let link = Link {
+            conn: Conn::new(sock, now),
+            with: With::Stranger,
+            readable: false,
+            opened: now,
+            waited: 0,
+        };
         self.strangers.insert((now, number));
         self.links[number] = Some(Box::new(link));
         Ok(number)
@@ -85,7 +91,8 @@ impl<O: Outside> Host<O> {
             Ok(sock) => {
                 let conn = Conn::new(sock, now);
                 let with = With::Dialled(peer);
-                self.links[number] = Some(Box::new(Link { conn, with, readable: false, opened: now }));
+                self.links[number] =
+                    Some(Box::new(Link { conn, with, readable: false, opened: now, waited: 0 }));
                 self.peers[peer as usize].dial_at = None;
                 self.peers[peer as usize].link = Some(number);
             }
@@ -195,6 +202,10 @@ impl<O: Outside> Host<O> {
                     link.conn.push(Header::side(Kind::Directory), seat.as_bytes());
                     return Err(Refusal::Moved);
                 }
+                // Before it is met: else its next life would end this one in turn.
+                if self.shares_fate(from) && hello.peer_boot != 0 && !knows_us {
+                    return Err(Refusal::Outlived);
+                }
                 self.known(from, hello.boot, hello.incarnation, hello.extent, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {
                     self.close(old, now);
@@ -291,6 +302,10 @@ impl<O: Outside> Host<O> {
         (life.incarnation > 0 && counts).then_some(life)
     }
 
+    pub(super) fn shares_fate(&self, peer: u32) -> bool {
+        self.config.fate.iter().any(|node| node.0 == peer)
+    }
+
     /// How far its log goes. What it has written before anybody took it does not make up for what it may lack.
     fn extent(&self) -> Extent {
         let on_trial = self.speculation.as_ref().is_some_and(|speculation| speculation.ends.on_trial);
@@ -317,7 +332,7 @@ impl<O: Outside> Host<O> {
         }
         // If this node had been replaced with it, it would not know of its earlier folder.
         let is_replaced = (1..extent.epoch).contains(&self.peers[peer as usize].life.stable.epoch);
-        if is_replaced && self.config.extent.epoch > 0 && self.config.fate.iter().any(|node| node.0 == peer) {
+        if is_replaced && self.config.extent.epoch > 0 && self.shares_fate(peer) {
             return Err(Refusal::ReplacedAlone);
         }
         let last = self.last_met(peer);
@@ -331,7 +346,10 @@ impl<O: Outside> Host<O> {
                 incarnation < last.incarnation || incarnation == last.incarnation && !self.outside.forgets();
             // One that is fenced may have appended more than its successor, and none of it counts.
             let has_more = last.stable.lacks(extent) && !self.outside.contested();
-            if extent.lacks(last.stable) || earlier && !has_more {
+            // A folder that begins among lives which the node has had would use their ids and numbers again.
+            let repeats =
+                last.stable.epoch > 0 && (last.stable.epoch + 1..=last.incarnation).contains(&extent.epoch);
+            if extent.lacks(last.stable) || earlier && !has_more || repeats {
                 return Err(Refusal::Superseded);
             }
             // Points name incarnations, so its next start has to do.
@@ -348,7 +366,11 @@ impl<O: Outside> Host<O> {
             return Err(Refusal::GivenUp);
         }
         self.yields |= self.peers[peer as usize].fate.is_given_up(Some(boot)) && self.is_outnumbered(peer);
-        if self.yields {
+        // Streams and sequencers count on it that no message passes from one life of theirs into another.
+        if self.shares_fate(peer) && self.peers[peer as usize].boot.is_some_and(|met| met != boot) {
+            self.outlived = Some(peer);
+        }
+        if self.yields || self.outlived.is_some() {
             return Err(Refusal::Stopping);
         }
         let state = &mut self.peers[peer as usize];
@@ -490,6 +512,7 @@ impl<O: Outside> Host<O> {
         match refusal {
             Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by: Some(by) }),
             Refusal::Superseded => return Err(Exit::Superseded { by }),
+            Refusal::Outlived => return Err(Exit::Outlived { fellow: by }),
             _ => {}
         }
         self.peers[peer as usize].backoff = LAST_BACKOFF;

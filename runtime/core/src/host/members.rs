@@ -143,8 +143,10 @@ impl<O: Outside> Host<O> {
     /// Drops what waits for an empty seat. Whoever takes it has not been there to miss anything.
     pub(super) fn drop_for_absent(&mut self, peer: u32, now: Duration) {
         let informed = self.informed_at.is_some_and(|at| now.saturating_sub(at) >= PATIENCE);
+        // The nodes of an instance get their seats one after the other, and no restart would account for a loss among them.
+        let follows = self.shares_fate(peer);
         let state = &mut self.peers[peer as usize];
-        if !state.absent || !informed {
+        if !state.absent || !informed || follows {
             return;
         }
         if state.stream.queued() == 0 {

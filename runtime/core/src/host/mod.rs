@@ -347,7 +347,7 @@ impl Config {
             resend,
             early_answers,
             gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
-            numbers_tell_time: protocol.text().contains("machine "),
+            numbers_tell_time: clock::numbers_tell_time(protocol),
             early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
             guests: usize::MAX,
@@ -381,6 +381,11 @@ pub enum Exit<E> {
     CutOff {
         /// The last record that stays.
         record: u64,
+    },
+    /// A node that shares its fate was restarted without it.
+    Outlived {
+        /// That node.
+        fellow: String,
     },
     /// Work that was done again gave something else than before.
     Differs,
@@ -492,6 +497,8 @@ struct Link<S> {
     /// The socket may hold more.
     readable: bool,
     opened: Duration,
+    /// For how many rounds its next frame, a traced one, has waited.
+    waited: u32,
 }
 
 /// Outputs that wait for the log.
@@ -597,6 +604,8 @@ pub struct Host<O: Outside> {
     greetings: u64,
     /// It has met one of many nodes that it has dropped messages for, and ends [in their place](Host::is_outnumbered).
     yields: bool,
+    /// A node that shares its fate, of which it has met a second life.
+    outlived: Option<u32>,
     ready: bool,
     /// When the world is told next what it knows of other nodes' lives, if that is more than [`Config::met`].
     met_at: Duration,
@@ -694,6 +703,7 @@ impl<O: Outside> Host<O> {
             awake_at: now,
             greetings: 0,
             yields: false,
+            outlived: None,
             // A single node has nobody to meet.
             ready: alone,
             met_at: now,
@@ -767,6 +777,9 @@ impl<O: Outside> Host<O> {
         (self.now, self.clock_ms) = (now, clock_ms);
         self.counters.rounds += 1;
         self.take_all(now, look)?;
+        if let Some(fellow) = self.outlived {
+            return Err(Exit::Outlived { fellow: self.peer_name(fellow).into() });
+        }
         if self.yields {
             return Err(Exit::GivenUp { by: None });
         }
@@ -1094,6 +1107,10 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                 f,
                 "was silent for too long, or its disk was: the others have gone on without what it did after record {record} of its log, which it gives up; \
                  to be restarted"
+            ),
+            Exit::Outlived { fellow } => write!(
+                f,
+                "{fellow}, whose fate it shares, was restarted without it; to be restarted. Stop all such nodes before any starts, as `anabranch deploy` does"
             ),
             Exit::Differs => f.write_str(
                 "work that was done again gave something else than before: a function that a rule names is not pure; to be \

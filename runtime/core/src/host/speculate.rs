@@ -76,8 +76,8 @@ pub(super) struct Speculation {
     pub on: Points,
     /// Some incarnation has ended: a part of the state may be void.
     doubt: bool,
-    /// The program broke its own rules in a state that rests on these: nothing more is worked on until it is known whether it is void.
-    broken: Option<(Broken, Points)>,
+    /// The program broke its own rules in a state that rests on these, and on this record of its own: nothing more is worked on until it is known whether it is void.
+    broken: Option<(Broken, Points, u64)>,
     pub journal: Journal,
     /// From when on another copy of the state is cheap.
     copy_at: Duration,
@@ -271,7 +271,7 @@ impl Speculation {
     fn open(&self) -> Points {
         let mut open = self.on.clone();
         self.barriers.iter().for_each(|(_, barrier, _)| open.unite(&barrier.on));
-        self.broken.iter().for_each(|(_, on)| open.unite(on));
+        self.broken.iter().for_each(|(_, on, _)| open.unite(on));
         open.retain(|point| point.node != self.me && self.verdict(point) == Verdict::Open);
         open
     }
@@ -519,10 +519,18 @@ impl<O: Outside> Host<O> {
         }
     }
 
+    /// Whether the state may be void while this node lives: by another one's crash, or since the arbiter cuts its own records off.
+    fn may_be_void(&self) -> bool {
+        self.speculation.as_ref().is_some_and(|speculation| {
+            !speculation.on.is_empty() || speculation.arbiter.other().is_some() && self.changed > self.stable
+        })
+    }
+
     /// Runs a tick. A function that panics in a state which may be void has only broken the program's rules, as two values for a key do.
     pub(super) fn tick(&mut self, args: &TickArgs) -> Result<(), Broken> {
+        let may_be_void = self.may_be_void();
         let mut tick = || self.node.tick(args, &mut self.out);
-        if self.speculation.as_ref().is_none_or(|speculation| speculation.on.is_empty()) {
+        if !may_be_void {
             return tick();
         }
         // What it leaves is not used: the node is made anew from the journal.
@@ -536,8 +544,10 @@ impl<O: Outside> Host<O> {
     /// The program broke its own rules. Where the state may be void that says nothing yet: the round is taken back, and its inputs wait.
     #[cold]
     pub(super) fn broken(&mut self, broken: Broken) -> Result<(), Exit<O::Error>> {
-        let uncertain = |speculation: &mut Box<Speculation>| !speculation.on.is_empty();
-        let Some(mut speculation) = self.speculation.take_if(uncertain) else { return Err(broken.into()) };
+        let may_be_void = self.may_be_void();
+        let Some(mut speculation) = self.speculation.take_if(|_| may_be_void) else {
+            return Err(broken.into());
+        };
         tracing::warn!(
             node = %self.name(),
             "the program broke its own rules, perhaps since another node has lost what this one took: waits until that is known"
@@ -551,24 +561,24 @@ impl<O: Outside> Host<O> {
             batch.bytes.clear();
             batch.ends.clear();
         }
-        let on = speculation.on.clone();
+        let (on, own) = (speculation.on.clone(), speculation.arbiter.other().map_or(0, |_| self.changed));
         let cut = speculation.journal.last_round();
         let undone = self.undo(&mut speculation, cut);
-        speculation.broken = Some((broken, on.clone()));
+        speculation.broken = Some((broken, on.clone(), own));
         self.speculation = Some(speculation);
-        self.wait_for(0, &on);
+        self.wait_for(own, &on);
         undone.map(drop)
     }
 
     /// Such a fault was one if the state that it came of is certain by now. If that is void, so is the fault.
     pub(super) fn judge_broken(&mut self) -> Result<(), Exit<O::Error>> {
         let Some(speculation) = &mut self.speculation else { return Ok(()) };
-        let Some((broken, on)) = speculation.broken.take() else { return Ok(()) };
-        if speculation.certain(&on) {
+        let Some((broken, on, own)) = speculation.broken.take() else { return Ok(()) };
+        if speculation.certain(&on) && own <= self.stable {
             return Err(broken.into());
         }
         if !on.iter().any(|point| speculation.verdict(point) == Verdict::Lost) {
-            speculation.broken = Some((broken, on));
+            speculation.broken = Some((broken, on, own));
             return Ok(());
         }
         // What came meanwhile gets a macro-step of its own: the inbox may hold a start.

@@ -18,8 +18,10 @@ use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// Before it has introduced itself, nobody may send more than this.
-const STRANGER_BYTES: usize = 4096;
+/// Before it has introduced itself, nobody may send more than this. A seat that was left and taken again says where each life there has ended.
+const STRANGER_BYTES: usize = 16 << 10;
+/// A traced frame waits for so many rounds at most to be worked on by itself: the node may never be without other work.
+const TRACE_WAITS: u32 = 64;
 /// Bytes received after which an acknowledgement is sent even if nothing else is.
 pub(super) const ACK_BYTES: usize = 256 << 10;
 
@@ -205,14 +207,17 @@ impl<O: Outside> Host<O> {
                     return Ok(true);
                 }
                 // What is traced is worked on by itself.
-                cause = self.traced_frame(link.conn.cause(), header.kind == Kind::Requests, now);
+                cause = self
+                    .traced_frame(link.conn.cause(), header.kind == Kind::Requests, now)
+                    .filter(|_| link.waited < TRACE_WAITS);
                 if cause.is_some() && (self.node.has_input() || !self.self_inbox.is_empty()) {
-                    self.traced_next = Some(number);
+                    (self.traced_next, link.waited) = (Some(number), link.waited + 1);
                     return Ok(true);
                 }
                 if self.traced.is_some() {
                     return Ok(true);
                 }
+                link.waited = 0;
             }
             match (link.with, header.kind) {
                 (With::Stranger, Kind::Hello) => {

@@ -9,7 +9,7 @@ use crate::code::{PUT, log, read_log};
 use crate::data::Schema;
 use crate::node::Protocol;
 use crate::wire::{Reader, WireError, put_varint};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable relations of a role.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -27,6 +27,18 @@ struct Relation {
     key: usize,
     columns: Vec<(String, Schema)>,
 }
+
+impl Relation {
+    /// Whether senders keep `logged` messages in it (`dsl/src/expand/logged.anabranch`).
+    fn is_outbox(&self) -> bool {
+        let has = |column: &str| self.columns.iter().any(|(name, _)| name == column);
+        self.name.ends_with("_kept") && has("era") && has("unit")
+            || self.name.ends_with("_self_own") && has("what")
+    }
+}
+
+/// The rows of outboxes that a program has no more: their table and their key.
+pub(super) type Unsent = BTreeSet<(String, Vec<u8>)>;
 
 /// By column of a relation: what rows get that were written before there was such a column, encoded.
 pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
@@ -104,7 +116,8 @@ impl Catalog {
                 self.relation(old, other, new, firsts, &mut problems)
             });
             let columns = old.columns.iter().map(|(_, schema)| schema.clone()).collect();
-            relations.insert(old.tag, Old { columns, key: old.key, new });
+            let outbox = old.is_outbox().then(|| old.name.clone());
+            relations.insert(old.tag, Old { columns, key: old.key, outbox, new });
         }
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }
     }
@@ -195,6 +208,8 @@ pub(super) struct Translation {
 struct Old {
     columns: Vec<Schema>,
     key: usize,
+    /// Its name, if it is one.
+    outbox: Option<String>,
     new: Option<New>,
 }
 
@@ -218,8 +233,8 @@ impl Source {
 }
 
 impl Translation {
-    /// Translates the entries of a record, or of a snapshot.
-    pub fn entries(&self, bytes: &[u8]) -> Result<Vec<u8>, WireError> {
+    /// Translates the entries of a record, or of a snapshot. What one deletes that is not `certain` may come back.
+    pub fn entries(&self, bytes: &[u8], certain: bool, unsent: &mut Unsent) -> Result<Vec<u8>, WireError> {
         let (mut input, mut out) = (Reader::new(bytes), Vec::new());
         while !input.is_empty() {
             let (tag, operation) = read_log(&mut input)?;
@@ -230,6 +245,10 @@ impl Translation {
                 let before = input.rest();
                 schema.decode(&mut input)?;
                 row.push(&before[..before.len() - input.rest().len()]);
+            }
+            if let (Some(name), None) = (&old.outbox, &old.new) {
+                let row = (name.clone(), row[..old.key].concat());
+                _ = if operation == PUT { unsent.insert(row) } else { certain && unsent.remove(&row) };
             }
             let Some(new) = &old.new else { continue };
             log(&mut out, new.tag, operation);

@@ -1,7 +1,7 @@
 //! From a log to a node, also to one of another version of the program.
 
 use super::Recovered;
-use super::catalog::{Catalog, Translation};
+use super::catalog::{Catalog, Translation, Unsent};
 use crate::code::items;
 use crate::data::Data;
 use crate::machine::PIECE;
@@ -113,6 +113,11 @@ fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
     Ok((all, ends))
 }
 
+/// How many records are certain. What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
+fn certain(records: &[Parts]) -> usize {
+    records.iter().rposition(|parts| parts.on.is_empty() && !parts.void).map_or(0, |last| last + 1)
+}
+
 /// Whether these records have only notes, and changes that are void.
 pub(super) fn change_nothing(records: &[(u64, Vec<u8>)]) -> bool {
     parts(records).is_ok_and(|(all, _)| all.iter().flat_map(|parts| &parts.ticks).all(|tick| tick.is_empty()))
@@ -156,7 +161,7 @@ impl fmt::Display for RebuildError {
             ),
             RebuildError::Uncertain => f.write_str(
                 "its last changes rest on what other nodes may have lost: start the deployment once more with \
-                 `durability = \"speculative\"`, for the same roles as before, and stop it in good order",
+                 `durability = \"speculative\"`, for the same roles as before and with the same nodes, and stop it in good order",
             ),
         }
     }
@@ -164,6 +169,11 @@ impl fmt::Display for RebuildError {
 impl std::error::Error for RebuildError {}
 
 impl Recovered {
+    /// Whether its last records rest on what other nodes may have lost.
+    pub fn is_uncertain(&self) -> bool {
+        parts(&self.records).is_ok_and(|(all, _)| certain(&all) < all.len())
+    }
+
     /// Brings a fresh node to this state. Gives what another version of the program wrote and this one has no place for, one
     /// text for each relation or column.
     pub fn rebuild(
@@ -218,10 +228,11 @@ impl Recovered {
             translations.push((*from, translation));
         }
 
+        let mut unsent = Unsent::new();
         if let Some(image) = self.snapshot {
             match translations.first() {
                 Some((_, Some(translation))) => {
-                    let translated = translation.entries(&image.whole())?;
+                    let translated = translation.entries(&image.whole(), true, &mut unsent)?;
                     let pieces = translated.chunks(PIECE).map(<[u8]>::to_vec).collect();
                     drop(translated);
                     node.restore(pieces)?;
@@ -230,9 +241,7 @@ impl Recovered {
             }
         }
         let (records, ends) = parts(&self.records)?;
-        // What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
-        let sure = records.iter().rposition(|parts| parts.on.is_empty() && !parts.void);
-        let certain = sure.map_or(0, |last| last + 1);
+        let certain = certain(&records);
         if !speculates && certain < records.len() {
             return Err(RebuildError::Uncertain);
         }
@@ -244,7 +253,9 @@ impl Recovered {
             let mut ticks = Vec::new();
             for changes in parts.ticks.into_iter().map(|tick| &record[tick]) {
                 let changes = match translation {
-                    Some((_, Some(translation))) => Cow::Owned(translation.entries(changes)?),
+                    Some((_, Some(translation))) => {
+                        Cow::Owned(translation.entries(changes, at < certain, &mut unsent)?)
+                    }
                     _ => Cow::Borrowed(changes),
                 };
                 node.replay(&mut Reader::new(&changes))?;
@@ -257,6 +268,13 @@ impl Recovered {
             } else if speculates && at + 1 == certain {
                 past = Some(certainly(node));
             }
+        }
+        // Nobody has decided to drop these: the rewriter names such messages, and clients may have been answered.
+        if let Some((outbox, _)) = unsent.first() {
+            return Err(RebuildError::Changed(vec![format!(
+                "`{outbox}` has `logged` messages that have not arrived, and this version has no such message: run all nodes with the earlier one, \
+                 without clients, and stop them in good order. If their receiver has left, keep the message and a rule that sends it"
+            )]));
         }
         let mut dropped: Vec<String> =
             translations.into_iter().filter_map(|(_, t)| t).flat_map(|t| t.dropped).collect();

@@ -123,6 +123,8 @@ pub enum Refusal {
     Noted,
     /// The two share fate, and only one of them has given up its state.
     ReplacedAlone,
+    /// The two share fate, and the other side has met an earlier life of this one: it must start anew.
+    Outlived,
 }
 
 impl fmt::Display for Refusal {
@@ -155,6 +157,7 @@ impl fmt::Display for Refusal {
             Refusal::ReplacedAlone => f.write_str(
                 "the two share fate, and only one was replaced: stop both, run `anabranch replace` on the machine of each, and only then start them",
             ),
+            Refusal::Outlived => f.write_str("the two share fate, and only one was restarted: the other has to be, too"),
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping"),
             Refusal::Deployment => {
@@ -333,6 +336,7 @@ impl Refusal {
             Refusal::Moved => (16, 0, 0),
             Refusal::Noted => (17, 0, 0),
             Refusal::ReplacedAlone => (18, 0, 0),
+            Refusal::Outlived => (19, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -363,6 +367,7 @@ impl Refusal {
             Some([16, ..]) => Refusal::Moved,
             Some([17, ..]) => Refusal::Noted,
             Some([18, ..]) => Refusal::ReplacedAlone,
+            Some([19, ..]) => Refusal::Outlived,
             Some([11, kind, who]) => Who::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

@@ -92,7 +92,8 @@ impl<R: Hash + Eq + Clone> Line<R> {
         loop {
             let next = self.first.wrapping_add(self.places.len() as u32);
             let free = self.moved.iter().map(|(number, _)| number.wrapping_sub(next)).min();
-            self.unused = free.unwrap_or(u32::MAX);
+            // Not a whole round: rows that are in line now may move apart meanwhile.
+            self.unused = free.unwrap_or(u32::MAX).min(1 << 31);
             if self.unused > 0 {
                 return;
             }
