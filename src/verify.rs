@@ -63,7 +63,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             "`--ask` is for `--exhaustive` and `--against`\n  help: random runs take values by `--arg`";
         return Err(CommandError::usage(text));
     }
-    let (layout, params, speculates) = scope(args, protocol)?;
+    let (layout, params, deployed) = scope(args, protocol)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
     {
@@ -102,7 +102,8 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             clients: args.clients.unwrap_or(8),
             requests: args.requests.unwrap_or(60),
             faults,
-            speculates: args.speculative || speculates,
+            speculates: args.speculative || deployed.is_some(),
+            deployed,
             ..Shape::default()
         },
         ..Options::default()
@@ -236,16 +237,18 @@ pub fn usual_workload(
     }
 }
 
-/// How many nodes, with which parameters, and whether a deployment file has them speculate.
-fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTreeMap<String, Value>, bool)> {
+/// How many nodes, with which parameters, and [how](Shape::deployed) a deployment file has them speculate, if it does.
+type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>);
+
+fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<Setting> {
     if let Some(path) = &args.deployment {
         let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
-        let speculates = deployment.speculates(protocol).contains(&true);
-        return Ok((
-            (*deployment.layout()).clone(),
-            params(args, &[protocol], deployment.params)?,
-            speculates,
-        ));
+        let (layout, speculates) = (deployment.layout(), deployment.speculates(protocol));
+        let roles =
+            (0..layout.roles.len().min(63) as u16).filter(|role| !speculates[layout.first(*role) as usize]);
+        let deployed = (roles.map(|role| 1 << role).sum(), deployment.syncs.cut_off.is_some());
+        let params = params(args, &[protocol], deployment.params)?;
+        return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed)));
     }
     let params = params(args, &[protocol], BTreeMap::new())?;
     let mut layout = usual_layout(protocol, &numbers(protocol, &args.nodes)?, &params);
@@ -268,7 +271,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<(Layout, BTre
             layout = one;
         }
     }
-    Ok((layout, params, false))
+    Ok((layout, params, None))
 }
 
 /// These params, and those of the command line.

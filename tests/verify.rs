@@ -201,7 +201,12 @@ anabranch::protocol! {
     request refund(receipt: u64) -> () at server;
     request pay(amount: u64) -> (receipt: u64) at server;
     request draw(amount: u64) -> () at server;
+    request give(from: String, to: String) -> () at server;
     at server {
+        table gave(from: String, to: String);
+        gave(a, b) <= give(_, a, b), if a != b;
+        wrong(3) <= give(_, a, b), gave(b, a);
+        reply give(req) <~ give(req, ..);
         table paid(amount: u64);
         table wrong(which: u64);
         paid(amount) <= pay(_, amount);
@@ -219,6 +224,7 @@ fn a_search_asks_with_numbers_from_answers_and_with_falling_ones() {
     let said = |fault| check(&["verify", "till", "--exhaustive", "--param", fault], 1);
     assert!(said("fault=1").contains("refund(<from its answer 1>)"));
     assert!(said("fault=2").contains("pay(2); client.1 asks draw(1)"));
+    assert!(said("fault=3").contains(r#"give("a", "b"); client.1 asks give("b", "a")"#));
 }
 
 anabranch::protocol! {

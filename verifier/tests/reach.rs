@@ -589,6 +589,28 @@ fn the_key_of_a_message_is_checked_without_the_interpreter() {
     assert!(fails(&forgets(2, 0), "broken").starts_with("`note` came with two values"));
 }
 
+mod hoarder {
+    anabranch::protocol! {
+        /// It answers only while it has nothing, and its timer takes longer than any client repeats.
+        protocol hoarder;
+        role desk;
+        request ask() -> () at desk, resend;
+        at desk {
+            table seen(req: Req);
+            timer stale(req: Req) after 600s while seen(req);
+            seen(req) <+ ask(req);
+            seen(req) <- stale(req), !ask(req);
+            reply ask(req) <~ ask(req), !seen(_);
+        }
+    }
+}
+
+#[test]
+fn a_long_timer_excuses_no_missing_answer() {
+    let shape = Shape { requests: 4, ..shape(Faults::none()) };
+    fails(&run(hoarder::hoarder::protocol(), &[1], 3, shape), "answered");
+}
+
 mod chores {
     anabranch::protocol! {
         /// Chores are passed on after the answer, and never done.
@@ -904,4 +926,24 @@ mod school {
 #[test]
 fn requests_combine_answers_and_outlast_deadlines() {
     passes(&run(school::school::protocol(), &[1], 100, shape(Faults::none().with(Kind::Skew, 1.0))));
+}
+
+mod till {
+    anabranch::protocol! {
+        /// Nothing says that a deposit is positive.
+        protocol till;
+        role desk;
+        request deposit(n: i64) -> () at desk;
+        at desk {
+            table paid(n: i64);
+            paid(n) <= deposit(_, n);
+            reply deposit(req) <~ deposit(req, _);
+        }
+        never negative(n) <= paid(n) at _, if n < 0;
+    }
+}
+
+#[test]
+fn signed_arguments_are_negative_at_times() {
+    fails(&run(till::till::protocol(), &[1], 3, shape(Faults::none())), "negative");
 }

@@ -183,6 +183,39 @@ fn ids_are_tried_at_both_partitions() {
     }
 }
 
+const IMPATIENT: &str = "protocol p; role s; request put() -> (n: u64) at s; message done(req: Req) to s;
+    at s {
+        table open(req: Req);
+        timer late(req: Req) after 1s while open(req);
+        on put(req) { open(req) <=; done(req) @ me <~; }
+        on done(req), open(req) { reply put(req, 1) <~; open(req) <-; }
+        on late(req), !done(req) { reply put(req, 2) <~; open(req) <-; }
+    }";
+
+#[test]
+fn a_timer_overtakes_a_message_in_a_named_list() {
+    let parse = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let wanted =
+        Wanted { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Wanted::default() };
+    let wrong = parse(&IMPATIENT.replace("req, 2", "req, 3"));
+    let checked = of_sources(&parse(IMPATIENT), &wrong, &Items::default(), &wanted).expect("it runs");
+    assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
+}
+
+#[test]
+fn pairs_that_two_clients_never_asked_are_told() {
+    let protocol = anabranch_dsl::parse_str(IMPATIENT).protocol.expect("a protocol");
+    for scripts in [Some(1), None] {
+        let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
+        let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
+        assert_eq!(
+            said.contains("never from two clients at once: put with put"),
+            scripts.is_some(),
+            "{said}"
+        );
+    }
+}
+
 /// Each protocol matches itself, and differs from itself with one change.
 #[test]
 fn repeats_timers_and_pauses_tell_protocols_apart() {

@@ -83,6 +83,19 @@ fn what_was_committed_stays_so() {
     passes(commits, 300);
 }
 
+/// Parts share fate, with the arbiter among them, and have streams and held outputs.
+#[test]
+fn what_a_scaled_form_has_committed_stays_so() {
+    let scaled = || {
+        let protocol = anabranch_protocols::two_pc::two_pc_ender::two_pc_ender::protocol();
+        let mut layout = Layout::of(&[1, 2, 1, 1, 1]);
+        layout.roles[0].partitions = 2;
+        let tester = Tester::new(protocol, layout, Default::default())?;
+        Ok(tester.with_check(AtomicCommit::maker("commit", "applied", 1, "participant")))
+    };
+    passes(scaled, 60);
+}
+
 #[test]
 fn what_survives_fits_together() {
     passes(numbers, 300);

@@ -146,6 +146,8 @@ pub struct Checked {
     pub answerable: BTreeSet<String>,
     /// Requests that got an answer other than a refusal.
     pub served: BTreeSet<String>,
+    /// Pairs of requests, the lesser name first, that two clients never asked in a scope in which all was seen of the base.
+    pub unmet: BTreeSet<(String, String)>,
     /// Crashes were part of it.
     pub crashes: bool,
     /// Timers fired a few times at most, since there is no end otherwise.
@@ -342,6 +344,7 @@ impl Checked {
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
+            "never_from_two_clients": self.unmet,
             "only_refused": self.refused(),
             "answered_by_base_alone": self.withheld(),
             "base_answers_twice": self.contradicts,
@@ -473,6 +476,11 @@ impl Checked {
     fn add(&mut self, script: &[Vec<Call>], compared: Compared) {
         self.looked += compared.looked + FIXED;
         self.longest = self.longest.max(script.iter().map(Vec::len).sum());
+        if let ([one, others @ ..], false) = (script, compared.open[0]) {
+            for (a, b) in one.iter().flat_map(|a| others.iter().flatten().map(|b| (&a.request, &b.request))) {
+                self.unmet.remove(&(a.min(b).clone(), a.max(b).clone()));
+            }
+        }
         self.states.0 += compared.states.0;
         self.states.1 += compared.states.1;
         self.histories.0 += compared.histories.0;
@@ -568,6 +576,12 @@ impl fmt::Display for Checked {
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
             self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
+            if !self.unmet.is_empty() {
+                let some = Vec::from_iter(self.unmet.iter().take(8).map(|(a, b)| format!("{a} with {b}")));
+                let more = self.unmet.len() - some.len();
+                let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+                writeln!(f, "  never from two clients at once: {}{more}", some.join(", "))?;
+            }
             self.params_text().iter().try_for_each(|text| writeln!(f, "  params: {text}"))?;
             if !self.unmodelled.is_empty() {
                 writeln!(f, "  left to random runs of `verify`: {}", self.unmodelled.join("; "))?;
@@ -673,6 +687,11 @@ pub fn check(
         .filter(|r| r.is_event() && r.durable && r.kind.machine().is_none())
         .map(|r| r.name.clone())
         .collect();
+    if !checked.named {
+        let names = || requests.all.iter().map(|request| &request.name);
+        checked.unmet =
+            names().flat_map(|a| names().map(move |b| (a.min(b).clone(), a.max(b).clone()))).collect();
+    }
     Stages::new(&read, all.len(), requests, wanted)?.run(&mut checked)?;
     if !checked.named {
         requests.all.iter().for_each(|request| _ = checked.requests.entry(request.name.clone()).or_default());

@@ -116,10 +116,7 @@ impl Wanted {
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };
-                let args =
-                    request.args.iter().enumerate().map(|(place, (_, schema))| {
-                        arguments.value(schema, number, place, request.args.len())
-                    });
+                let args = (0..request.args.len()).map(|place| arguments.value(&request.args, number, place));
                 all.push(Call { request: request.name.into(), at: ANY, args: args.collect() });
             }
             let deal = |all: &[Call], clients| dealt(all, clients, &system.protocol, &system.layout);
@@ -210,7 +207,9 @@ impl Wanted {
     /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
     /// outlast every time which they name.
     fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
-        use Arguments::{Absent, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Two, Zero};
+        use Arguments::{
+            Absent, Apart, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Swapped, Two, Zero,
+        };
         let mut constants = Constants::of(&system.protocol);
         constants.set(&system.params);
         let requests = if self.asks.is_empty() { self.requests } else { 0 };
@@ -230,6 +229,7 @@ impl Wanted {
                 Absent([false, true]),
             ]))
             .chain(with(&[OneKeyFalling, Falling]))
+            .chain(with(&[Apart, Swapped]))
             .enumerate()
         {
             let mut scripts = self.scripts(descriptor, &choice, arguments, system)?;
@@ -410,14 +410,21 @@ enum Arguments {
     /// As `OneKey` and `Different`, from the greatest value down.
     OneKeyFalling,
     Falling,
+    /// Those of one type differ within a request, as the two accounts of a transfer do; and the same, swapped in every second request.
+    Apart,
+    Swapped,
 }
 
 impl Arguments {
-    /// The argument at a place, `of` so many, of the request with a number.
-    fn value(self, schema: &Schema, number: usize, place: usize, of: usize) -> Value {
+    /// The argument at a place among `all` of the request with a number.
+    fn value<N>(self, all: &[(N, Schema)], number: usize, place: usize) -> Value {
+        let (schema, of) = (&all[place].1, all.len());
+        let rank = all[..place].iter().filter(|(_, other)| other == schema).count();
         match (self, schema, place) {
+            (Arguments::Apart, ..) => sample(schema, rank),
+            (Arguments::Swapped, ..) => sample(schema, (rank + number) % 2),
             (Arguments::Absent(which), ..) => {
-                let value = Arguments::OneKey.value(schema, number, place, of);
+                let value = Arguments::OneKey.value(all, number, place);
                 if which[number % 2] { emptied(&value) } else { value }
             }
             (Arguments::Last, ..) if place == 0 || place + 1 < of => sample(schema, 0),

@@ -355,8 +355,9 @@ impl<'p> Checks<'p> {
                     call.ended_us - call.invoked_us.max(plan.calm_us).max(self.back_us).min(call.ended_us);
                 let hit = |at: &u64| (call.invoked_us..call.invoked_us + UNDER_WAY_US).contains(at);
                 let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
-                let owed = self.answers.contains(&self.shapes.request(call.tag).name);
-                owed && ended && waited >= plan.patience_us && !self.cut_off_us.iter().any(hit)
+                let request = self.shapes.request(call.tag);
+                let owed = self.answers.contains(&request.name);
+                owed && ended && waited >= plan.overdue_us(request.resend) && !self.cut_off_us.iter().any(hit)
             });
             if let Some(call) = late {
                 let request = self.shapes.request(call.tag);
@@ -369,7 +370,7 @@ impl<'p> Checks<'p> {
                         "`{name}({args})`, which client.{} asked at {:.3} ms, got no answer, though no fault stood in its way for {} s (`--may-wait {name}` allows that)",
                         call.client,
                         call.invoked_us as f64 / 1e3,
-                        plan.patience_us as f64 / 1e6
+                        plan.overdue_us(request.resend) as f64 / 1e6
                     ),
                 );
             }

@@ -12,6 +12,7 @@ use crate::random::Dice;
 use crate::workload::After;
 use anabranch_core::host::Breach;
 use anabranch_core::node::{Layout, Protocol};
+use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub struct Shape {
     pub faults: Faults,
     /// Whether nodes speculate ([`Vary::speculates`]). By default they do if `ANABRANCH_SPECULATIVE=1`: so all tests can be run in that mode.
     pub speculates: bool,
+    /// What half of the runs have for [`Vary::committing`] and [`Vary::cuts_off`]: those of a deployment. Else they are drawn.
+    pub deployed: Option<(u64, bool)>,
     /// Whether clients ask again until they know ([`Vary::insists`]).
     pub insists: bool,
     /// Whether half of the runs repeat what may repeat ([`Vary::repeats`]). Nodes tell all their rows at each tick for that.
@@ -51,6 +54,7 @@ impl Default for Shape {
             patience_us: 10_000_000,
             faults: Faults::all(),
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
+            deployed: None,
             insists: false,
             repeats: true,
             runtime: Runtime::default(),
@@ -255,18 +259,21 @@ impl Plan {
         let roles = layout.roles.len();
         // Only slow runs have requests meet the longer timers.
         let together = Dice::part(seed, 11).percent(if span.slow { 66 } else { 33 });
+        let drawn = (committing(roles, &mut Dice::part(seed, 10)), Dice::part(seed, 8).percent(50));
+        let (committing, cuts_off) =
+            shape.deployed.filter(|_| Dice::part(seed, 21).percent(50)).unwrap_or(drawn);
         // In half of the runs all is forgotten that may be, as nodes outside of this world do.
         let vary = Vary {
             forgets: Dice::part(seed, 3).percent(50),
             uneven: Dice::part(seed, 6).percent(40),
             repeats: Dice::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
             speculates: shape.speculates,
-            committing: if shape.speculates { committing(roles, &mut Dice::part(seed, 10)) } else { 0 },
+            committing: if shape.speculates { committing } else { 0 },
             insists: shape.insists,
             beat_us: if together { think.next_multiple_of(1000) } else { 0 },
             // A slow span is four times as long as the timers that it is for.
             silence_us: if span.slow { span_us / 3 } else { 0 },
-            cuts_off: Dice::part(seed, 8).percent(50) && shape.speculates,
+            cuts_off: cuts_off && shape.speculates,
             ..Vary::ALL
         };
         // Each request may take a client's whole patience.
@@ -314,9 +321,20 @@ impl Plan {
             }
             _ => self.vary.cuts_off,
         };
-        let left = self.calm_us.saturating_sub(now_us);
+        // A crash that waits for its point may strike just when faults stop.
+        let overhang = self.faults.iter().map(|fault| match fault.what {
+            FaultKind::Crash { point, down_us, .. } if point != Point::Now => down_us,
+            _ => 0,
+        });
+        let left = (self.calm_us + overhang.max().unwrap_or(0)).saturating_sub(now_us);
         let is_owed = left <= self.patience_us && (repeats || !self.faults.iter().any(may_lose));
         self.patience_us + if is_owed { left } else { 0 }
+    }
+
+    /// For how long nothing must have stood in the way of a request that counts as unanswered. A client that repeats gives up after half of
+    /// [`REMEMBERED_FOR`] whatever its patience, and faults may have taken some of that.
+    pub(super) fn overdue_us(&self, repeats: bool) -> u64 {
+        self.patience_us.min(if repeats { REMEMBERED_FOR.as_micros() as u64 * 2 / 5 } else { u64::MAX })
     }
 
     /// Faults have changed: when they are over.

@@ -133,12 +133,14 @@ impl Tester {
         };
         let layout = Arc::new(layout);
         let properties = Rc::new(properties(protocol, &ir, &layout, &params));
+        let mut shapes = Shapes::new(protocol);
+        shapes.constants.set(&params);
         Ok(Tester {
             protocol,
             pace: Pace::of(&ir, &params),
             layout,
             params,
-            shapes: Shapes::new(protocol),
+            shapes,
             repeated: OnceCell::new(),
             ir,
             properties,

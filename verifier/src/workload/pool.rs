@@ -78,7 +78,9 @@ impl Pool {
             Schema::Bool => Value::Bool(dice.percent(50)),
             Schema::Int { signed, bits } => {
                 let fit: Vec<i128> = self.ints.iter().copied().filter(|n| fits(*n, *signed, *bits)).collect();
-                if fit.is_empty() { Value::Int(1) } else { Value::Int(*dice.pick(&fit)) }
+                let n = if fit.is_empty() { 1 } else { *dice.pick(&fit) };
+                // No constant speaks of a guard that was forgotten.
+                Value::Int(if *signed && n > 0 && dice.percent(15) { -n } else { n })
             }
             Schema::Duration => Value::Duration(*dice.pick(&self.durations)),
             Schema::Str => Value::Str(dice.pick(&self.strs).clone()),

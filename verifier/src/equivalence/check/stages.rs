@@ -165,6 +165,7 @@ impl<'a> Stages<'a> {
         self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, with_timers)?;
         if wanted.clients.is_none() {
             self.races(checked, &grown)?;
+            self.unmet_pairs(checked)?;
         }
         if !ends {
             self.single_requests(checked, &mut dice)?;
@@ -262,7 +263,7 @@ impl<'a> Stages<'a> {
         self.named_in_time(checked, sizes[0])
     }
 
-    /// The same with the other timers and the shorter pauses, for a tenth of the budget.
+    /// The same with the other timers, the shorter pauses and a timer that overtakes messages, for a tenth of the budget.
     fn named_in_time(&self, checked: &mut Checked, size: usize) -> Result<(), String> {
         let wanted = self.wanted;
         let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(size));
@@ -274,13 +275,23 @@ impl<'a> Stages<'a> {
         // Where the base comes to an end, all timers have fired freely.
         let weathers = self.course.weathers(&plan).iter().skip(1).filter(|_| !self.ends);
         let (mut pair, until) = (self.worlds((size, 0))?, checked.looked + wanted.budget / 10);
-        for scope in pauses.chain(weathers.map(|weather| self.scope(clients, plan, weather))) {
-            if checked.is_done(until) || !self.in_all_orders(checked, &mut pair, (size, 0), &scope)? {
+        let overtakes = wanted.timers.is_none() && !self::timers(self.base).is_empty();
+        let early = overtakes
+            .then(|| self.scope(clients, Plan { timers: 1, ..plan }, &self.course.weathers(&plan)[0]));
+        let mut scopes =
+            pauses.chain(weathers.map(|weather| self.scope(clients, plan, weather))).chain(early);
+        while !checked.is_done(until)
+            && let Some(scope) = scopes.next()
+        {
+            if !self.in_all_orders(checked, &mut pair, (size, 0), &scope)? {
                 break;
             }
         }
         // The list itself was gone through.
-        checked.open = None;
+        if checked.open.take().is_some() || checked.different.is_none() && scopes.next().is_some() {
+            checked.left_out =
+                Some("some further times at which timers fire, for which `--max-states` is too low");
+        }
         Ok(())
     }
 
@@ -415,6 +426,17 @@ impl<'a> Stages<'a> {
         }
         races.sort_by_key(|[first, _]| first.len());
         let scopes = races.iter().filter(|_| self.ends).map(|clients| self.chosen(clients, 0, 0));
+        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)
+    }
+
+    /// Two clients ask the pairs that the budget of short lists did not reach.
+    fn unmet_pairs(&self, checked: &mut Checked) -> Result<(), String> {
+        let (layout, mut dice) = (self.layout(self.smallest), Dice::new(self.wanted.seed));
+        let kind = |name| self.requests.all.iter().position(|request| request.name == name);
+        let scopes = checked.unmet.clone().into_iter().map(|(a, b)| {
+            let plan = Plan { first: [kind(a), kind(b), None], requests: 2, clients: 2, ..Plan::alone(0) };
+            self.chosen(&script(self.requests, plan, &layout, &self.roles, &mut dice), 0, 0)
+        });
         self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)
     }
 
