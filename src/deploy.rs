@@ -150,8 +150,8 @@ pub(crate) struct Report {
     among_others: bool,
     /// The nodes are some of those that are kept here: nothing is said of all.
     of_some: bool,
-    /// Whether one of them has listened, or has ended.
-    pub(crate) has_tried: bool,
+    /// Those that have neither listened nor ended yet.
+    pub(crate) untried: BTreeSet<String>,
 }
 
 impl Report {
@@ -169,11 +169,11 @@ impl Report {
             stem,
             written: Running::default(),
             writing: None,
-            awaited: Some(nodes.collect()),
+            awaited: Some(nodes.clone().collect()),
             deployment: deployment.clone(),
             among_others: false,
             of_some: false,
-            has_tried: false,
+            untried: nodes.collect(),
         }
     }
 
@@ -243,7 +243,7 @@ impl Report {
     fn event(&mut self, event: Event) {
         match event {
             Event::Progress(Progress::Listening { node, address, pid }) => {
-                self.has_tried = true;
+                self.untried.remove(&node);
                 let value = json!({ "event": "listening", "node": node, "address": address, "pid": pid });
                 self.say(value, || format!("{node} listens at {address} (process {pid})"));
             }
@@ -253,9 +253,9 @@ impl Report {
                 self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
             }
             Event::Ended(ended, follows) => {
-                self.has_tried = true;
                 let (after, with) = follows.map_or_else(Default::default, |f| (f.after, f.with));
                 let with: Vec<String> = with.iter().map(|&n| self.deployment.node_name(n)).collect();
+                self.untried.retain(|node| *node != ended.name && !with.contains(node));
                 let value = json!({
                     "event": "ended", "node": ended.name, "how": ended.how, "restart_in_s": after.as_secs(),
                     "with": with,

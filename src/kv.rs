@@ -13,13 +13,14 @@ use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::launch::Supervised;
+use anabranch::logs::{self, Stream};
 use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
 use clap::{Args, FromArgMatches};
 use serde_json::json;
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub fn run(args: &Kv) -> Result {
     }
     node::start_logs(args.log)?;
     if args.launched {
-        args.group.iter().for_each(|group| anabranch::logs::name_deployment(group));
+        args.group.iter().for_each(|group| logs::name_deployment(group));
         node::launched(&protocols);
     }
     let protocol = anabranch_kv::protocol(args.scaled);
@@ -114,7 +115,7 @@ pub fn run(args: &Kv) -> Result {
             mustered = Instant::now();
         }
         // A node that cannot start keeps no client waiting.
-        if nodes.iter().all(|(_, report)| report.has_tried)
+        if nodes.iter().all(|(_, report)| report.untried.is_empty())
             && let Some(edge) = edge.take()
         {
             opened = edge.open(crew.groups.clone());
@@ -269,6 +270,17 @@ fn keep_file(
                     format!("mend {}, or remove it: it is written again, with other ports", file.display());
                 CommandError::usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
             })?;
+            let shape =
+                |it: &Deployment| format!("`{}` with {} seats in each role", it.name, it.roles[0].instances);
+            if has_nodes(&group.data_dir) && shape(&known) != shape(group) {
+                return Err(CommandError::failure(format!(
+                    "{} is of {}, and the store has {} there\n  help: put each group's folder in its place, and the `--nodes` and `--spare` into the \
+                     file `{CLUSTER}` that the store was begun with",
+                    file.display(),
+                    shape(&known),
+                    shape(group)
+                )));
+            }
             known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
             known.roles
         }
@@ -432,18 +444,21 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
 /// A node that every group begins with.
 const FIRST_NODE: &str = "proposer.0";
 
-/// Whether a group's folder has that of some node.
-fn has_nodes(group: &Path) -> bool {
+/// The folders of nodes in that of a group, with their names.
+fn nodes(group: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
-    let is_node = |name: &str| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role));
-    folders(group).any(|(name, _)| is_node(&name))
+    folders(group)
+        .filter(move |(name, _)| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role)))
+}
+
+fn has_nodes(group: &Path) -> bool {
+    nodes(group).next().is_some()
 }
 
 /// Whether a group has only empty folders, and not just the one that it begins with.
 fn is_emptied(group: &Path) -> bool {
     let is_empty = |folder: PathBuf| folder.read_dir().is_ok_and(|mut files| files.next().is_none());
-    let nodes = || folders(group).filter(|(name, _)| name.contains('.'));
-    nodes().all(|(_, folder)| is_empty(folder)) && nodes().any(|(name, _)| name != FIRST_NODE)
+    nodes(group).all(|(_, folder)| is_empty(folder)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
 }
 
 /// The folders in one, with their names.
@@ -559,11 +574,15 @@ impl Edge {
         for deployment in deployments {
             shards.push(edge::connect(self.protocol, deployment).await?);
         }
-        // If nobody can be told, clients are served all the same.
-        let _ = match self.format {
-            Format::Json => writeln!(io::stdout(), "{}", json!({ "event": "serving", "port": port })),
-            Format::Text => writeln!(io::stderr(), "`redis-cli -p {port}` talks to it; Ctrl-C stops it"),
-        };
+        // Behind what was said of the nodes. If nobody can be told, clients are served all the same.
+        match self.format {
+            Format::Json => {
+                logs::print(Stream::Out, format!("{}\n", json!({ "event": "serving", "port": port })))
+            }
+            Format::Text => {
+                logs::print(Stream::Error, format!("`redis-cli -p {port}` talks to it; Ctrl-C stops it\n"))
+            }
+        }
         edge::serve(listener, shards, self.durable, self.password).await;
         Ok(())
     }

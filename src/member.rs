@@ -18,6 +18,9 @@ use std::time::{Duration, Instant};
 /// How long nodes may take to hear of a change.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// Said when a node cannot follow others of its instance.
+const HALF_GONE: &str = "\n  note: a part of its instance has left, so `deploy` may not start the rest: start those that are down by `anabranch node`, and run this again";
+
 /// Runs the command.
 pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (MemberVerb::Add { who, .. } | MemberVerb::Remove { who } | MemberVerb::Move { who, .. }) =
@@ -61,9 +64,13 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     }
     // Nothing is begun unless the rest can follow.
     let mut steps = Vec::new();
-    for one in all {
+    for &one in &all {
         let change = change_of(one)?;
-        survey.check(one, change).map_err(|error| failed(one, error, ""))?;
+        let is_begun = change == Change::Remove
+            && all.iter().any(|&other| other != one && survey.is_done(other, change));
+        survey
+            .check(one, change)
+            .map_err(|error| failed(one, error, if is_begun { HALF_GONE } else { "" }))?;
         steps.push((one, change, outcome(&survey, one, change)));
     }
     let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
@@ -83,6 +90,9 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     for &(one, change, _) in &steps {
         let survey = survey.take().unwrap_or_else(|| Survey::take(protocol, &deployment));
         late = survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?;
+        if change == Change::Remove {
+            note = HALF_GONE;
+        }
     }
     if let Change::Add(_) = wanted {
         let all: Vec<NodeIndex> = steps.iter().map(|(one, ..)| *one).collect();

@@ -17,7 +17,17 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let index = nodes(&deployment, Some(&args.node))?[0];
     let seat = deployment.layout().seat(index).expect("an index of this layout");
     // Before anybody is told to stop other nodes.
-    has_disk(protocol, &deployment, seat).map_err(|error| CommandError::usage(error.to_string()))?;
+    let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
+    has_disk(protocol, &deployment, seat).map_err(|error| {
+        let mut seats = group.clone().filter_map(|node| deployment.layout().seat(node));
+        let keeper = seats
+            .find(|seat| has_disk(protocol, &deployment, *seat).is_ok())
+            .map(|seat| deployment.seat_name(seat));
+        let help = keeper.map(|name| {
+            format!("\n  help: for its whole instance to begin anew, name {name}, which has a disk")
+        });
+        CommandError::usage(format!("{error}{}", help.unwrap_or_default()))
+    })?;
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
     let began = Instant::now();
@@ -47,7 +57,6 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     }
     let kept = replace(protocol, &deployment, seat)
         .map_err(|error| CommandError::failure(format!("{name}: {error}")))?;
-    let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
     let with: Vec<String> =
         group.filter(|other| *other != index).map(|other| deployment.node_name(other)).collect();
     match args.format {

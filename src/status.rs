@@ -92,7 +92,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         // A launcher learns of an end, and writes it down, a moment later.
         let launcher = Running::read(&args.deployment).filter(Running::is_live);
         let how =
-            launcher.map(|it| format!("its launcher (process {}) has not said how yet", it.launcher_pid));
+            launcher.map(|it| format!("its launcher (process {}) has not said how yet; if it has joined since that began, start it yourself", it.launcher_pid));
         let program = || has_program(&args.deployment).then(|| "the log of its program says why".to_string());
         if let Some(how) = how.or_else(program) {
             let gone = |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(NOTHING));

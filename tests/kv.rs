@@ -331,3 +331,16 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     );
     nodes.into_iter().map(|(name, _)| name).collect()
 }
+
+#[test]
+fn a_start_with_other_seats_leaves_the_file_as_it_is() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-seats");
+    let _ = std::fs::remove_dir_all(&dir);
+    drop(start_with(&dir, &["--spare", "1"]));
+    let file = || std::fs::read_to_string(dir.join("kv.toml")).expect("it is there");
+    let before = file();
+    std::fs::write(dir.join("cluster"), "--nodes 3 --spare 0").expect("written");
+    let said = refused(kv().arg("--dir").arg(&dir));
+    assert!(said.contains("is of `kv` with 4 seats in each role"), "{said}");
+    assert_eq!(file(), before);
+}

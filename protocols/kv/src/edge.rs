@@ -41,6 +41,8 @@ const LONG_BYTES: usize = LANES * BATCH_BYTES;
 pub const FRAME_BYTES: usize = REQUEST_BYTES + 4 * BATCH_BYTES;
 /// Units wait for others for so long at most: a lane may be held up by a node that has died.
 const GATHER: Duration = Duration::from_millis(5);
+/// If units have waited for lanes for so long when a batch fails, they fail with it.
+const BACKLOG: Duration = Duration::from_secs(1);
 /// Room for what a socket has, at least.
 const READ_BYTES: usize = 64 << 10;
 /// What a client may send ahead while it takes no replies.
@@ -348,6 +350,18 @@ impl Queue {
         answered.await.unwrap_or_else(|_| Err(CallError::Unknown("no answer came".into())))
     }
 
+    /// A batch got no answer. Those behind it would each wait out a time limit of their own, long after their clients have gone.
+    fn fail_backlog(&self) {
+        let mut waiting = self.waiting();
+        if waiting.until.take_if(|until| until.elapsed() >= BACKLOG).is_some() {
+            waiting.bytes = 0;
+            for job in waiting.jobs.drain(..) {
+                let why = "commands before it got no answer: see `anabranch status`";
+                let _ = job.answer.send(Err(CallError::NotSent(why.into())));
+            }
+        }
+    }
+
     /// The next batch's units, for a lane that has ended so many.
     async fn next(&self, ended: usize) -> Vec<Job> {
         self.waiting().under_way -= ended;
@@ -379,6 +393,9 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
         taken = jobs.len();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let outcome = lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await;
+        if let Err(CallError::Unknown(_) | CallError::NotSent(_)) = outcome {
+            queue.fail_backlog();
+        }
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {
             let answer = match &outcome {

@@ -163,6 +163,34 @@ fn who_waits_for_company_goes_alone_in_the_end() {
     Client::new(address).ask("SET a 1\r\n", "+OK\r\n");
 }
 
+/// A lane that gives up on each batch when it is told to, and says when it has got one.
+struct Failing(std::sync::mpsc::Sender<tokio::sync::oneshot::Sender<()>>);
+
+impl Lane for Failing {
+    async fn submit(&mut self, _: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        let (fails, failed) = tokio::sync::oneshot::channel();
+        let _ = self.0.send(fails);
+        let _ = failed.await;
+        Err(CallError::NotSent("it has had its turn".into()))
+    }
+}
+
+#[test]
+fn who_has_waited_behind_a_batch_that_fails_waits_no_longer() {
+    let (takes, taken) = std::sync::mpsc::channel();
+    let lanes = Lanes { log: vec![Failing(takes)], reads: Vec::new() };
+    let address = serve(|listener| edge::serve(listener, vec![lanes], false, None));
+    Client::new(address).ask("SET a 1\r\n", "");
+    let fails = taken.recv().expect("the lane has it");
+    let mut second = Client::new(address);
+    second.ask("SET b 1\r\n", "");
+    Client::new(address).ask("PING\r\n", "+PONG\r\n");
+    // At least so long, which no slow machine makes shorter.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    drop((taken, fails));
+    second.ask("", "-TRYAGAIN not done: commands before it");
+}
+
 /// A store that counts its batches under the key `batches`.
 struct Counting(KvStore);
 
