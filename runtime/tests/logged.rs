@@ -183,16 +183,16 @@ fn both_ends_die(logged: bool) -> Vec<u64> {
 fn little_is_kept() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
     let (mut cluster, folder) = launch(&protocol, "little");
-    for _ in 0..2 {
+    for sent in [50, 100] {
         runtime().block_on(async {
             let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
-            for x in 0..40 {
+            for x in 0..50 {
                 client.put(x).await.expect("it is taken");
                 wait_for(|| rows(protocol.as_ref(), &cluster, TAKER, "work_log_kept").is_empty());
             }
         });
-        assert_eq!(worked(protocol.as_ref(), &cluster).len(), 40);
-        assert!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len() <= 17);
+        assert_eq!(worked(protocol.as_ref(), &cluster).len(), 50);
+        assert_eq!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len(), sent % 16 - 1);
         cluster.kill(WORKER);
         let seat = cluster.deployment().layout().seat(WORKER).expect("a node");
         anabranch::replace::replace(protocol.as_ref(), cluster.deployment(), seat).expect("replaced");
