@@ -13,7 +13,7 @@ use crate::ir::{
 use crate::plan::lower::translate::owned_text;
 use crate::resolve::typed::{Known, Vars, arguments, typed};
 use crate::resolve::types::INTEGERS;
-use proc_macro2::TokenStream;
+use proc_macro2::{TokenStream, TokenTree};
 use quote::{format_ident, quote, quote_spanned};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,10 @@ struct Walk<'a> {
     inner: BTreeMap<LeafId, TokenStream>,
     /// Statements that compile if each variable of a property has one type. Those of rules meet in the node's code.
     joins: Vec<TokenStream>,
-    evals: Vec<TokenStream>,
+    /// Bodies of thunks, each with its expressions: most have many.
+    evals: Vec<(Vec<u32>, TokenStream)>,
+    /// Places in `evals`, by the text of the body.
+    known: BTreeMap<String, usize>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
 }
@@ -47,6 +50,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         inner: BTreeMap::new(),
         joins: Vec::new(),
         evals: Vec::new(),
+        known: BTreeMap::new(),
         matches: Vec::new(),
         done: BTreeSet::new(),
     };
@@ -94,6 +98,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         invariant.args.iter().for_each(|e| walk.expr(e, None));
     }
     let Walk { evals, matches, joins, .. } = &walk;
+    let evals = evals.iter().map(|(leaves, body)| quote!(#(#leaves)|* => #body));
     let machines = protocol.machines.iter().enumerate().map(|(i, m)| {
         let (i, ty) = (i as u32, &m.implementation.0);
         let machine = quote!(#i => Some(::std::boxed::Box::new(__core::machine::Erased(<#ty as ::core::default::Default>::default()))),);
@@ -130,6 +135,15 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
                 }
             }
         }
+    }
+}
+
+/// One of `__values`, with the type of a witness. Most witnesses are `None::<T>`, and need no closure.
+fn pinned(witness: &TokenStream, at: usize) -> TokenStream {
+    let mut tokens = witness.clone().into_iter();
+    match tokens.next().is_some_and(|first| matches!(first, TokenTree::Ident(name) if name == "None")) {
+        true => quote_spanned!(begin(witness)=> __core::code::typed #(#tokens)* (__values.get(#at))),
+        false => quote_spanned!(begin(witness)=> __core::code::pin(|| #witness, __values.get(#at))),
     }
 }
 
@@ -264,12 +278,13 @@ impl Walk<'_> {
         let n = e.vars.len();
         let vars = e.vars.iter().enumerate().map(|(i, v)| {
             let (name, witness) = (ident(v), self.scope.get(v).cloned().unwrap_or_else(|| quote!(None)));
-            quote_spanned!(begin(&witness)=> let #name = __core::code::pin(|| #witness, __values.get(#i))?;)
+            let value = pinned(&witness, i);
+            quote_spanned!(begin(&witness)=> let #name = #value?;)
         });
         let holes = e.holes.iter().enumerate().map(|(i, h)| {
             let witness = witnessed.map_or_else(|| self.hole(h), |ty| quote!(None::<#ty>));
-            let (name, at) = (format_ident!("__hole{i}"), n + i);
-            quote!(let #name = __core::code::pin(|| #witness, __values.get(#at))?;)
+            let (name, value) = (format_ident!("__hole{i}"), pinned(&witness, n + i));
+            quote!(let #name = #value?;)
         });
         let tokens = guarded.as_ref().unwrap_or(tokens);
         let value = match (&expected, items) {
@@ -289,7 +304,12 @@ impl Walk<'_> {
                 quote!({ let __value = { #tokens }; #fits Some(__core::data::Data::to_value(&__value)) })
             }
         };
-        self.evals.push(quote!(#leaf => { #environment #(#holes)* #(#vars)* #value }));
+        let body = quote!({ #environment #(#holes)* #(#vars)* #value });
+        let place = *self.known.entry(body.to_string()).or_insert(self.evals.len());
+        match self.evals.get_mut(place) {
+            Some((leaves, _)) => leaves.push(leaf),
+            None => self.evals.push((vec![leaf], body)),
+        }
     }
 
     /// The type of a variable, if it is to be written down: as the node has it.

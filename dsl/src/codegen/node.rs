@@ -45,7 +45,6 @@ impl Cx<'_> {
         let (durability, tell) = (self.durability(), self.tell());
         let input = self.input();
         let timers = self.timers();
-        let rows = self.rows_method();
         let clears = self.clears();
         let keys = self.check_keys();
         let idle = self.idle(&keys);
@@ -96,7 +95,7 @@ impl Cx<'_> {
                 __ghosts: bool,
                 __lazy: bool,
                 __fired: [bool; #rules],
-                __facts: ::std::collections::BTreeMap<&'static str, ::std::vec::Vec<__core::value::Value>>,
+                __facts: __core::store::erased::Facts,
                 __lost: __core::arith::Lost,
                 #(#defaults: #types,)*
             }
@@ -195,8 +194,13 @@ impl Cx<'_> {
                 fn fork(&self) -> ::std::boxed::Box<dyn __core::node::Node> {
                     ::std::boxed::Box::new(::core::clone::Clone::clone(self))
                 }
-                #rows
-                fn facts(&self) -> ::std::collections::BTreeMap<&'static str, ::std::vec::Vec<__core::value::Value>> {
+                fn some_rows(&self, __name: &str, __skip: usize, __most: usize)
+                    -> ::core::option::Option<::std::vec::Vec<__core::value::Value>>
+                {
+                    let __names = &Self::__NAMES[..Self::__STATES];
+                    __core::store::erased::some_rows(__names, &|__r, __p| self.__scan(__r, __p), __name, __skip, __most)
+                }
+                fn facts(&self) -> __core::store::erased::Facts {
                     ::core::clone::Clone::clone(&self.__facts)
                 }
                 fn trace(&mut self, __on: bool) { self.__trace = __on; }
@@ -372,7 +376,7 @@ impl Cx<'_> {
                         out.push((field("over", rel), quote!(::std::vec::Vec<#key>)));
                     }
                     if !stored.enumerable {
-                        out.push((field("sh", rel), quote!(__core::store::Table<#row>)));
+                        out.push((field("sh", rel), quote!(__core::store::erased::Traced)));
                     }
                     if self.is_table(rel) {
                         out.push((field("b", rel), quote!(::std::vec::Vec<(#row, u32)>)));
@@ -1083,90 +1087,44 @@ impl Cx<'_> {
         }
     }
 
-    /// All rows of a relation as erased tuples, as an expression; `None` if they are not kept.
-    fn erased(&self, rel: RelIx) -> Option<TokenStream> {
-        let columns = self.rel(rel).columns.len();
+    /// Statements that put a relation's rows on `__page`.
+    fn fill_page(&self, rel: RelIx) -> Option<TokenStream> {
         if !self.store(rel).enumerable {
-            let shadow = field("sh", rel);
-            let value = row_value(columns, &quote!(__row));
-            return Some(
-                quote!(__core::code::sorted(self.#shadow.iter().map(|(__row, _)| { let _ = __row; #value }))),
-            );
+            let traced = field("sh", rel);
+            return Some(quote!(self.#traced.fill(__page); return self.__trace;));
         }
-        let body = self.scan_row(rel, |row| {
-            let value = row_value(columns, &quote!(__row));
-            quote!(let __row = #row; let _ = &__row; __rows.push(#value);)
-        })?;
-        Some(
-            quote!({ let mut __rows: ::std::vec::Vec<__core::value::Value> = ::std::vec::Vec::new(); #body __rows.sort_unstable(); __rows.dedup(); __rows }),
+        let columns = erased_columns(self.rel(rel).columns.len(), &quote!(__row));
+        self.scan_row(
+            rel,
+            |row| quote!(if !__page.skips() { let __row = #row; if !__page.add(#columns) { return true; } }),
         )
     }
 
-    /// `some_rows`: state relations by name.
-    fn rows_method(&self) -> TokenStream {
-        let arms = self.all().filter_map(|rel| {
-            self.rel(rel).source?;
-            if !matches!(self.store(rel).shape, Shape::State { .. }) {
-                return None;
-            }
-            let value = row_value(self.rel(rel).columns.len(), &quote!(__row));
-            let take = |row: TokenStream| {
-                quote! {
-                    if __skip > 0 {
-                        __skip -= 1;
-                    } else if __rows.len() < __most {
-                        let __row = #row;
-                        let _ = &__row;
-                        __rows.push(#value);
-                    } else {
-                        break '__enough;
-                    }
-                }
-            };
-            let name = self.name(rel);
-            if self.store(rel).enumerable {
-                let all = self.scan_row(rel, take)?;
-                return Some(quote!(#name => { #all }));
-            }
-            // Rows of a view that nothing probes are not kept, except while tracing.
-            let (shadow, take) = (field("sh", rel), take(quote!(__kept)));
-            Some(quote!(#name if self.__trace => { for (__kept, _) in self.#shadow.iter() { #take } }))
-        });
-        quote! {
-            fn some_rows(
-                &self,
-                __name: &str,
-                mut __skip: usize,
-                __most: usize,
-            ) -> ::core::option::Option<::std::vec::Vec<__core::value::Value>> {
-                let mut __rows = ::std::vec::Vec::new();
-                '__enough: {
-                    match __name {
-                        #(#arms)*
-                        _ => return None,
-                    }
-                }
-                Some(__rows)
-            }
-        }
-    }
-
-    /// `__collect`: facts of the fixpoint.
+    /// `__scan`: rows of named relations, of which the state comes first; `__collect`: facts of the fixpoint.
     fn collect_facts(&self) -> TokenStream {
-        let all = self.all().filter_map(|rel| {
-            self.rel(rel).source?;
-            if matches!(self.store(rel).shape, Shape::Instances(_)) {
-                return None;
-            }
-            let (name, rows) = (self.name(rel), self.erased(rel)?);
-            Some(quote!(__facts.insert(#name, #rows);))
-        });
+        let is_named = |rel: &RelIx| {
+            self.rel(*rel).source.is_some() && !matches!(self.store(*rel).shape, Shape::Instances(_))
+        };
+        let all = self.all().filter(is_named).filter_map(|rel| Some((rel, self.fill_page(rel)?)));
+        let (states, events): (Vec<_>, Vec<_>) =
+            all.partition(|(rel, _)| matches!(self.store(*rel).shape, Shape::State { .. }));
+        let names = states.iter().chain(&events).map(|(rel, _)| self.name(*rel));
+        let arms =
+            states.iter().chain(&events).enumerate().map(|(number, (_, fill))| quote!(#number => { #fill }));
+        let states = states.len();
         quote! {
+            const __NAMES: &'static [&'static str] = &[#(#names),*];
+            const __STATES: usize = #states;
+            fn __scan(&self, __relation: usize, __page: &mut __core::store::erased::Page) -> bool {
+                match __relation {
+                    #(#arms)*
+                    _ => {}
+                }
+                true
+            }
             #[cold]
             fn __collect(&mut self) {
-                let mut __facts = ::std::collections::BTreeMap::new();
-                #(#all)*
-                self.__facts = __facts;
+                self.__facts = __core::store::erased::facts(Self::__NAMES, &|__r, __p| self.__scan(__r, __p));
             }
         }
     }
@@ -1181,9 +1139,12 @@ fn most_of(schedule: &Schedule) -> Option<&Delay> {
 
 /// A row as an erased tuple.
 fn row_value(columns: usize, row: &TokenStream) -> TokenStream {
-    let items = (0..columns).map(|i| {
-        let i = syn::Index::from(i);
-        quote!(__core::data::Data::to_value(&#row.#i))
-    });
-    quote!(__core::value::Value::tuple([#(#items),*]))
+    let columns = erased_columns(columns, row);
+    quote!(__core::store::erased::row(#columns))
+}
+
+/// A row's columns, as `store::erased` takes them.
+pub(super) fn erased_columns(columns: usize, row: &TokenStream) -> TokenStream {
+    let numbers = (0..columns).map(syn::Index::from);
+    quote!(&[#(&#row.#numbers),*])
 }

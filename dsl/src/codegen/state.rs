@@ -277,11 +277,10 @@ impl Cx<'_> {
                 };
             }
         } else if !self.store(rel).enumerable {
-            let shadow = field("sh", rel);
-            more_up.extend(
-                quote!(if self.__trace { self.#shadow.insert(::core::clone::Clone::clone(__r), ()); }),
-            );
-            more_down.extend(quote!(if self.__trace { self.#shadow.remove(__r); }));
+            let (traced, columns) =
+                (field("sh", rel), super::node::erased_columns(self.rel(rel).columns.len(), &quote!(__r)));
+            more_up.extend(quote!(if self.__trace { self.#traced.insert(#columns); }));
+            more_down.extend(quote!(if self.__trace { self.#traced.remove(#columns); }));
         }
         // Two rows of a view under one key, when the fixpoint is reached: what the user declared does not hold.
         if let Some(key) = relation.checked_key {

@@ -453,13 +453,14 @@ pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(
     if rows.len() < 2 {
         return None;
     }
+    let hash_at: &dyn Fn(&usize) -> u64 = &|&i| hash_of(&key(&rows[i]));
     let mut index: HashTable<usize> = HashTable::with_capacity(rows.len());
     for (at, row) in rows.iter().enumerate() {
         let hash = hash_of(&key(row));
         match index.find(hash, |&i| key(&rows[i]) == key(row)) {
             Some(&i) if rows[i] != *row => return Some((i, at)),
             Some(_) => {}
-            None => drop(index.insert_unique(hash, at, |&i| hash_of(&key(&rows[i])))),
+            None => drop(index.insert_unique(hash, at, hash_at)),
         }
     }
     None
@@ -745,13 +746,6 @@ where
 /// The first item, to name its type.
 pub fn item<I: IntoIterator>(items: I) -> Option<I::Item> {
     items.into_iter().next()
-}
-
-/// Rows as sorted erased tuples.
-pub fn sorted(rows: impl Iterator<Item = Value>) -> Vec<Value> {
-    let mut rows: Vec<Value> = rows.collect();
-    rows.sort_unstable();
-    rows
 }
 
 /// Moves all items of a batch to the end of another.

@@ -303,7 +303,7 @@ pub trait Node: Send {
     /// Draws no ids up to this count: a copy of the node, which went on from here and is given up, has drawn them.
     fn skip_ids(&mut self, _upto: u64) {}
 
-    /// A copy that goes its own way: for explorers. Cheap where tables have not changed since the last one.
+    /// A copy that goes its own way: for explorers.
     fn fork(&self) -> Box<dyn Node>;
     /// The rows of a state relation of this role, sorted, each a tuple; `None` for an unknown name.
     fn rows(&self, relation: &str) -> Option<Vec<Value>> {
@@ -315,7 +315,7 @@ pub trait Node: Send {
     /// At most `most` of them after the first `skip`, in an order that means nothing and lasts until the next tick. The
     /// work is for those rows, and next to none for the ones before.
     fn some_rows(&self, relation: &str, skip: usize, most: usize) -> Option<Vec<Value>>;
-    /// Facts of the last tick, for comparison with an interpreter: every event and state relation by name,
+    /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by name,
     /// as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
     fn facts(&self) -> BTreeMap<&'static str, Vec<Value>>;
     /// Starts or stops keeping [`Node::facts`].

@@ -35,7 +35,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     pub fn change(&mut self, group: G, sign: i64) -> &mut A {
         let dirty = &mut self.dirty;
         let empty = || Slot { support: 0, state: A::default(), shown: None, dirty: false };
-        let slot = match size_of::<G>() {
+        let slot = match const { size_of::<G>() } {
             0 => &mut self.only.get_or_insert_with(|| (group.clone(), empty())).1,
             _ => self.groups.get_or_insert_with(group.clone(), empty),
         };
@@ -85,7 +85,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
             }
             slot.support > 0
         };
-        match size_of::<G>() {
+        match const { size_of::<G>() } {
             0 => _ = self.only.take_if(|only| !stays(&mut only.1)),
             _ => _ = self.groups.update_or_remove(group, stays),
         }

@@ -1,6 +1,7 @@
 //! Events of one tick.
 
 use super::map::hash_of;
+use super::positions::{FEW, Positions};
 use hashbrown::HashTable;
 use std::hash::{Hash, Hasher};
 
@@ -12,17 +13,12 @@ use std::hash::{Hash, Hasher};
 #[derive(Clone, Debug)]
 pub struct EventSet<R> {
     rows: Vec<R>,
-    /// Positions in `rows` by hash, of the first `indexed` rows.
-    index: HashTable<u32>,
-    indexed: usize,
+    index: Positions,
     /// The rule that gave all rows, none of them twice.
     only: Option<u32>,
     /// How many rows at the beginning are known to ascend.
     ascending: usize,
 }
-
-/// Up to this many rows are searched one by one.
-const FEW: usize = 8;
 
 /// The numbers that a row begins with, as its hash has them: an id without its route.
 #[derive(Default)]
@@ -66,7 +62,7 @@ fn ascend<R: Hash + Ord>(first: &R, second: &R) -> bool {
 
 impl<R> Default for EventSet<R> {
     fn default() -> Self {
-        EventSet { rows: Vec::new(), index: HashTable::new(), indexed: 0, only: None, ascending: 0 }
+        EventSet { rows: Vec::new(), index: Positions::default(), only: None, ascending: 0 }
     }
 }
 
@@ -74,15 +70,6 @@ impl<R: Hash + Ord> EventSet<R> {
     /// With room for so many rows.
     pub fn with_capacity(rows: usize) -> Self {
         EventSet { rows: Vec::with_capacity(rows), ..Self::default() }
-    }
-    #[cold]
-    fn catch_up(&mut self) {
-        let rows = &self.rows;
-        let hash = |at: &u32| hash_of(&rows[*at as usize]);
-        for at in self.indexed as u32..rows.len() as u32 {
-            self.index.insert_unique(hash(&at), at, hash);
-        }
-        self.indexed = rows.len();
     }
     /// Adds an event; false if it was there.
     #[inline]
@@ -100,18 +87,13 @@ impl<R: Hash + Ord> EventSet<R> {
             self.rows.push(row);
             return true;
         }
-        if self.indexed < self.rows.len() {
-            self.catch_up();
-        }
-        use hashbrown::hash_table::Entry;
         let rows = &self.rows;
-        let hash = |at: &u32| hash_of(&rows[*at as usize]);
-        match self.index.entry(hash_of(&row), |&at| rows[at as usize] == row, hash) {
-            Entry::Occupied(_) => return false,
-            Entry::Vacant(gap) => drop(gap.insert(rows.len() as u32)),
+        let hash_at = |at: &u32| hash_of(&rows[*at as usize]);
+        self.index.catch_up(rows.len(), &hash_at);
+        if self.index.find_or_add(hash_of(&row), |&at| rows[at as usize] == row, &hash_at).is_some() {
+            return false;
         }
         self.rows.push(row);
-        self.indexed += 1;
         true
     }
     /// Moves all rows of a list here.
@@ -124,9 +106,7 @@ impl<R: Hash + Ord> EventSet<R> {
         if self.rows.len() <= FEW {
             return self.rows.contains(row);
         }
-        if self.indexed < self.rows.len() {
-            self.catch_up();
-        }
+        self.index.catch_up(self.rows.len(), &|&at| hash_of(&self.rows[at as usize]));
         self.index.find(hash_of(row), |&at| self.rows[at as usize] == *row).is_some()
     }
     /// Adds an event of a rule that gives none twice; false if it was there.
@@ -163,10 +143,7 @@ impl<R: Hash + Ord> EventSet<R> {
     /// Forgets all, keeping memory.
     #[inline]
     pub fn clear(&mut self) {
-        if self.indexed > 0 {
-            self.index.clear();
-            self.indexed = 0;
-        }
+        self.index.clear();
         super::clear(&mut self.rows);
         (self.only, self.ascending) = (None, 0);
     }
@@ -250,7 +227,7 @@ mod tests {
         let row =
             |serial: u64| (7u32, crate::id::Id { route: (serial * 37 % 64) as u32, node: 1, serial }, true);
         let mut set: EventSet<_> = (0..100).map(row).collect();
-        assert_eq!((set.len(), set.indexed), (100, 0));
+        assert_eq!((set.len(), set.index.len()), (100, 0));
         assert!((0..100).all(|serial| !set.insert(row(serial))));
     }
 

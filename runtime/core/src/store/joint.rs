@@ -325,7 +325,7 @@ impl<'a, K: Hash + Eq + Clone, S: Hash + Eq + Clone + 'a, E: Has<N, Part = Group
     /// See [`Multi::group`](super::Multi::group).
     #[inline(always)]
     pub fn group(self, key: &K) -> impl Iterator<Item = &'a S> + use<'a, K, S, E, N> {
-        self.0.find::<N>(key).into_iter().flat_map(Group::iter)
+        self.0.find::<N>(key).map_or(super::multi::Iter::Few(&[]), Group::iter)
     }
     /// See [`Multi::iter`](super::Multi::iter).
     pub fn iter(self) -> impl Iterator<Item = (&'a K, &'a S)> {

@@ -1,8 +1,8 @@
-//! A hash map whose growth never stalls and whose copies share what has not changed.
+//! A hash map whose growth never stalls.
 //!
 //! The directory is extendible (Fagin et al. 1979): the upper bits of a hash choose a segment, a small
-//! `hashbrown` table, which is split in two when it is full. A segment is owned, or shared with a copy and
-//! then copied at the first write. Segments never merge; an empty one gives its memory back. Where splitting does not
+//! `hashbrown` table, which is split in two when it is full.
+//! Segments never merge; an empty one gives its memory back. Where splitting does not
 //! part the rows, since their hashes agree, a segment grows instead: memory follows the number of rows whatever they are.
 //!
 //! Keys that count up (slots, ids, requests of a session) come and go in order. Their hashes keep eight neighbours
@@ -10,9 +10,8 @@
 
 use super::words::{Words, hash_by, mix, secret};
 use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
+use hashbrown::hash_table::{self, Entry, OccupiedEntry};
 use std::hash::Hash;
-use std::sync::Arc;
 
 /// Rows at which a segment is split: a `hashbrown` table of 8192 buckets is full then.
 const FULL: usize = 7168;
@@ -73,26 +72,49 @@ fn spread(hash: u64) -> u64 {
     (hash << 7 >> (7 + NEIGHBOURS)).wrapping_mul(SPREAD)
 }
 
-#[derive(Clone, Debug)]
-enum Rows<K, V> {
-    Owned(HashTable<(K, V)>),
-    Shared(Arc<HashTable<(K, V)>>),
+/// Which segment has a hash.
+#[derive(Clone, Debug, Default)]
+struct Directory {
+    /// Segment numbers by the upper `depth` bits of the spread hash; empty while there is one segment.
+    entries: Vec<u32>,
+    depth: u32,
 }
 
-#[derive(Clone, Debug)]
-struct Segment<K, V> {
-    rows: Rows<K, V>,
-    /// How many bits of the directory's index it answers to.
-    depth: u32,
+impl Directory {
+    #[inline]
+    fn place(&self, hash: u64) -> usize {
+        if self.depth == 0 {
+            return 0;
+        }
+        self.entries[(spread(hash) >> (64 - self.depth)) as usize] as usize
+    }
+
+    /// Gives half of a segment's hashes to a new one behind all `segments`; false if that takes too many entries.
+    fn split(&mut self, place: usize, segments: usize) -> bool {
+        if self.entries.is_empty() {
+            self.entries.push(0);
+        }
+        // A segment's entries are contiguous.
+        let mut runs = self.entries.chunk_by_mut(|a, b| a == b);
+        let own = runs.find(|run| run[0] as usize == place).expect("every segment has an entry");
+        if let half @ 1.. = own.len() / 2 {
+            own[half..].fill(segments as u32);
+            return true;
+        }
+        if self.entries.len() >= SPARSE * segments {
+            return false;
+        }
+        self.entries = self.entries.iter().flat_map(|&segment| [segment, segment]).collect();
+        self.depth += 1;
+        self.split(place, segments)
+    }
 }
 
 /// The segmented map.
 #[derive(Clone, Debug)]
 pub struct Map<K, V> {
-    segments: Vec<Segment<K, V>>,
-    /// Segment numbers by the upper `depth` bits of the spread hash; empty while there is one segment.
-    directory: Vec<u32>,
-    depth: u32,
+    segments: Vec<HashTable<(K, V)>>,
+    directory: Directory,
     len: usize,
 }
 
@@ -101,37 +123,27 @@ pub type Table<R> = Map<R, ()>;
 
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
-        let rows = Rows::Owned(HashTable::new());
-        Map { segments: vec![Segment { rows, depth: 0 }], directory: Vec::new(), depth: 0, len: 0 }
+        Map { segments: vec![HashTable::new()], directory: Directory::default(), len: 0 }
     }
 }
 
-impl<K, V> Segment<K, V> {
-    #[inline]
-    fn read(&self) -> &HashTable<(K, V)> {
-        match &self.rows {
-            Rows::Owned(rows) => rows,
-            Rows::Shared(rows) => rows,
-        }
-    }
+/// The rows of a [`Map`].
+pub struct Iter<'a, K, V> {
+    rows: hash_table::Iter<'a, (K, V)>,
+    rest: &'a [HashTable<(K, V)>],
 }
 
-impl<K: Clone, V: Clone> Segment<K, V> {
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
     #[inline]
-    fn write(&mut self) -> &mut HashTable<(K, V)> {
-        if let Rows::Shared(_) = &self.rows {
-            self.own();
-        }
-        match &mut self.rows {
-            Rows::Owned(rows) => rows,
-            Rows::Shared(_) => unreachable!("made owned above"),
-        }
-    }
-    #[cold]
-    fn own(&mut self) {
-        if let Rows::Shared(rows) = &mut self.rows {
-            let rows = std::mem::replace(rows, Arc::new(HashTable::new()));
-            self.rows = Rows::Owned(Arc::unwrap_or_clone(rows));
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some((key, value)) = self.rows.next() {
+                return Some((key, value));
+            }
+            let [next, rest @ ..] = self.rest else { return None };
+            (self.rows, self.rest) = (next.iter(), rest);
         }
     }
 }
@@ -147,30 +159,22 @@ impl<K, V> Map<K, V> {
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
-    #[inline]
-    fn place(&self, hash: u64) -> usize {
-        if self.depth == 0 {
-            return 0;
-        }
-        self.directory[(spread(hash) >> (64 - self.depth)) as usize] as usize
-    }
     /// All rows, in an order that means nothing.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.segments.iter().flat_map(|s| s.read().iter().map(|(k, v)| (k, v)))
+    #[inline]
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        let [first, rest @ ..] = self.segments.as_slice() else { unreachable!("a map has a segment") };
+        Iter { rows: first.iter(), rest }
     }
-    /// A copy that shares all rows with this map until one of the two changes them.
-    pub fn share(&mut self) -> Map<K, V>
-    where
-        K: Clone,
-        V: Clone,
-    {
-        for segment in &mut self.segments {
-            if let Rows::Owned(rows) = &mut segment.rows {
-                segment.rows = Rows::Shared(Arc::new(std::mem::take(rows)));
-            }
-        }
-        self.clone()
-    }
+}
+
+#[inline(always)]
+fn has_key<K: Eq, V>(key: &K) -> impl Fn(&(K, V)) -> bool {
+    move |row| row.0 == *key
+}
+
+#[inline]
+fn hash_of_row<K: Hash, V>(row: &(K, V)) -> u64 {
+    hash_of(&row.0)
 }
 
 impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
@@ -181,7 +185,7 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
             return None;
         }
         let hash = hash_of(key);
-        self.segments[self.place(hash)].read().find(hash, |row| row.0 == *key).map(|row| &row.1)
+        Some(&self.segments[self.directory.place(hash)].find(hash, has_key(key))?.1)
     }
     /// Whether the key is present.
     #[inline]
@@ -203,39 +207,36 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     #[inline]
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let hash = hash_of(key);
-        let place = self.place(hash);
-        self.segments[place].write().find_mut(hash, |row| row.0 == *key).map(|row| &mut row.1)
+        Some(&mut self.segments[self.directory.place(hash)].find_mut(hash, has_key(key))?.1)
+    }
+    /// The place of a key. One that is vacant is counted as a row, and has to be filled.
+    #[inline(always)]
+    fn entry(&mut self, key: &K) -> Entry<'_, (K, V)> {
+        let hash = hash_of(key);
+        let mut place = self.directory.place(hash);
+        if self.segments[place].len() >= FULL {
+            place = self.make_room(hash);
+        }
+        let entry = self.segments[place].entry(hash, has_key(key), hash_of_row);
+        if let Entry::Vacant(_) = entry {
+            self.len += 1;
+        }
+        entry
     }
     /// The value under a key, made first if it is absent.
     #[inline]
     pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        let hash = hash_of(&key);
-        let mut place = self.place(hash);
-        if self.segments[place].read().len() >= FULL {
-            place = self.make_room(hash);
-        }
-        let rows = self.segments[place].write();
-        match rows.entry(hash, |row| row.0 == key, |row| hash_of(&row.0)) {
+        match self.entry(&key) {
             Entry::Occupied(found) => &mut found.into_mut().1,
-            Entry::Vacant(gap) => {
-                self.len += 1;
-                &mut gap.insert((key, make())).into_mut().1
-            }
+            Entry::Vacant(gap) => &mut gap.insert((key, make())).into_mut().1,
         }
     }
     /// Puts a value under a key and returns the one before.
     #[inline]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let hash = hash_of(&key);
-        let mut place = self.place(hash);
-        if self.segments[place].read().len() >= FULL {
-            place = self.make_room(hash);
-        }
-        let rows = self.segments[place].write();
-        match rows.entry(hash, |row| row.0 == key, |row| hash_of(&row.0)) {
+        match self.entry(&key) {
             Entry::Occupied(found) => Some(std::mem::replace(&mut found.into_mut().1, value)),
             Entry::Vacant(gap) => {
-                self.len += 1;
                 gap.insert((key, value));
                 None
             }
@@ -244,34 +245,14 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// Puts a value under a key unless there is one, which is returned then.
     #[inline]
     pub fn try_insert(&mut self, key: K, value: V) -> Option<&V> {
-        let hash = hash_of(&key);
-        let mut place = self.place(hash);
-        if self.segments[place].read().len() >= FULL {
-            place = self.make_room(hash);
-        }
-        let rows = self.segments[place].write();
-        match rows.entry(hash, |row| row.0 == key, |row| hash_of(&row.0)) {
-            Entry::Occupied(found) => Some(&found.into_mut().1),
-            Entry::Vacant(gap) => {
-                self.len += 1;
-                gap.insert((key, value));
-                None
-            }
-        }
+        self.try_insert_with(key, || value)
     }
     /// Puts a value, made only then, under a key unless there is one, which is returned then.
     #[inline]
     pub fn try_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> Option<&V> {
-        let hash = hash_of(&key);
-        let mut place = self.place(hash);
-        if self.segments[place].read().len() >= FULL {
-            place = self.make_room(hash);
-        }
-        let rows = self.segments[place].write();
-        match rows.entry(hash, |row| row.0 == key, |row| hash_of(&row.0)) {
+        match self.entry(&key) {
             Entry::Occupied(found) => Some(&found.into_mut().1),
             Entry::Vacant(gap) => {
-                self.len += 1;
                 gap.insert((key, make()));
                 None
             }
@@ -284,36 +265,36 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
             return None;
         }
         let hash = hash_of(key);
-        let place = self.place(hash);
-        let rows = self.segments[place].write();
-        let found = rows.find_entry(hash, |row| row.0 == *key).ok()?;
-        let ((_, value), _) = found.remove();
+        let rows = &mut self.segments[self.directory.place(hash)];
+        let Ok(found) = rows.find_entry(hash, has_key(key)) else { return None };
         self.len -= 1;
-        if self.depth > 0 && rows.is_empty() {
-            *rows = HashTable::new();
-        }
-        Some(value)
+        Some(Self::take(found, &self.directory))
     }
     /// Changes the value under a key, and takes the row out if the answer is false.
     #[inline]
     pub fn update_or_remove(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) -> bool {
         let hash = hash_of(key);
-        let place = self.place(hash);
-        let rows = self.segments[place].write();
-        let Ok(mut found) = rows.find_entry(hash, |row| row.0 == *key) else { return false };
+        let rows = &mut self.segments[self.directory.place(hash)];
+        let Ok(mut found) = rows.find_entry(hash, has_key(key)) else { return false };
         if !change(&mut found.get_mut().1) {
-            found.remove();
             self.len -= 1;
-            if self.depth > 0 && rows.is_empty() {
-                *rows = HashTable::new();
-            }
+            Self::take(found, &self.directory);
         }
         true
     }
+    #[inline(always)]
+    fn take(found: OccupiedEntry<'_, (K, V)>, directory: &Directory) -> V {
+        let ((_, value), gap) = found.remove();
+        let rows = gap.into_table();
+        if directory.depth > 0 && rows.is_empty() {
+            *rows = HashTable::new();
+        }
+        value
+    }
     /// Takes all rows out; a small map keeps its memory.
     pub fn clear(&mut self) {
-        if self.depth == 0 && matches!(self.segments[0].rows, Rows::Owned(_)) {
-            self.segments[0].write().clear();
+        if self.directory.depth == 0 {
+            self.segments[0].clear();
             self.len = 0;
         } else {
             *self = Map::default();
@@ -324,39 +305,16 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     #[cold]
     fn make_room(&mut self, hash: u64) -> usize {
         loop {
-            let place = self.place(hash);
-            let depth = self.segments[place].depth;
-            if self.segments[place].read().len() < FULL {
+            let place = self.directory.place(hash);
+            let rows = self.segments[place].len();
+            if rows < FULL || !self.directory.split(place, self.segments.len()) {
                 return place;
             }
-            if depth == self.depth {
-                if self.directory.len() >= SPARSE * self.segments.len() {
-                    return place;
-                }
-                if self.directory.is_empty() {
-                    self.directory.push(0);
-                }
-                self.directory = self.directory.iter().flat_map(|&s| [s, s]).collect();
-                self.depth += 1;
+            self.segments.push(HashTable::with_capacity(rows / 2));
+            for row in std::mem::replace(&mut self.segments[place], HashTable::with_capacity(rows / 2)) {
+                let hash = hash_of_row(&row);
+                self.segments[self.directory.place(hash)].insert_unique(hash, row, hash_of_row);
             }
-            let bit = 63 - depth;
-            let rows = std::mem::take(self.segments[place].write());
-            let mut halves =
-                [HashTable::with_capacity(rows.len() / 2), HashTable::with_capacity(rows.len() / 2)];
-            for row in rows {
-                let hash = hash_of(&row.0);
-                let half = (spread(hash) >> bit) & 1;
-                halves[half as usize].insert_unique(hash, row, |row| hash_of(&row.0));
-            }
-            let [low, high] = halves;
-            let number = self.segments.len() as u32;
-            self.segments[place] = Segment { rows: Rows::Owned(low), depth: depth + 1 };
-            self.segments.push(Segment { rows: Rows::Owned(high), depth: depth + 1 });
-            // The segment's part of the directory is contiguous: its upper half goes to the new one.
-            let width = 1usize << (self.depth - depth);
-            let index = (spread(hash) >> (64 - self.depth)) as usize;
-            let start = index / width * width;
-            self.directory[start + width / 2..start + width].fill(number);
         }
     }
 }
@@ -404,7 +362,7 @@ mod tests {
                 assert_eq!(map.get(&key), twin.get(&key));
                 assert_eq!(map.len(), twin.len());
                 if step % (steps / 4) == 17 {
-                    copies.push((map.share(), twin.clone()));
+                    copies.push((map.clone(), twin.clone()));
                 }
             }
             copies.push((map, twin));
@@ -421,7 +379,7 @@ mod tests {
         (0..100_000).for_each(|k| assert!(map.insert(k, ()).is_none()));
         assert!(map.segments.len() > 10);
         (0..100_000).for_each(|k| assert!(map.remove(&k).is_some()));
-        assert!(map.segments.iter().all(|s| s.read().capacity() == 0));
+        assert!(map.segments.iter().all(|s| s.capacity() == 0));
         map.clear();
         assert_eq!(map.segments.len(), 1);
     }
@@ -437,8 +395,12 @@ mod tests {
     fn keys_that_all_meet_cost_memory_for_themselves_only() {
         let (mut map, keys) = (Map::<Same, u64>::default(), FULL as u64 + 9);
         (0..keys).for_each(|k| assert!(map.insert(Same(k), k).is_none()));
-        assert!(map.directory.len() <= 2 * SPARSE * map.segments.len(), "{}", map.directory.len());
-        let room: usize = map.segments.iter().map(|s| s.read().capacity()).sum();
+        assert!(
+            map.directory.entries.len() <= 2 * SPARSE * map.segments.len(),
+            "{}",
+            map.directory.entries.len()
+        );
+        let room: usize = map.segments.iter().map(|s| s.capacity()).sum();
         assert!(
             map.segments.len() < 10 && room < 10 * FULL,
             "{} segments for {room} rows",

@@ -3,9 +3,13 @@
 //! All are deterministic but for the order of rows (see [`keep_secret`]), none grows by a stall that depends on its size,
 //! and none allocates for each row while groups are small. What is public here is called by generated code; nothing
 //! else should need it.
+//!
+//! A protocol instantiates them for a hundred types of rows, and that is most of its build time. So what does not depend on
+//! the type stands in functions without parameters of type, and one closure serves all callers of a generic function.
 
 pub mod aggregate;
 pub mod counted;
+pub mod erased;
 pub mod event;
 pub mod fold;
 pub mod groups;
@@ -17,6 +21,7 @@ pub mod net;
 pub mod one;
 pub mod pairs;
 pub mod pending;
+mod positions;
 pub mod range;
 pub mod ring;
 pub mod timer;

@@ -3,7 +3,7 @@
 //! [`Multi`] holds a relation as a map from some columns to the group of the others. A group is inline
 //! while it is small, and a segmented set beyond.
 
-use super::map::Map;
+use super::map::{self, Map};
 use smallvec::SmallVec;
 use std::hash::Hash;
 
@@ -111,12 +111,14 @@ impl<S: Hash + Eq + Clone> Group<S> {
             }
             Group::Few(rows) => {
                 let mut large = Map::default();
-                rows.into_iter().chain([row]).for_each(|row| {
+                for row in rows {
                     large.insert(row, ());
-                });
+                }
+                large.insert(row, ());
                 Group::Large(Box::new(large))
             }
-            small => Group::Few(small.few().iter().cloned().chain([row]).collect()),
+            Group::Four([a, b, c, d]) => Group::Few(vec![a, b, c, d, row]),
+            _ => unreachable!("smaller groups have room"),
         };
         self.put(group);
         Some(self.len())
@@ -153,16 +155,35 @@ impl<S: Hash + Eq + Clone> Group<S> {
     }
     /// All rows, in an order that means nothing.
     #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = &S> {
-        let large = match self {
-            Group::Large(rows) => Some(rows),
-            _ => None,
-        };
-        self.few().iter().chain(large.into_iter().flat_map(|rows| rows.iter().map(|(row, ())| row)))
+    pub fn iter(&self) -> Iter<'_, S> {
+        match self {
+            Group::Large(rows) => Iter::Large(rows.iter()),
+            _ => Iter::Few(self.few()),
+        }
     }
     /// Takes all rows out.
     pub fn clear(&mut self) {
         *self = Group::Empty;
+    }
+}
+
+/// The rows of a [`Group`].
+pub enum Iter<'a, S> {
+    /// Those that are left of a list.
+    Few(&'a [S]),
+    /// Of a set.
+    Large(map::Iter<'a, S, ()>),
+}
+
+impl<'a, S> Iterator for Iter<'a, S> {
+    type Item = &'a S;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a S> {
+        match self {
+            Iter::Few(rows) => rows.split_off_first(),
+            Iter::Large(rows) => Some(rows.next()?.0),
+        }
     }
 }
 
@@ -279,13 +300,7 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Multi<P, S> {
     /// Takes a row out; false if it was not there.
     #[inline]
     pub fn remove(&mut self, prefix: &P, row: &S) -> bool {
-        let mut found = false;
-        self.groups.update_or_remove(prefix, |group| {
-            found = group.remove(row);
-            !group.is_empty()
-        });
-        self.len -= usize::from(found);
-        found
+        self.remove_sized(prefix, row).is_some()
     }
     /// Takes all rows under a prefix out.
     #[inline]
@@ -322,7 +337,7 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Multi<P, S> {
     /// The rows under a prefix.
     #[inline]
     pub fn group(&self, prefix: &P) -> impl Iterator<Item = &S> {
-        self.groups.get(prefix).into_iter().flat_map(Group::iter)
+        self.groups.get(prefix).map_or(Iter::Few(&[]), Group::iter)
     }
     /// All rows, in an order that means nothing.
     pub fn iter(&self) -> impl Iterator<Item = (&P, &S)> {
@@ -332,10 +347,6 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Multi<P, S> {
     pub fn clear(&mut self) {
         self.groups.clear();
         self.len = 0;
-    }
-    /// A copy that shares all rows with this one until one of the two changes them.
-    pub fn share(&mut self) -> Multi<P, S> {
-        Multi { groups: self.groups.share(), len: self.len }
     }
 }
 

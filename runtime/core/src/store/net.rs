@@ -1,7 +1,7 @@
 //! Net changes of a relation since some moment: what `new` and `old` read, and what timers go by.
 
 use super::map::hash_of;
-use hashbrown::HashTable;
+use super::positions::{FEW, Positions};
 use std::hash::Hash;
 
 /// Rows that appeared and rows that disappeared, each at most once, none on both sides.
@@ -12,19 +12,14 @@ use std::hash::Hash;
 pub struct Net<R> {
     /// All rows that changed, with +1, −1 or 0 (changed back).
     rows: Vec<(R, i8)>,
-    /// Positions in `rows` by hash, of the first `indexed` ones.
-    index: HashTable<u32>,
-    indexed: usize,
+    index: Positions,
     /// Whether a row ever disappeared.
     lost: bool,
 }
 
-/// Up to this many rows are searched one by one.
-const FEW: usize = 8;
-
 impl<R> Default for Net<R> {
     fn default() -> Self {
-        Net { rows: Vec::new(), index: HashTable::new(), indexed: 0, lost: false }
+        Net { rows: Vec::new(), index: Positions::default(), lost: false }
     }
 }
 
@@ -34,15 +29,8 @@ impl<R: Hash + Eq + Clone> Net<R> {
         if self.rows.len() <= FEW {
             return self.rows.iter().position(|r| r.0 == *row);
         }
-        if self.indexed < self.rows.len() {
-            let rows = &self.rows;
-            let hash = |at: &u32| hash_of(&rows[*at as usize].0);
-            for at in self.indexed as u32..rows.len() as u32 {
-                self.index.insert_unique(hash(&at), at, hash);
-            }
-            self.indexed = rows.len();
-        }
-        self.index.find(hash_of(row), |&at| self.rows[at as usize].0 == *row).map(|&at| at as usize)
+        self.index.catch_up(self.rows.len(), &|&at| hash_of(&self.rows[at as usize].0));
+        self.index.find(hash_of(row), |&at| self.rows[at as usize].0 == *row)
     }
     /// Notes that a row appeared.
     #[inline]
@@ -112,10 +100,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
     /// Forgets everything, keeping memory.
     #[inline]
     pub fn clear(&mut self) {
-        if self.indexed > 0 {
-            self.index.clear();
-            self.indexed = 0;
-        }
+        self.index.clear();
         super::clear(&mut self.rows);
         self.lost = false;
     }

@@ -1,6 +1,9 @@
 //! Changes of a view whose rows never have two derivations, summed up until the view is released.
 
-use super::map::Map;
+use super::map::hash_of;
+use super::positions::{FEW, HashAt};
+use hashbrown::HashTable;
+use smallvec::{SmallVec, smallvec};
 use std::hash::Hash;
 
 /// Accumulated derivations, where each row in the end gained one, lost one, or neither.
@@ -42,23 +45,15 @@ impl<R: Hash + Eq + Clone> Pending<R> {
         (std::mem::take(&mut self.minus), std::mem::take(&mut self.plus))
     }
     fn cancel(&mut self) {
-        let mut sums = Map::<R, i64>::default();
-        self.plus.iter().for_each(|row| *sums.get_or_insert_with(row.clone(), || 0) += 1);
-        self.minus.iter().for_each(|row| *sums.get_or_insert_with(row.clone(), || 0) -= 1);
-        // Each row once, at its first occurrence, so that the order stays that of derivation.
-        let keep = |rows: &mut Vec<R>, sums: &mut Map<R, i64>, sign: i64| {
-            rows.retain(|row| {
-                let sum = sums.get_mut(row).expect("every row was summed up");
-                let holds = *sum == sign;
-                if holds {
-                    *sum = 0;
-                }
-                debug_assert!(sum.abs() <= 1, "a row that should have one derivation has more");
-                holds
-            });
+        let (plus, all) = (self.plus.len(), self.plus.len() + self.minus.len());
+        let row = |at: u32| match at as usize {
+            at if at < plus => &self.plus[at],
+            at => &self.minus[at - plus],
         };
-        keep(&mut self.plus, &mut sums, 1);
-        keep(&mut self.minus, &mut sums, -1);
+        let mut kept = kept(plus, all, &|&at| hash_of(row(at)), &|a, b| row(a) == row(b)).into_iter();
+        let mut keep = |rows: &mut Vec<R>| rows.retain(|_| kept.next() == Some(true));
+        keep(&mut self.plus);
+        keep(&mut self.minus);
     }
     /// Keeps the vectors' memory for the next time.
     #[inline]
@@ -77,6 +72,28 @@ impl<R: Hash + Eq + Clone> Pending<R> {
         self.plus.clear();
         self.minus.clear();
     }
+}
+
+/// Of `all` changes the first `plus` add a derivation, and the others retract one. Says which to keep: of equal rows that do
+/// not cancel, the first on the side that prevails, so that the order stays that of derivation.
+fn kept(
+    plus: usize,
+    all: usize,
+    hash_at: HashAt<'_>,
+    equal: &dyn Fn(u32, u32) -> bool,
+) -> SmallVec<[bool; FEW]> {
+    let mut seen = HashTable::with_capacity(if all > FEW { all } else { 0 });
+    let first = |at: u32| match all > FEW {
+        true => *seen.entry(hash_at(&at), |&other| equal(other, at), hash_at).or_insert(at).get(),
+        false => (0..at).find(|&other| equal(other, at)).unwrap_or(at),
+    };
+    let firsts: SmallVec<[u32; FEW]> = (0..all as u32).map(first).collect();
+    let changes =
+        || firsts.iter().enumerate().map(|(at, &first)| (first as usize, if at < plus { 1 } else { -1 }));
+    let mut sums: SmallVec<[i32; FEW]> = smallvec![0; all];
+    changes().for_each(|(first, sign)| sums[first] += sign);
+    debug_assert!(sums.iter().all(|sum| sum.abs() <= 1), "a row that should have one derivation has more");
+    changes().map(|(first, sign)| (sums[first] == sign).then(|| sums[first] = 0).is_some()).collect()
 }
 
 #[cfg(test)]

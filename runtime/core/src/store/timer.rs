@@ -9,7 +9,7 @@ mod line;
 pub use line::Line;
 
 use super::map::{Map, hash_of};
-use hashbrown::HashTable;
+use super::positions::{FEW, Positions};
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hash;
 
@@ -70,8 +70,7 @@ pub struct Queue<R> {
     /// Slots whose rows left in this tick: one that comes back in the same tick never left.
     left: Vec<u32>,
     /// Positions in `left` by hash, once it is asked for more than a few.
-    left_index: HashTable<u32>,
-    left_indexed: usize,
+    left_index: Positions,
     opened: bool,
     /// Time, delay, seed and greatest jitter of the tick under way.
     tick: Tick,
@@ -129,8 +128,7 @@ impl<R> Default for Queue<R> {
             by_due: BTreeSet::new(),
             fired: Vec::new(),
             left: Vec::new(),
-            left_index: HashTable::new(),
-            left_indexed: 0,
+            left_index: Positions::default(),
             opened: false,
             tick: Tick::default(),
             due: 0,
@@ -241,15 +239,13 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             let slot = &slots[number as usize];
             slot.leaving && slot.row.as_ref() == Some(row)
         };
-        let number = if self.left.len() <= 8 {
+        let number = if self.left.len() <= FEW {
             self.left.iter().copied().find(|&number| is(number))?
         } else {
-            let hash = |number: &u32| slots[*number as usize].row.as_ref().map_or(0, hash_of);
-            for number in &self.left[self.left_indexed..] {
-                self.left_index.insert_unique(hash(number), *number, hash);
-            }
-            self.left_indexed = self.left.len();
-            *self.left_index.find(hash_of(row), |&number| is(number))?
+            let left = &self.left;
+            let hash_at = |at: &u32| slots[left[*at as usize] as usize].row.as_ref().map_or(0, hash_of);
+            self.left_index.catch_up(left.len(), &hash_at);
+            left[self.left_index.find(hash_of(row), |&at| is(left[at as usize]))?]
         };
         self.slots[number as usize].leaving = false;
         Some(Handle(number))
@@ -335,6 +331,9 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         if self.sorted {
             return self.by_due.first().map(|e| e.0);
         }
+        if self.listed == 0 {
+            return None;
+        }
         self.first().map(|first| self.slots[first as usize].due)
     }
     /// Fires the next row that is due.
@@ -398,10 +397,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.release(number);
         }
         self.left.clear();
-        if self.left_indexed > 0 {
-            self.left_index.clear();
-            self.left_indexed = 0;
-        }
+        self.left_index.clear();
     }
     fn again(&mut self, most: Option<u64>) {
         let mut fired = std::mem::take(&mut self.fired);

@@ -1,0 +1,87 @@
+//! Rows as values, for tools and the verifier. Generated code only names the columns: the rest is compiled once.
+
+use crate::data::Data;
+use crate::value::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A column of any type.
+pub trait Column {
+    /// See [`Data::to_value`].
+    fn erase(&self) -> Value;
+}
+
+impl<T: Data> Column for T {
+    fn erase(&self) -> Value {
+        self.to_value()
+    }
+}
+
+/// A row as a tuple.
+pub fn row(columns: &[&dyn Column]) -> Value {
+    Value::tuple(columns.iter().map(|column| column.erase()))
+}
+
+/// The rows of a view that no rule probes. They are kept only while a node is traced.
+#[derive(Clone, Default)]
+pub struct Traced(BTreeSet<Value>);
+
+impl Traced {
+    /// A row appears.
+    #[cold]
+    pub fn insert(&mut self, columns: &[&dyn Column]) {
+        self.0.insert(row(columns));
+    }
+    /// A row disappears.
+    #[cold]
+    pub fn remove(&mut self, columns: &[&dyn Column]) {
+        self.0.remove(&row(columns));
+    }
+    /// Fills an empty page.
+    pub fn fill(&self, page: &mut Page) {
+        page.rows.extend(self.0.iter().skip(page.skip).take(page.most).cloned());
+    }
+}
+
+/// Some of a relation's rows.
+pub struct Page {
+    skip: usize,
+    most: usize,
+    rows: Vec<Value>,
+}
+
+impl Page {
+    /// Whether the next row comes before the page.
+    pub fn skips(&mut self) -> bool {
+        self.skip.checked_sub(1).map(|left| self.skip = left).is_some()
+    }
+    /// Adds a row; false if the page was full.
+    pub fn add(&mut self, columns: &[&dyn Column]) -> bool {
+        (self.rows.len() < self.most).then(|| self.rows.push(row(columns))).is_some()
+    }
+}
+
+/// Fills a page with rows of the relation that has this place in a list of names; false if the node does not keep them.
+pub type Scan<'a> = &'a dyn Fn(usize, &mut Page) -> bool;
+
+/// See [`crate::node::Node::some_rows`].
+pub fn some_rows(names: &[&str], scan: Scan<'_>, name: &str, skip: usize, most: usize) -> Option<Vec<Value>> {
+    let mut page = Page { skip, most, rows: Vec::new() };
+    scan(names.iter().position(|known| *known == name)?, &mut page).then_some(page.rows)
+}
+
+/// See [`crate::node::Node::facts`].
+pub type Facts = BTreeMap<&'static str, Vec<Value>>;
+
+/// All rows, sorted, of the relations that have any.
+pub fn facts(names: &[&'static str], scan: Scan<'_>) -> Facts {
+    let mut facts = Facts::new();
+    for (number, name) in names.iter().enumerate() {
+        let mut page = Page { skip: 0, most: usize::MAX, rows: Vec::new() };
+        if scan(number, &mut page) && !page.rows.is_empty() {
+            page.rows.sort_unstable();
+            page.rows.dedup();
+            facts.insert(name, page.rows);
+        }
+    }
+    facts
+}
