@@ -189,13 +189,16 @@ impl<'p> Graph<'p> {
 
     /// With all that depends on the rules, and all rules of their heads.
     fn closed(&self, start: BTreeSet<RuleId>) -> BTreeSet<RuleId> {
-        let mut out = BTreeSet::new();
+        let (mut out, mut heads) = (BTreeSet::new(), BTreeSet::new());
         let mut todo: Vec<RuleId> = start.into_iter().collect();
         while let Some(id) = todo.pop() {
             if !out.insert(id) {
                 continue;
             }
             let Some(head) = local_head(self.p, &self.p.rules[id.index()]) else { continue };
+            if !heads.insert(head) {
+                continue;
+            }
             todo.extend(self.writers(head));
             let machine = self.p.machines.iter().find(|m| m.inputs().contains(&head));
             let outputs = machine.map_or_else(|| vec![head], |m| m.outputs().to_vec());

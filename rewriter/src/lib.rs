@@ -38,9 +38,6 @@ pub mod split;
 pub mod state_machine;
 mod verdict;
 
-#[cfg(test)]
-mod tests;
-
 pub use asymmetric::asymmetric;
 pub use cut::{BadHead, Cut, Moved};
 pub use cuts::{Explained, cuts, explain_role};

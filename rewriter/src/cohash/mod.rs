@@ -39,8 +39,6 @@ pub(crate) mod ghosts;
 pub(crate) mod infer;
 pub(crate) mod near;
 pub(crate) mod ordered;
-#[cfg(test)]
-mod tests;
 pub(crate) mod uses;
 
 pub use near::{Near, near};

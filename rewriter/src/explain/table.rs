@@ -97,6 +97,9 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
 /// The reasons worth telling: what keeps a role from being partitioned; if nothing can be done, and no key is worth talking of, also what
 /// prevents most splits.
 fn told(role: &Outlook) -> Vec<&Obstacle> {
+    if role.partitioned {
+        return Vec::new();
+    }
     let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).take(REASONS).collect();
     // What all keys share calls for a sequencer, so it must be said why that does not help either.
     let shares = told.iter().any(|o| o.refusal.item.name == "needs");

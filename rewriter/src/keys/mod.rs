@@ -16,8 +16,6 @@
 
 mod proof;
 mod terms;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use terms::takes_its_type;
 
@@ -118,6 +116,8 @@ pub struct Closure<'p> {
     driven: bool,
     /// Whether the head has one aggregate. Two may take their values from two bindings.
     picks: bool,
+    /// Its numbers of nodes, classes and constructors when it was last closed: any change alters one of them.
+    closed: [usize; 3],
 }
 
 impl<'p> Closure<'p> {
@@ -138,6 +138,7 @@ impl<'p> Closure<'p> {
             driver: None,
             driven: false,
             picks: false,
+            closed: [0; 3],
         }
     }
 

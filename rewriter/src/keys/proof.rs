@@ -11,7 +11,11 @@ impl Closure<'_> {
     /// Congruence, and parts of equal tuples and constructors, until nothing changes.
     pub(super) fn close(&mut self) {
         loop {
+            if self.closed == self.size() {
+                return;
+            }
             self.graph.rebuild();
+            self.closed = self.size();
             let mut found: Vec<(egg::Id, egg::Id, &str)> = Vec::new();
             for class in self.graph.classes() {
                 // Tuples and constructors are equal only if their parts are.
@@ -36,17 +40,16 @@ impl Closure<'_> {
                     found.extend(whole.map(|n| (class.id, n.children[i], "a part of a tuple")));
                 }
             }
-            let mut changed = false;
             for (a, b, reason) in found {
                 if self.graph.find(a) != self.graph.find(b) {
                     self.graph.union_trusted(a, b, reason);
-                    changed = true;
                 }
             }
-            if !changed {
-                return;
-            }
         }
+    }
+
+    fn size(&self) -> [usize; 3] {
+        [self.graph.nodes().len(), self.graph.number_of_classes(), self.constructors.len()]
     }
 
     /// Whether two terms are equal in every binding.

@@ -157,7 +157,8 @@ impl Closure<'_> {
         self.node(&format!("{what} #{}", self.fresh), &[])
     }
 
-    pub(super) fn variable(&mut self, name: &str) -> Term {
+    /// A variable of the rule.
+    pub fn variable(&mut self, name: &str) -> Term {
         if let Some(known) = self.vars.get(name) {
             return *known;
         }

@@ -37,8 +37,6 @@
 mod build;
 mod check;
 mod divide;
-#[cfg(test)]
-mod tests;
 
 use crate::cohash::ghosts;
 use crate::cohash::uses::Uses;

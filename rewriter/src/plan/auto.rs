@@ -73,9 +73,9 @@ fn split_off(p: &mut Protocol, role: RoleId, plan: &mut Plan) {
 /// The first cut that some decoupling at this cost admits, those that take most off the role first.
 fn split_once(p: &mut Protocol, role: RoleId, plan: &mut Plan, cost: Costs) -> bool {
     let name = p.role(role).name.clone();
-    let traffic = Traffic::of(p);
+    let (traffic, names) = (Traffic::of(p), Names::of(p));
     let single = groups(p, role).into_iter().map(|heads| {
-        let part = Names::of(p).declare(&format!("{name}_{}", heads[0].head));
+        let part = names.clone().declare(&format!("{name}_{}", heads[0].head));
         Cut { role: name.clone(), part, heads, general: false, force: false }
     });
     // Of equals the smaller: `cuts` gives those first.
@@ -84,7 +84,7 @@ fn split_once(p: &mut Protocol, role: RoleId, plan: &mut Plan, cost: Costs) -> b
     found.retain(|(saving, _)| *saving > 0);
     found.sort_by_key(|(saving, _)| -saving);
     for (_, mut cut) in found {
-        cut.part = Names::of(p).declare(stem(&cut.part));
+        cut.part = names.clone().declare(stem(&cut.part));
         for (name, ..) in DECOUPLINGS.iter().filter(|(.., costs)| *costs == cost) {
             if take(p, plan, Rewrite::Split(name, cut.clone())) {
                 return true;

@@ -9,8 +9,6 @@ pub mod auto;
 pub mod diff;
 pub mod emit;
 pub mod file;
-#[cfg(test)]
-mod tests;
 pub(crate) mod traffic;
 
 pub use apply::{Applied, Derivation, Stuck, apply, carry_out};

@@ -1,7 +1,7 @@
 //! Two-phase commit as shipped.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 #[test]
 fn requester_and_announcer() {

@@ -1,6 +1,6 @@
 //! Plans as files, and carried out on the smallest programs.
 
-use super::*;
+use anabranch_rewriter::plan::*;
 
 const PLAN: &str = r#"protocol = "counter"
 name = "counter_scaled"

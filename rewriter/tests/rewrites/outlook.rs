@@ -1,8 +1,8 @@
 //! What `explain` tells first.
 
 use super::*;
-use crate::explain::{Outlook, outlook, table};
 use anabranch_dsl::ir::RoleId;
+use anabranch_rewriter::explain::{Outlook, outlook, table};
 
 /// The outlook on the first role.
 fn first(text: &str) -> Outlook {
@@ -136,7 +136,7 @@ fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
         event known(req) <= add(req, name), old seen(name, _); reply add(req) <~ add(req, _), !known(req);
         timer round every 1s; seen(name, n) <- round(), seen(name, n); }";
     let p = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
-    let node = crate::explain::outlook(&p, anabranch_dsl::ir::RoleId(0));
+    let node = anabranch_rewriter::explain::outlook(&p, anabranch_dsl::ir::RoleId(0));
     assert_eq!(node.tried.as_deref(), Some("name"), "{node:#?}");
 }
 
@@ -148,7 +148,7 @@ fn only_what_stands_against_the_key_is_named() {
         limits(s, max(req => l)) <+ set(req, s, l);
         reply get(req, collect(l)) <~ get(req, s), limits(s, l), limits(0, _); }";
     let lines = |key| {
-        let store = crate::explain::outlook_by(&parse(text), RoleId(0), key);
+        let store = anabranch_rewriter::explain::outlook_by(&parse(text), RoleId(0), key);
         let whole = store.obstacles.iter().filter(|o| o.whole).flat_map(|o| &o.places);
         (store.tried.clone(), whole.map(|(line, _)| *line).collect::<Vec<_>>())
     };

@@ -1,19 +1,24 @@
 //! Rewrites on whole programs: what fires, what is refused where, what comes out.
 
 mod asymmetric;
+mod cohash;
 mod cuts;
+mod dependencies;
 mod echo;
 mod functional;
 mod independent;
+mod keys;
 mod monotone;
 mod naming;
 mod outlook;
+mod partial;
+mod plan;
 mod state_machine;
 mod two_pc;
 
-use crate::{Outcome, Rewritten};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
+use anabranch_rewriter::{Outcome, Rewritten};
 
 /// The checked protocol of a text.
 pub(crate) fn parse(text: &str) -> Protocol {

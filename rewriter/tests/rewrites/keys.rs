@@ -1,8 +1,8 @@
 //! `check(rule, question, answer)` over the terms of the first rule of a program.
 
-use super::{Closure, Using};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::parse_str;
+use anabranch_rewriter::keys::{Closure, Using};
 
 const HEAD: &str = "protocol p; use crate::{f, g, h}; role node; request get(k: u64) -> () at node; \
     message m(k: u64, v: u64) to node; message n(x: u64, y: (u64, u64), z: Option<u64>) to node; \
@@ -22,7 +22,6 @@ fn check(rule: &str, equal: &[&str], not: &[&str]) {
         for pair in pairs {
             let (a, b) = pair.split_once(' ').expect("a pair");
             let (a, b) = (c.variable(a), c.variable(b));
-            c.close();
             assert_eq!(c.equal(a, b), expect, "{pair} in {rule}");
         }
     }
@@ -74,7 +73,6 @@ fn names_in_format_strings_count() {
     let p = parse("o(1, 2) @ me <~ m(a, b), let x = format!(\"{b}-{}\", a);");
     let mut c = Closure::of_rule(&p, &p.rules[0], &Default::default());
     let [a, b, x] = ["a", "b", "x"].map(|v| c.variable(v));
-    c.close();
     assert!(c.determines(&[a, b], x) && !c.determines(&[a], x) && !c.determines(&[b], x));
 }
 
@@ -100,7 +98,6 @@ fn determined_and_expressed() {
     let p = parse("o(x, 1) @ me <~ n(_, (a, b), _), let x = f(&a), let y = g(b, now_ms());");
     let mut c = Closure::of_rule(&p, &p.rules[0], &Default::default());
     let [a, b, x, y] = ["a", "b", "x", "y"].map(|v| c.variable(v));
-    c.close();
     assert!(c.determines(&[a], x));
     assert!(!c.determines(&[b], x));
     assert!(!c.determines(&[a, b], y), "the clock is no constant");
@@ -115,7 +112,6 @@ fn why() {
     let p = parse("o(b, d) @ me <~ m(a, b), m(c, d), let x = f(&a), let y = f(&c), if a == c;");
     let mut c = Closure::of_rule(&p, &p.rules[0], &Default::default());
     let (x, y) = (c.variable("x"), c.variable("y"));
-    c.close();
     let because: Vec<String> = c.because(x, y).into_iter().collect();
     assert_eq!(because, ["`if a == c`", "`let`"]);
 }

@@ -1,7 +1,7 @@
 //! Mutually independent decoupling.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;
 role server;

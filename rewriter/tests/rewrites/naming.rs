@@ -1,7 +1,7 @@
 //! Naming what is computed and sent.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;
 role leader;

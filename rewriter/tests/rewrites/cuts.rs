@@ -1,7 +1,7 @@
 //! Candidate cuts, and what is said of them.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 /// What fires, one line for each cut.
 fn firing(p: &Protocol, role: &str) -> Vec<String> {

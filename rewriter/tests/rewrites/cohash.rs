@@ -1,8 +1,11 @@
 //! Co-hashing, accepted and refused.
 
-use super::*;
-use crate::Assumption;
+use anabranch_dsl::ir::{Protocol, RoleId, Routing};
 use anabranch_dsl::parse_str;
+use anabranch_rewriter::Assumption;
+use anabranch_rewriter::cohash::*;
+use anabranch_rewriter::routing::Routings;
+use anabranch_rewriter::{Outcome, Rewritten};
 
 const TWO_PC: &str = include_str!("../../../protocols/two_pc/src/lib.rs");
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
@@ -244,7 +247,7 @@ fn forgetting_is_no_obligation() {
     );
     let p = parse(&text);
     let mut given = Routings::default().by(&p, role(&p, "node"), "m", "id").unwrap();
-    given.0.insert(crate::routing::find(&p, role(&p, "node"), "q").unwrap(), Routing::All);
+    given.0.insert(anabranch_rewriter::routing::find(&p, role(&p, "node"), "q").unwrap(), Routing::All);
     let refusal = cohash(&p, role(&p, "node"), &given).unwrap_err();
     assert_eq!(refusal.item.to_string(), "cohash.all");
     assert_eq!(refusal.diagnostic.primary.0.source_text().unwrap(), "q(v)");
@@ -543,7 +546,7 @@ fn by_the_coarser_value() {
     judge(&p, text, "replica", "hash", Holds(&["store by digest(&payload)"]));
     let done = cohash_by(&p, role(&p, "replica"), "hash").unwrap();
     assert_eq!(done.justification.title, "dependencies: partition replica, store by digest(&payload)");
-    assert!(done.justification.assumptions.contains(&crate::Assumption::Pure { function: "digest".into() }));
+    assert!(done.justification.assumptions.contains(&Assumption::Pure { function: "digest".into() }));
     // By the finer one, two payloads of one hash would part.
     judge(&p, text, "replica", "hashed.payload", Refused("group", "first("));
     assert_eq!(keys(&p, "replica")[0], "hash");
@@ -573,7 +576,7 @@ fn dependencies_of_relations() {
     let g = "message own(k: u64, s: u64) to node; message m(s: u64, k: u64, v: u64) to node; message q(s: u64, k: u64) to node;";
     let t = "durable table owner(s: u64, k: u64 => r: u64); owner(s, k, s) <= own(k, s); table data(k: u64, s: u64, v: u64); \
         data(k, s, v) <= m(s, k, v), owner(s, k, _); out(v) @ p <~ q(s, k), data(k, s, v), peer(p);";
-    check(&super::tests::node(g, t), "node", "s", Holds(&["own by s", "m by s", "q by s"]));
+    check(&self::node(g, t), "node", "s", Holds(&["own by s", "m by s", "q by s"]));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Asymmetric decoupling.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;
 role server;

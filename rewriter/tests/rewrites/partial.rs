@@ -1,8 +1,9 @@
 //! Partial partitioning and sealing, accepted and refused.
 
-use super::*;
-use crate::Assumption;
+use anabranch_dsl::ir::{Protocol, RoleId};
 use anabranch_dsl::parse_str;
+use anabranch_rewriter::Assumption;
+use anabranch_rewriter::partial::*;
 
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
 const MICRO: &str = include_str!("../../../protocols/micro/src/partial.rs");
@@ -202,7 +203,7 @@ fn a_request_of_the_sequencer_is_at_home_in_no_partition() {
     check(&watched(two), "k", Err(("partial.answers", "reply watch")));
     let p = parse(&watched("reply watch(r, k) <~ get(k), waiting(r);"));
     let assumed = partial(&p, role(&p, "node"), "k", "order").unwrap().justification.assumptions;
-    assert!(assumed.iter().any(|a| matches!(a, crate::verdict::Assumption::Answers { .. })), "{assumed:?}");
+    assert!(assumed.iter().any(|a| matches!(a, Assumption::Answers { .. })), "{assumed:?}");
 }
 
 #[test]

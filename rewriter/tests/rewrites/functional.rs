@@ -1,7 +1,7 @@
 //! Functional decoupling: where it fires, and a program for every item that it refuses.
 
 use super::*;
-use crate::*;
+use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;
 role server;
