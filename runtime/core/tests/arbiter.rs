@@ -395,3 +395,25 @@ fn lives_that_report_nothing_do_not_put_off_a_cut() {
     }
     assert!(town.host(ARBITER).peer(NodeIndex(FRONT), Duration::ZERO).cut_off);
 }
+
+/// Under a second arbiter, nodes note how far they are vouched for. The back's disk is always 300 ms behind, so the last note is never stable.
+#[test]
+fn a_slow_disk_gets_snapshots_under_a_replaced_arbiter() {
+    let mut town = town(|_| {});
+    town.kill(ARBITER);
+    town.speculate(ARBITER, 9, Vec::new(), &[(8, WHOLE)]);
+    serve(&mut town, 3000);
+    let mut written = std::collections::VecDeque::new();
+    for number in 0..200 {
+        ask(&mut town, FRONT, number);
+        town.pass(20);
+        [ARBITER, FRONT].into_iter().for_each(|node| town.sync(node));
+        let desk = &mut town.host(BACK).outside;
+        written.push_back(desk.log.as_ref().expect("it logs").len() as u64);
+        if written.len() > 15 {
+            desk.stable = written.pop_front().expect("there are some");
+        }
+        desk.wants_snapshot = number > 50;
+    }
+    assert!(town.host(BACK).counted().snapshots > 0, "{:?}", town.ended);
+}

@@ -806,3 +806,44 @@ fn an_acknowledgement_waits_for_no_record() {
     let back = town.host(BACK);
     assert_eq!((back.counted().log_records, back.outside.stable, back.held()), (1, 0, 0));
 }
+
+#[derive(Clone, Default)]
+struct Ticking(Relay);
+
+impl Behaviour for Ticking {
+    const TICKS: bool = true;
+    fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+        self.0.request(cx, req, args);
+    }
+    fn message(&mut self, cx: &mut Cx<'_>, body: &[u8]) {
+        self.0.message(cx, body);
+    }
+}
+
+#[test]
+fn timers_wait_while_the_journal_is_full() {
+    let mut town = town(Ticking::default(), &["front", "back"], |town| town.limits.queue_bytes = 5000);
+    note(&mut town, 0);
+    town.pass(1000);
+    let before = town.host(BACK).counted().timers_fired;
+    town.pass(100);
+    assert_eq!(town.host(BACK).counted().timers_fired, before);
+    (0..3).for_each(|node| town.sync(node));
+    town.pass(500);
+    assert!(town.host(BACK).counted().timers_fired > before, "they go on");
+}
+
+/// The other front is down, so the trial takes its time.
+#[test]
+fn a_replaced_node_takes_no_request_before_it_has_said_so() {
+    let mut town = relay();
+    town.kill(0);
+    town.kill(1);
+    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.pass(500);
+    note(&mut town, 0);
+    town.pass(500);
+    assert_eq!(noted(&mut town, BACK), []);
+    town.pass(2000);
+    assert_eq!(noted(&mut town, BACK), [0]);
+}

@@ -23,6 +23,8 @@ pub trait Behaviour: Clone + Send + Sync + 'static {
     const STARTS: bool = false;
     /// Whether it hears of clients that have gone.
     const WATCHES: bool = false;
+    /// Whether it has a timer that is always due, and does nothing.
+    const TICKS: bool = false;
     fn gone(&mut self, _args: &[u8]) {}
     fn request(&mut self, _cx: &mut Cx<'_>, _req: Req, _args: &[u8]) {}
     fn message(&mut self, _cx: &mut Cx<'_>, _body: &[u8]) {}
@@ -242,10 +244,10 @@ impl<B: Behaviour> Node for MockNode<B> {
         !self.inbox.is_empty()
     }
     fn next_due_ms(&mut self) -> Option<u64> {
-        None
+        B::TICKS.then_some(0)
     }
     fn fire_due(&mut self, _: u64, _: usize) -> usize {
-        0
+        usize::from(B::TICKS)
     }
     fn waiting(&self) -> Vec<TimerRow> {
         Vec::new()

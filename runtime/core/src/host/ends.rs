@@ -31,6 +31,8 @@ pub(super) struct Ends {
     pub writes: bool,
     /// How far that record says that this log was vouched for.
     kept: u64,
+    /// The note that an image waits for; `None`: the next one. Newer ones may come faster than they get stable.
+    awaited: Option<u64>,
 }
 
 impl Ends {
@@ -44,6 +46,13 @@ impl Speculation {
     /// Whether nobody may hear of this node's log yet.
     pub fn is_unheard(&self) -> bool {
         self.ends.on_trial || self.arbiter.is_unheard()
+    }
+
+    /// Whether this node was replaced, and may have yet to say so. Till then it drops the messages of those who rest on its lost log, as one
+    /// that is down, so no client may find it alive.
+    pub fn hides_a_loss(&self) -> bool {
+        let own = &self.known[self.me as usize];
+        self.ends.on_trial && own.ends.iter().any(|&(upto, _)| own.is_replaced(upto))
     }
 
     /// Takes over what this node's log says of the ends of others, and how far it was vouched for.
@@ -86,6 +95,7 @@ impl Speculation {
             push_note(record, &Note::Ends(names[self.me as usize].clone(), about(self.me, &kept)));
         }
         (self.ends.noted, self.wanted) = (number, number);
+        self.ends.awaited.get_or_insert(number);
     }
 
     /// From time to time: has the log say how far its changes are vouched for, where a cut of a replaced arbiter may yet turn up.
@@ -97,7 +107,10 @@ impl Speculation {
     pub fn outlives(&mut self, record: u64, stable: u64) -> bool {
         let any = self.others().any(|node| !self.known[node as usize].ends.is_empty());
         self.ends.writes |= any && self.ends.noted <= record;
-        self.ends.are_stable(stable)
+        if self.ends.awaited.is_some_and(|note| note <= record) {
+            self.ends.awaited = (!self.ends.writes).then_some(self.ends.noted);
+        }
+        self.ends.are_stable(stable) || self.ends.awaited.is_some_and(|note| record < note && note <= stable)
     }
 }
 

@@ -852,7 +852,7 @@ impl<O: Outside> Host<O> {
         }
         if let Some(due) = self.node.next_due_ms()
             && !still
-            && self.stopping.is_none()
+            && !self.holds_timers()
         {
             wait = wait.min(Duration::from_millis(due.saturating_sub(clock_ms)));
         }
@@ -886,6 +886,12 @@ impl<O: Outside> Host<O> {
         self.judge_broken()
     }
 
+    /// Who is about to end begins nothing: the heartbeats of a leader would keep others from taking over. Nor does one whose journal
+    /// is full: it would grow for as long as another node is away.
+    fn holds_timers(&self) -> bool {
+        self.stopping.is_some() || self.behind && self.is_full()
+    }
+
     fn work<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
         // Before timers fire: they may have ended them in time.
         if self.speculation.as_ref().is_some_and(|speculation| !speculation.journal.retaken.is_empty()) {
@@ -895,9 +901,8 @@ impl<O: Outside> Host<O> {
             return self.traced_step(traced, now_ms, look);
         }
         let mut rows = Vec::new();
-        // Who is about to end begins nothing: the heartbeats of a leader would keep others from taking over.
         let fired =
-            if self.stopping.is_some() { 0 } else { look.fire(&mut *self.node, now_ms, &mut rows) as u64 };
+            if self.holds_timers() { 0 } else { look.fire(&mut *self.node, now_ms, &mut rows) as u64 };
         if let (1.., Some(speculation)) = (fired, &mut self.speculation) {
             speculation.journal.fired(now_ms, rows);
         }

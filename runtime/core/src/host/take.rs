@@ -108,6 +108,7 @@ impl<O: Outside> Host<O> {
             && !self.behind
             && !self.stands_still()
             && !self.is_odd_one_out()
+            && !self.speculation.as_ref().is_some_and(|speculation| speculation.hides_a_loss())
             && self.stopping.is_none()
             && !(0..self.peers.len()).any(|peer| self.holds_up(peer, now))
     }

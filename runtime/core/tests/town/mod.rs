@@ -68,7 +68,10 @@ impl Sock for Pipe {
         if half.first.is_empty() {
             half.first.extend(from.iter().flat_map(|slice| slice.iter()));
         }
-        half.bytes.extend(from.iter().flat_map(|slice| slice.iter()).take(most));
+        let end = half.bytes.len() + most;
+        for slice in from {
+            half.bytes.extend(&slice[..slice.len().min(end - half.bytes.len())]);
+        }
         Ok(most)
     }
     fn connected(&mut self) -> io::Result<bool> {
@@ -96,6 +99,8 @@ pub struct Desk {
     pub early: bool,
     /// Whether the node may have been replaced.
     pub contested: bool,
+    /// Whether it asks for images.
+    pub wants_snapshot: bool,
     /// What was called outside.
     pub called: Vec<u8>,
 }
@@ -126,7 +131,7 @@ impl Outside for Desk {
         self.hangs_with
     }
     fn wants_snapshot(&self, _: u64) -> bool {
-        false
+        self.wants_snapshot
     }
     fn snapshot(&mut self, _: &dyn Node, _: u64) {}
     fn listens(&self) -> bool {
