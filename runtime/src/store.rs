@@ -225,6 +225,8 @@ const MET: &str = "met";
 
 /// In a node's folder: a number that its last start has drawn.
 const ORIGIN: &str = "origin";
+/// How many of them a folder remembers.
+const ORIGINS: usize = 100;
 
 /// In the folder of a partition: the fingerprint of the program that last ran there.
 const VERSION: &str = "version";
@@ -284,7 +286,8 @@ pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, data: &Path, node: &str) -> 
     let origin = crate::transport::fresh_boot();
     // In this order, or a crash between the two would make it foreign.
     begun.list(node, ORIGIN, origin)?;
-    Ok(write_note(disk, ORIGIN, &origin.to_string())?)
+    let all = [origin].into_iter().chain(origins(disk)?).take(ORIGINS);
+    Ok(write_note(disk, ORIGIN, &all.map(|origin| origin.to_string()).collect::<Vec<_>>().join(" "))?)
 }
 
 /// Refuses a folder that is not among those with which the node has served here, if there are any.
@@ -294,7 +297,7 @@ fn check_origin(
     node: &str,
     folder: &Path,
 ) -> Result<(), StoreError> {
-    let Some(origin) = origin(disk)? else { return Ok(()) };
+    let Some(&origin) = origins(disk)?.first() else { return Ok(()) };
     let (known, refused) = (begun.listed(node, ORIGIN), begun.listed(node, REFUSED));
     let unused = !disk.list()?.iter().any(|name| name.ends_with(".log"));
     let (node, folder) = (node.to_owned(), folder.to_owned());
@@ -308,8 +311,13 @@ fn check_origin(
     }
 }
 
-fn origin(disk: &mut Box<dyn Disk>) -> Result<Option<u64>, DiskError> {
-    Ok(read_note(disk, ORIGIN)?.and_then(|origin| origin.parse().ok()))
+/// Those of a folder's last starts, the latest first.
+fn origins(disk: &mut Box<dyn Disk>) -> Result<Vec<u64>, DiskError> {
+    Ok(read_note(disk, ORIGIN)?
+        .unwrap_or_default()
+        .split(' ')
+        .map_while(|origin| origin.parse().ok())
+        .collect())
 }
 
 /// Beside a folder that is a copy of what is in a log, and is made anew at each start.
@@ -478,7 +486,12 @@ pub(crate) fn folder(
         }
         // Without anything to lose it only has to be later than before.
         Some(_) => Ok((disk, fresh_incarnation())),
-        None if begun_before && new => Ok((disk, fresh_incarnation())),
+        None if begun_before && new => {
+            // Others may rest on its earlier lives all the same, and must keep what they took from them.
+            let incarnation = fresh_incarnation();
+            claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
+            Ok((disk, incarnation))
+        }
         None => Ok((disk, 0)),
     }
 }
@@ -724,10 +737,10 @@ impl Store {
             tracing::error!(node = %self.node, "its folder may not be marked as out of date: {error}");
         }
         // Or the right folder would be taken for another deployment's, and its message says what to do then.
-        if let (Ok(Some(origin)), Ok(begun)) = (origin(folder), Nodes::of(&self.data_dir)) {
+        if let (Ok(origins), Ok(begun)) = (origins(folder), Nodes::of(&self.data_dir)) {
             // One that had met nobody may have had several starts.
-            let all = if self.met.is_empty() { begun.listed(&self.node, ORIGIN) } else { vec![origin] };
-            let _ = all.into_iter().try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
+            let mut all = origins.into_iter().take(if self.met.is_empty() { ORIGINS } else { 1 });
+            let _ = all.try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
         }
     }
 
@@ -745,6 +758,10 @@ impl Store {
         if speculates && before != Some(&names) {
             if before.is_some() && recovered.is_uncertain() {
                 return Err(StoreError::Rebuild(RebuildError::Uncertain));
+            }
+            // The log's thread only warns if it cannot write a note, and without this one the next start may be refused.
+            if !self.contested {
+                write_note(&mut self.folder, NUMBERS, &names)?;
             }
             self.note(NUMBERS, names);
         }
