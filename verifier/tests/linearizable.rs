@@ -125,7 +125,7 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
     let what =
         FaultKind::Partition { from: vec![0], to: vec![1], both: true, broken: false, for_us: 3_000_000 };
     (plan.faults, plan.calm_us) = (vec![Fault { at_us: 1_000_000, what }], 4_000_000);
-    let (outcome, trace) = tester.replay(&plan);
+    let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     let sent = |name: &str| {
         let since = trace.steps.iter().filter(|step| step.time_us > 1_000_000);
@@ -148,7 +148,7 @@ fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> V
     (plan.vary.beat_us, plan.vary.repeats) = (0, false);
     as_deployed(&mut plan);
     (plan.calm_us, plan.faults) = (faults.iter().map(Fault::ends_us).max().unwrap_or(0), faults);
-    let (outcome, trace) = tester.replay(&plan);
+    let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     trace.sent(name).map(|(time_us, _, fact)| (time_us, format!("{fact:?}"))).collect()
 }
@@ -199,7 +199,7 @@ fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
         for_us: 2_000_000,
     };
     (plan.faults, plan.calm_us) = (vec![Fault { at_us: 0, what }], 2_500_000);
-    let (outcome, trace) = tester.replay(&plan);
+    let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     let (mut came, mut done) = (Vec::new(), Vec::new());
     for step in &trace.steps {
@@ -416,4 +416,50 @@ fn members_change_among_all_faults() {
         &Options { shape, compare: 0, ..asked_or(10) },
     );
     println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));
+}
+
+/// A replica by itself, whose messages to itself do not come: it executes slot 0 and no more.
+#[test]
+#[allow(clippy::arc_with_non_send_sync)]
+fn a_replica_drops_a_growing_backlog_that_others_have_executed() {
+    use anabranch_core::data::Data;
+    use anabranch_core::node::{NodeIndex, Setup, TickArgs};
+    use anabranch_protocols::multi_paxos::kv::Command;
+    use anabranch_verifier::compiled::Compiled;
+    use anabranch_verifier::engine::{Engine, Facts, Input};
+    let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
+    let ir = Arc::new(anabranch_dsl::parse_str(shipped.text()).protocol.unwrap());
+    let rel = |name: &str| {
+        anabranch_dsl::ir::RelId(ir.relations.iter().rposition(|r| r.name == name).unwrap() as u32)
+    };
+    let layout = Arc::new(Layout::of(&[1, 1, 2]));
+    let params =
+        [("keep_bytes", 10), ("at_once", 1)].map(|(name, n)| (name.to_string(), Value::Int(n))).into();
+    let setup = Setup { params, ..Setup::first(layout.clone(), layout.seat(NodeIndex(2)).unwrap()) };
+    let mut replica = Compiled::new(ir.clone(), shipped, &setup);
+    let mut slots_after = |arrived: Facts, fired: Facts| {
+        let args = TickArgs { now_ms: 0, seed: 0 };
+        let mut input = Input { args, arrived, fired };
+        while replica.tick(&input).unwrap().deferred {
+            input = Input::empty(args);
+        }
+        replica.resting().get(&rel("log")).map_or(0, |rows| rows.len())
+    };
+    let chosen = |slots: std::ops::Range<u64>| {
+        let value = |number| {
+            Ok::<_, ()>((anabranch_core::id::Req { session: 1, number }, Command::Get("key".into())))
+        };
+        Facts::from([(
+            rel("chosen"),
+            slots.map(|slot| vec![slot.to_value(), value(slot).to_value()]).collect(),
+        )])
+    };
+    let period = std::time::Duration::from_secs(5).to_value();
+    let (none, review) = (Facts::new, || Facts::from([(rel("review"), [vec![period.clone()]].into())]));
+    slots_after(none(), none());
+    slots_after([(rel("progress"), [vec![Value::Addr(2, 1), Value::Int(25)]].into())].into(), none());
+    assert_eq!(slots_after(chosen(0..20), none()), 19);
+    assert_eq!([0; 2].map(|_| slots_after(none(), review())), [19; 2], "it has not grown");
+    assert_eq!(slots_after(chosen(20..30), none()), 29);
+    assert_eq!(slots_after(none(), review()), 6, "the next slot, and those that nobody has executed");
 }

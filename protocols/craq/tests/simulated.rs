@@ -181,3 +181,23 @@ fn a_member_that_answers_without_asking_the_others_is_noticed() {
 fn a_member_that_ignores_what_is_under_way_is_noticed() {
     noticed(Mistake::IgnoresDirty);
 }
+
+/// It is left out, heard again, taken in, and so on. Each time is a configuration, and holds the others up.
+#[test]
+fn a_server_whose_disk_stays_slow_joins_seldom() {
+    let shipped = anabranch_craq::craq::protocol();
+    let tester = tester(shipped).unwrap();
+    let shape = Shape { clients: 1, requests: 120, faults: Faults::none(), ..Shape::default() };
+    let mut plan = tester.plan(&shape, &workload(shipped), 1);
+    plan.clients[0].iter_mut().for_each(|ask| ask.think_us = 400_000);
+    (plan.vary.uneven, plan.vary.repeats, plan.vary.speculates, plan.vary.beat_us) = (false, false, false, 0);
+    let what = FaultKind::Disk { node: 3, by_us: 2_000_000, for_us: 59_000_000 };
+    (plan.faults, plan.calm_us) = (vec![Fault { at_us: 1_000_000, what }], 60_000_000);
+    let (outcome, trace) = tester.trace(&plan);
+    assert_eq!(outcome.violation, None);
+    let [early, late] = [0..20_000_000, 40_000_000..60_000_000].map(|time| {
+        let sent = trace.sent("configuration_install").filter(|(at_us, ..)| time.contains(at_us));
+        std::collections::BTreeSet::from_iter(sent.map(|(.., fact)| fact.to_string())).len()
+    });
+    assert!(early > 8 && (1..=5).contains(&late), "{early} and then {late} configurations in 20 s");
+}

@@ -266,7 +266,10 @@ fn commands(
     }
     match row.due {
         0 => give(Turn::Later, Op::Persist, &[aside])?,
-        _ => give(Turn::Later, Op::PExpireAt, &[aside, due.as_bytes()])?,
+        // If it expires before it gets its name, what has the name now goes with it.
+        _ => [aside, key]
+            .into_iter()
+            .try_for_each(|key| give(Turn::Later, Op::PExpireAt, &[key, due.as_bytes()]))?,
     }
     give(Turn::Later, Op::Rename, &[aside, key])
 }

@@ -75,7 +75,7 @@ pub struct Lanes<L> {
 pub struct Remote {
     client: Client,
     request: u16,
-    /// How many seats there are for them.
+    /// How many seats of replicas may be asked the same: none for the log, which would execute it again.
     replicas: u32,
 }
 
@@ -107,7 +107,9 @@ pub async fn connect(
     let tag = |name: &str| requests.iter().find(|request| request.name == name).map(|request| request.tag);
     let replicas =
         deployment.roles.iter().find(|role| role.name == "replica").map_or(0, |role| role.instances);
+    let read = tag("read");
     let lane = |deployment: Deployment, request: u16, number: u32| async move {
+        let replicas = if Some(request) == read { replicas } else { 0 };
         loop {
             // Replicas share the reads.
             match Client::connect_at(protocol, &deployment, number).await {
@@ -124,7 +126,7 @@ pub async fn connect(
     let begin = |request: Option<u16>| -> JoinSet<_> {
         (0..LANES as u32).filter_map(|number| Some(lane(deployment.clone(), request?, number))).collect()
     };
-    let (log, reads) = (begin(Some(tag("submit").expect("it takes commands"))), begin(tag("read")));
+    let (log, reads) = (begin(Some(tag("submit").expect("it takes commands"))), begin(read));
     Ok(Lanes {
         log: log.join_all().await.into_iter().collect::<Result<_, _>>()?,
         reads: reads.join_all().await.into_iter().collect::<Result<_, _>>()?,

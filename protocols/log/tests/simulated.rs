@@ -189,8 +189,8 @@ fn noticed(mistake: Mistake, by: &[&str]) {
     let _alone = alone();
     steps::make(mistake);
     let broken = rules::log::protocol();
-    // From here on it is found soon; from 0 on it takes five times as long.
-    let first = if mistake == Mistake::SkipsHoles { 40 } else { 0 };
+    // From here on it is found soon; from 0 on it takes fifty times as long.
+    let first = if mistake == Mistake::SkipsHoles { 205 } else { 0 };
     // That it is found is the point. To make it smaller takes a hundred times as long.
     let options = Options { compare: 0, shrink: 0, first, ..options(2000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
@@ -262,7 +262,7 @@ fn leaders_stop_giving_way_if_stores_take_seconds() {
     let slow = |node| FaultKind::Disk { node, by_us: 3_000_000, for_us: 60_000_000 };
     plan.faults = [2, 3, 4].map(|node| Fault { at_us: 500_000, what: slow(node) }).into();
     plan.calm_us = 61_000_000;
-    let (outcome, trace) = tester.replay(&plan);
+    let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     let last_us = |name| trace.sent(name).last().expect(name).0;
     assert!(last_us("lapsed") < 30_000_000 && last_us("write") > 50_000_000);

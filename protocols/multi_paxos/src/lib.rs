@@ -580,6 +580,16 @@ anabranch::protocol! {
         // The oldest go, some at a time, until the others are light enough.
         view heavy(low, n) <= weight(bytes), if bytes > keep_bytes, oldest(low), kv.next(n), if low < n;
         log(slot, _) <- new heavy(low, n), for slot in low..low + 1 + (n - low) / 16;
+        // One that executes more slowly than commands come drops what others have executed. Then it is stuck, and asks them.
+        view excess(bytes) <= weight(bytes), if bytes / 2 > keep_bytes;
+        timer review every election_timeout * 20 while excess(_), !comes(_);
+        var reviewed(bytes: u64) = u64::MAX;
+        reviewed(bytes) <+ review(), old excess(bytes);
+        reviewed(u64::MAX) <+ gossip(), !old excess(_);
+        reviewed(u64::MAX) <+ gossip(), old comes(_), !review();
+        event swamped(max(n)) <= review(), old excess(bytes), reviewed(before), if bytes > before,
+            others(_, n);
+        log(slot, _) <- swamped(done), kv.next(n), log(slot, _), if slot >= n + at_once.max(1) && slot < done;
 
         // Of several changes of the same members the first in the log counts.
         durable var latest(members: Max<Members>);

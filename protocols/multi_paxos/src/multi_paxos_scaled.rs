@@ -529,35 +529,40 @@ anabranch::protocol! {
         view oldest(min(slot)) <= log(slot, _);
         view heavy(low, n) <= weight(bytes), if bytes > keep_bytes, oldest(low), kv.next(n), if low < n;
         log(slot, _) <- new heavy(low, n), for slot in low..low + 1 + (n - low) / 16;
+        view excess(bytes) <= weight(bytes), if bytes / 2 > keep_bytes;
+
+        timer review every election_timeout * 20 while excess(_), !comes(_);
+        var reviewed(bytes: u64) = u64::MAX;
+        reviewed(bytes) <+ review(), old excess(bytes);
+        reviewed(u64::MAX) <+ gossip(), !old excess(_);
+        reviewed(u64::MAX) <+ gossip(), old comes(_), !review();
 
         durable var latest(members: Max<Members>);
+        event changed(of: u64 => to: Members);
+        durable table lost(life: Id);
+        timer recall(life: Id) every 100ms..1s while lost(life);
+        view alarm(why: String);
+        table others(by: replica, upto: Max<u64>);
+        event swamped(max(n)) <= review(), old excess(bytes), reviewed(before), if bytes > before,
+            others(_, n);
+        log(slot, _) <- swamped(done), kv.next(n), log(slot, _), if slot >= n + at_once.max(1) && slot < done;
         latest(m) <= gossip(), old members(m);
         view members(if !m.1.is_empty() { m } else { (0,
                 (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect()) }) <= latest(m);
-
-        event changed(of: u64 => to: Members);
         changed(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to), let (of, a, r) = to,
             old members(m), if of >= m.0;
         changes(slot, _) <- kv.done(slot, None);
         latest(m) <= changed(_, m);
-
-        durable table lost(life: Id);
         event told(n) <= gossip(), kv.next(n), !lost(_);
         progress(me, n) @ r <~ told(n), replica(r), if r != me;
         pace(me, n, m) @ p <~ told(n), members(m), proposer(p);
         lost(life) <- recovered(life);
         lost(unique()) <= replaced();
-
-        timer recall(life: Id) every 100ms..1s while lost(life);
         forgot(life) @ p <~ recall(life), proposer(p);
         event recovered(life) <= resume(life, high), kv.next(n), if n >= high;
-
-        view alarm(why: String);
         alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
             lost(_);
-
-        table others(by: replica, upto: Max<u64>);
         others(r, n) <= progress(r, n);
 
         var past(older: u64, old: u64, last: u64) = (0, 0, 0);

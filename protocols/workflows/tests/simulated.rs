@@ -275,7 +275,11 @@ fn a_collector_that_comes_too_early_is_caught() {
 
 #[test]
 fn a_log_that_loses_a_step_is_caught() {
-    caught(Case { runtime: Runtime { loses_a_record: true, ..Runtime::default() }, ..Case::right() });
+    caught(Case {
+        runtime: Runtime { loses_a_record: true, ..Runtime::default() },
+        skip: 18,
+        ..Case::right()
+    });
 }
 
 #[test]

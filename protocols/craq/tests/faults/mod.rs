@@ -54,7 +54,7 @@ pub fn late_values_are_sent_once(tester: &Tester, workload: &Workload, message: 
     let slow =
         |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 250_000, for_us: 1_000_000 } };
     (plan.faults, plan.calm_us) = ([1, 2, 3].map(slow).into(), 2_000_000);
-    let (outcome, trace) = tester.replay(&plan);
+    let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     let values = Vec::from_iter(trace.sent(message).map(|(_, to, fact)| format!("{fact:?} to {to:?}")));
     assert!(!values.is_empty() && trace.sent("poll").count() > 0);
