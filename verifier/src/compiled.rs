@@ -1,7 +1,7 @@
 //! Compiled nodes as an [`Engine`]: values are encoded into messages and requests, outcomes decoded from the
 //! outbox. So codec, routing, log records and recovery are compared along the way.
 
-use crate::engine::{Answer, Answered, Engine, Facts, Input, Outcome, Row, Sent, Waiting, tidy};
+use crate::engine::{Answer, Answered, Engine, Facts, Input, Outcome, Row, Sent, Waiting};
 use crate::exec::Fired;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Broken, Node, NodeIndex, Outbox, Setup};
@@ -88,7 +88,6 @@ impl RoleShapes {
         for (name, rows) in node.facts() {
             outcome.facts.insert(self.names[name], rows.into_iter().map(items).collect());
         }
-        outcome.facts = tidy(outcome.facts);
         // A message that every partition takes is sent to each of them.
         let mut taken: BTreeMap<Sent, Vec<u32>> = BTreeMap::new();
         for to in &out.dirty {
@@ -134,11 +133,14 @@ impl RoleShapes {
             let relation = protocol.relation(rel);
             let state = relation.is_table()
                 || matches!(relation.kind, RelationKind::View | RelationKind::MachineNext(_));
-            if let (true, Some(rows)) = (state, node.rows(name)) {
+            if state
+                && let Some(rows) = node.some_rows(name, 0, usize::MAX)
+                && !rows.is_empty()
+            {
                 facts.insert(rel, rows.into_iter().map(items).collect());
             }
         }
-        tidy(facts)
+        facts
     }
 }
 

@@ -164,18 +164,18 @@ pub fn tidy(mut facts: Facts) -> Facts {
 }
 
 impl Outcome {
-    /// The outcome without the due times of timers with jitter, which evaluators draw as they like.
-    pub fn without_jitter(mut self, protocol: &Protocol) -> Outcome {
+    /// The rows that wait, without the due times of timers with jitter, which evaluators draw as they like.
+    pub fn without_jitter(&self, protocol: &Protocol) -> BTreeSet<Waiting> {
         let jittery = |rel: RelId| match &protocol.relation(rel).kind {
             RelationKind::Timer(timer) => match &timer.schedule {
                 Schedule::After { jitter, .. } | Schedule::Every { jitter, .. } => jitter.is_some(),
             },
             _ => false,
         };
-        self.waiting = std::mem::take(&mut self.waiting)
-            .into_iter()
+        self.waiting
+            .iter()
+            .cloned()
             .map(|w| if jittery(w.timer) { Waiting { due_ms: 0, ..w } } else { w })
-            .collect();
-        self
+            .collect()
     }
 }

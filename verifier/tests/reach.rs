@@ -947,3 +947,20 @@ mod till {
 fn signed_arguments_are_negative_at_times() {
     fails(&run(till::till::protocol(), &[1], 3, shape(Faults::none())), "negative");
 }
+
+#[test]
+fn timers_of_one_length_may_follow_each_other() {
+    let text = "protocol p; role n; request go(x: u64) -> () at n;
+        at n {
+            table suspect(x: u64); table evicted(x: u64);
+            timer evict(x: u64) after 60s while suspect(x);
+            timer purge(x: u64) after 60s while evicted(x);
+            suspect(x) <= go(_, x); evicted(x) <= evict(x); evicted(x) <- purge(x);
+            reply go(req) <~ go(req, _);
+        }";
+    let protocol = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    assert_eq!(
+        anabranch_verifier::sim::pace::Pace::of(&protocol, &Default::default()).whole_us(),
+        120_000_000
+    );
+}

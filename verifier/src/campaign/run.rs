@@ -253,14 +253,12 @@ pub fn difference(
     found: &Outcome,
     after: &Facts,
 ) -> Option<String> {
-    let expected = expected.clone().without_jitter(protocol);
-    let found = found.clone().without_jitter(protocol);
     facts(protocol, "now", &expected.facts, &found.facts)
         .or_else(|| sent(&expected.sent, &found.sent))
         .or_else(|| parts("answered", &expected.answered, &found.answered))
         .or_else(|| parts("deferred", &expected.deferred, &found.deferred))
         .or_else(|| facts(protocol, "after", resting, after))
-        .or_else(|| parts("waiting", &expected.waiting, &found.waiting))
+        .or_else(|| parts("waiting", &expected.without_jitter(protocol), &found.without_jitter(protocol)))
 }
 
 /// Each message must be sent, and at most as often as there are ways to give it.

@@ -629,10 +629,11 @@ impl fmt::Display for Checked {
         for expression in &self.panics {
             writeln!(f, "  would panic in some runs, which is taken on trust not to happen: {expression}")?;
         }
-        if let (Some(why), Judgement::Different) = (self.stops(), self.judgement()) {
+        if let Some(why) = self.stops() {
+            let unless = if self.symbols.is_empty() { "" } else { ", unless your functions rule it out" };
             writeln!(
                 f,
-                "  the base itself stops in some runs ({why}): mend that first, since its parts stop apart"
+                "  warning: the base itself stops in some runs ({why}). Its parts stop apart, so mend that first{unless}"
             )?;
         }
         if let Some(request) = &self.contradicts {

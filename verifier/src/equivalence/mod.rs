@@ -30,9 +30,6 @@ pub mod shrink;
 pub mod speculative;
 pub mod talk;
 
-#[cfg(test)]
-mod tests;
-
 use crate::explore::search::search;
 use crate::explore::{Bound, Options, Order, Report};
 use crate::interp::MANY;

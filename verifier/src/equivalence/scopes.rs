@@ -94,7 +94,9 @@ pub fn each_role(
     let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
     let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
     if let Some(require) = base.forbids(&all) {
-        return Err(format!("no numbers of instances were found with which `require {require}` holds"));
+        return Err(format!(
+            "`require {require}` does not hold with the defaults of the params and any numbers of instances that were tried"
+        ));
     }
     match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !wanted.instances.contains_key(*role)) {
         Some((role, n)) => Err(format!(

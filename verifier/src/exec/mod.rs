@@ -16,9 +16,6 @@ pub mod store;
 pub mod tick;
 pub mod timers;
 
-#[cfg(test)]
-mod tests;
-
 use crate::engine::{Engine, Facts, Input, Outcome, Row};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};

@@ -23,9 +23,6 @@ pub mod keys;
 pub mod search;
 mod sleep;
 
-#[cfg(test)]
-pub(crate) mod tests;
-
 use crate::world::{History, Move};
 use std::collections::BTreeSet;
 use std::fmt;

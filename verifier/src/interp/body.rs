@@ -112,12 +112,25 @@ pub fn rows_of(facts: &Facts, rel: RelId) -> &BTreeSet<Row> {
     facts.get(&rel).unwrap_or(NO_ROWS)
 }
 
+/// Whether a rule gives nothing and calculates nothing, since one of the atoms that it begins with has no rows. That holds of
+/// most rules in a tick.
+pub fn is_idle(rule: &Rule, now: &Facts) -> bool {
+    let mut atoms = rule
+        .body
+        .iter()
+        .map_while(|literal| if let Literal::Atom(atom) = literal { Some(atom) } else { None });
+    atoms.any(|atom| !atom.negated && atom.version != Version::Old && rows_of(now, atom.rel).is_empty())
+}
+
 impl Program {
     /// All combinations that satisfy a rule's body.
     ///
     /// If the prefix of an `on` block draws, it is an event of its own that all rules of the block see: its
     /// bindings are a set then, and its expressions count as those of the block's first rule.
     pub fn solve_rule<'p>(&'p self, rule: &'p Rule, world: &World<'_>, moment: Moment) -> Vec<Binding<'p>> {
+        if is_idle(rule, world.now) {
+            return Vec::new();
+        }
         let start = vec![Binding::empty()];
         let Some((group, n)) = rule.on else {
             return self.solve_from(start, &rule.body, world, moment);

@@ -1,10 +1,10 @@
 //! *Now*, and views over given tables.
 
 use super::Program;
-use super::body::{Moment, Versions, World};
+use super::body::{Moment, Versions, World, is_idle};
 use super::head::rows;
 use super::strata::Stratum;
-use super::table::{Conflict, key_of};
+use super::table::Conflict;
 use super::ways::Ways;
 use crate::engine::{Facts, Row, endless};
 use crate::machines::MachineState;
@@ -14,8 +14,8 @@ use anabranch_dsl::check::walk::atoms;
 use anabranch_dsl::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who put a row under a key first, for messages.
-type Origins = BTreeMap<(RelId, Vec<Value>), String>;
+/// The rule that put each row under a key, for messages; `None` for inputs.
+type Origins = Vec<(RelId, Row, Option<Place>)>;
 
 impl Program {
     /// Evaluates a stratum's `<=` rules until nothing changes: all of them, then again and again those that read what has
@@ -24,7 +24,7 @@ impl Program {
     fn until_nothing_changes<'p>(
         &'p self,
         stratum: &Stratum,
-        mut give: impl FnMut(&'p Rule, RelId, &[Option<&'p Expr>]) -> Result<bool, Broken>,
+        mut give: impl FnMut(&'p Rule, RelId, &'p [Expr]) -> Result<bool, Broken>,
     ) -> Result<(), Broken> {
         let mut grown: Option<BTreeSet<RelId>> = None;
         loop {
@@ -35,8 +35,7 @@ impl Program {
                 let reads = |grown: &BTreeSet<RelId>| {
                     atoms(&rule.body).into_iter().any(|(atom, _)| grown.contains(&atom.rel))
                 };
-                let exprs: Vec<Option<&Expr>> = args.iter().map(Some).collect();
-                if grown.as_ref().is_none_or(reads) && give(rule, *rel, &exprs)? {
+                if grown.as_ref().is_none_or(reads) && give(rule, *rel, args)? {
                     changed.insert(*rel);
                 }
             }
@@ -45,6 +44,15 @@ impl Program {
             }
             grown = Some(changed);
         }
+    }
+
+    /// The rows that a `<=` rule gives.
+    fn derived(&self, rule: &Rule, args: &[Expr], world: &World<'_>, moment: Moment) -> Vec<Row> {
+        if is_idle(rule, world.now) {
+            return Vec::new();
+        }
+        let exprs: Vec<Option<&Expr>> = args.iter().map(Some).collect();
+        rows(self.head_rows(rule, &exprs, world, moment)).map(|(row, _)| row).collect()
     }
 
     /// The fixpoint of before's tables, the tick's events and the `<=` rules.
@@ -60,8 +68,7 @@ impl Program {
         let mut origins = Origins::new();
         for (rel, rows) in events {
             for row in rows {
-                let origin = || "what arrived or was scheduled".to_string();
-                self.put(&mut now, *rel, row.clone(), &origin, &mut origins)?;
+                self.put(&mut now, *rel, row.clone(), None, &mut origins)?;
             }
         }
         let (Versions { before, last, kept }, ways) = (*versions, &Ways::new());
@@ -69,10 +76,9 @@ impl Program {
             self.give_outputs(&stratum.outputs, machines, &mut now)?;
             self.until_nothing_changes(stratum, |rule, rel, exprs| {
                 let world = World { now: &now, before, last, kept, ways };
-                let origin = || format!("the rule at {:?}", rule.place);
                 let mut changed = false;
-                for (row, _) in rows(self.head_rows(rule, exprs, &world, moment)) {
-                    changed |= self.put(&mut now, rel, row, &origin, &mut origins)?;
+                for row in self.derived(rule, exprs, &world, moment) {
+                    changed |= self.put(&mut now, rel, row, Some(rule.place), &mut origins)?;
                 }
                 Ok(changed)
             })?;
@@ -86,7 +92,7 @@ impl Program {
         now: &mut Facts,
         rel: RelId,
         row: Row,
-        origin: &dyn Fn() -> String,
+        origin: Option<Place>,
         origins: &mut Origins,
     ) -> Result<bool, Broken> {
         let relation = self.protocol.relation(rel);
@@ -97,18 +103,23 @@ impl Program {
                 if now[&rel].len() > self.bound {
                     return Err(endless(&relation.name, self.bound));
                 }
-                if changed {
-                    origins.entry((rel, key_of(relation, &row))).or_insert_with(origin);
+                if changed && relation.key.is_some() {
+                    origins.push((rel, row, origin));
                 }
                 Ok(changed)
             }
             Err(Conflict(other)) => {
-                let first =
-                    origins.get(&(rel, key_of(relation, &row))).map_or("an earlier tick", String::as_str);
+                let by = |origin: Option<Place>| {
+                    origin.map_or("what arrived or was scheduled".into(), |place| {
+                        format!("the rule at {place:?}")
+                    })
+                };
+                let first = origins.iter().find(|put| put.0 == rel && put.1 == other);
+                let first = first.map_or("an earlier tick".into(), |put| by(put.2));
                 let name = &relation.name;
                 let message = format!(
                     "two values for a key of `{name}`: {other:?} by {first}, {row:?} by {}",
-                    origin()
+                    by(origin)
                 );
                 Err(Broken { message })
             }
@@ -133,7 +144,7 @@ impl Program {
                 }
                 let world = World { now: &state, before: none, last: none, kept: none, ways };
                 let mut changed = false;
-                for (row, _) in rows(self.head_rows(rule, exprs, &world, moment)) {
+                for row in self.derived(rule, exprs, &world, moment) {
                     changed |= state.entry(rel).or_default().insert(row);
                 }
                 Ok(changed)

@@ -36,6 +36,9 @@ impl Program {
     ) -> Result<(), Broken> {
         for (id, before) in machines {
             let declared = &self.protocol.machines[id.index()];
+            if !outputs.iter().any(|output| declared.outputs().contains(output)) {
+                continue;
+            }
             let (state, done) = self.run(declared, before, now)?;
             let next = Value::Int(i128::from(state.next));
             for output in outputs {
@@ -44,10 +47,9 @@ impl Program {
                 } else if *output == declared.next {
                     now.insert(*output, [vec![next.clone()]].into());
                 } else if *output == declared.saved {
-                    let image = Value::Bytes(state.machine.save());
                     let saved = rows_of(now, declared.save)
                         .iter()
-                        .map(|row| vec![row[0].clone(), next.clone(), image.clone()]);
+                        .map(|row| vec![row[0].clone(), next.clone(), Value::Bytes(state.machine.save())]);
                     let saved: Vec<_> = saved.collect();
                     now.entry(*output).or_default().extend(saved);
                 } else if *output == declared.answer {

@@ -55,11 +55,11 @@ pub use ways::{MANY, Onlooker};
 pub struct Interp {
     program: Arc<Program>,
     /// *Before*: the state between ticks.
-    before: Facts,
+    before: Arc<Facts>,
     /// The state at the last tick's fixpoint.
-    last: Facts,
+    last: Arc<Facts>,
     /// That state after its deletions, before its `<+`.
-    kept: Facts,
+    kept: Arc<Facts>,
     /// Rows of events that the last tick scheduled by `<+`, and how often, where that matters.
     scheduled: Facts,
     scheduled_ways: Ways,
@@ -139,9 +139,9 @@ impl Interp {
         let machines = program.fresh_machines();
         let mut interp = Interp {
             program,
-            before: Facts::new(),
-            last: Facts::new(),
-            kept: Facts::new(),
+            before: Arc::default(),
+            last: Arc::default(),
+            kept: Arc::default(),
             scheduled: Facts::new(),
             scheduled_ways: Ways::new(),
             machines,
@@ -228,7 +228,7 @@ impl Interp {
                     .or_insert_with(|| BTreeSet::from([program.first_value(relation, first.as_ref())]));
             }
         }
-        self.before = program.state(tables, &self.machines);
+        self.before = Arc::new(program.state(tables, &self.machines));
         self.last = self.before.clone();
         self.kept = self.before.clone();
         (self.scheduled, self.scheduled_ways) = (Facts::new(), Ways::new());
@@ -271,15 +271,17 @@ impl Engine for Interp {
 
         // Deletions give `kept`, insertions then give `after`. Both are tables with views evaluated again.
         let machines = program.advance_machines(&self.machines, &now);
-        let tables = program.tables_of(&now);
-        let less = program.without(&tables, &wish);
-        let after_tables = program.with(less.clone(), &wish);
-        let changed = tidy(after_tables.clone()) != tidy(tables);
-        let kept = program.state(less, &machines);
-        let after = match wish.inserted.is_empty() {
-            true => kept.clone(),
-            false => program.state(after_tables, &machines),
+        let less = program.without(program.tables_of(&now), &wish);
+        let more = (!wish.inserted.is_empty()).then(|| program.with(less.clone(), &wish));
+        let changed = !program.same_tables(more.as_ref().unwrap_or(&less), &now);
+        // A state is a function of its tables and machines, and most ticks change neither.
+        let stay = machines.iter().all(|(id, machine)| machine.next == self.machines[id].next);
+        let state = |tables: Facts| match stay && program.same_tables(&tables, before) {
+            true => before.clone(),
+            false => Arc::new(program.state(tables, &machines)),
         };
+        let kept = state(less);
+        let after = more.map_or_else(|| kept.clone(), state);
 
         if self.counts.is_some() {
             self.counts = Some(program.row_counts(&world, moment, |_| true));
@@ -307,7 +309,7 @@ impl Engine for Interp {
         let waiting = self.waits.settle(program, &after, &input.fired, input.args);
         let facts = program.facts(&now);
 
-        self.last = program.state_of(&now);
+        self.last = Arc::new(program.state_of(now));
         self.kept = kept;
         self.before = after;
         (self.scheduled, self.scheduled_ways) = (wish.events, wish.ways);
@@ -369,9 +371,17 @@ impl Program {
     }
 
     /// State relations alone.
-    fn state_of(&self, rows: &Facts) -> Facts {
-        let state = |id: &RelId| !self.protocol.relation(*id).is_event();
-        rows.iter().filter(|(id, _)| state(id)).map(|(id, rows)| (*id, rows.clone())).collect()
+    fn state_of(&self, mut rows: Facts) -> Facts {
+        rows.retain(|id, _| !self.protocol.relation(*id).is_event());
+        rows
+    }
+
+    /// Whether two states agree in their tables and variables.
+    fn same_tables(&self, a: &Facts, b: &Facts) -> bool {
+        let counts = |(id, rows): &(&RelId, &BTreeSet<Row>)| {
+            !rows.is_empty() && self.protocol.relation(**id).is_table()
+        };
+        a.iter().filter(counts).eq(b.iter().filter(counts))
     }
 
     /// The instances of all roles: static relations.

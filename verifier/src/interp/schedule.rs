@@ -1,9 +1,9 @@
 //! What a tick wants done after it: `<+`, `<-`, `<~`.
 
 use super::Program;
-use super::body::{Moment, World, rows_of};
+use super::body::{Moment, World, is_idle, rows_of};
 use super::head::rows;
-use super::table::{Conflict, is_lattice, key_of};
+use super::table::{Conflict, is_lattice, same_key};
 use super::ways::{Ways, add};
 use crate::engine::{Answer, Answered, Facts, Row, Sent};
 use crate::eval::symbol;
@@ -39,7 +39,9 @@ impl Program {
         which: impl Fn(&Rule) -> bool,
     ) -> Result<Wish, Broken> {
         let mut wish = Wish::default();
-        for (_, rule) in self.protocol.rules_of(self.role).filter(|(_, rule)| which(rule)) {
+        for (_, rule) in
+            self.protocol.rules_of(self.role).filter(|(_, rule)| which(rule) && !is_idle(rule, world.now))
+        {
             let ways = |args: &[Expr], more: &[&Expr]| {
                 let exprs: Vec<Option<&Expr>> = args.iter().chain(more.iter().copied()).map(Some).collect();
                 rows(self.head_rows(rule, &exprs, world, moment))
@@ -141,15 +143,13 @@ impl Program {
     /// A row that is both matched by a `<-` and scheduled by a `<+` is not touched at all, so it is not new in
     /// the next tick and causes none. A `<+` row of a keyed table replaces the row under its key. In a
     /// lattice it merges, so nothing is taken out for it.
-    pub fn without(&self, tables: &Facts, wish: &Wish) -> Facts {
-        let mut tables = tables.clone();
+    pub fn without(&self, mut tables: Facts, wish: &Wish) -> Facts {
         for (rel, rows) in &mut tables {
             let relation = self.protocol.relation(*rel);
             let (deleted, inserted) = (rows_of(&wish.deleted, *rel), rows_of(&wish.inserted, *rel));
             let keyed = relation.key.is_some() && !is_lattice(relation);
             rows.retain(|row| {
-                let replaced =
-                    keyed && inserted.iter().any(|new| key_of(relation, new) == key_of(relation, row));
+                let replaced = keyed && inserted.iter().any(|new| same_key(relation, new, row));
                 inserted.contains(row) || !(deleted.contains(row) || replaced)
             });
         }

@@ -2,7 +2,6 @@
 
 use super::Program;
 use crate::engine::{Facts, Row};
-use anabranch_core::value::Value;
 use anabranch_dsl::ir::*;
 
 /// A row that stands in the way: another value under the same key.
@@ -19,8 +18,7 @@ impl Program {
             return Ok(false);
         }
         if is_lattice(relation) {
-            let Some(old) = rows.iter().find(|old| key_of(relation, old) == key_of(relation, &row)).cloned()
-            else {
+            let Some(old) = rows.iter().find(|old| same_key(relation, old, &row)).cloned() else {
                 return Ok(rows.insert(row));
             };
             let merged = merge(relation, &old, &row);
@@ -31,7 +29,7 @@ impl Program {
             return Ok(rows.insert(merged));
         }
         if relation.key.is_some()
-            && let Some(other) = rows.iter().find(|other| key_of(relation, other) == key_of(relation, &row))
+            && let Some(other) = rows.iter().find(|other| same_key(relation, other, &row))
         {
             return Err(Conflict(other.clone()));
         }
@@ -44,15 +42,15 @@ pub fn is_lattice(relation: &Relation) -> bool {
     relation.columns.iter().any(|c| c.lattice.is_some())
 }
 
-/// What identifies a row: the key columns, all columns that do not merge, or the whole row.
-pub fn key_of(relation: &Relation, row: &Row) -> Vec<Value> {
-    let columns = relation.columns.iter().zip(row).enumerate();
-    let own = columns.filter(|(i, (c, _))| match relation.key {
-        _ if is_lattice(relation) => c.lattice.is_none(),
-        Some(key) => *i < key,
-        None => true,
-    });
-    own.map(|(_, (_, v))| v.clone()).collect()
+/// Whether two rows agree in what identifies a row: the key columns, all columns that do not merge, or the whole row.
+pub fn same_key(relation: &Relation, a: &Row, b: &Row) -> bool {
+    match relation.key {
+        _ if is_lattice(relation) => {
+            (0..a.len()).all(|i| relation.columns[i].lattice.is_some() || a[i] == b[i])
+        }
+        Some(key) => a[..key] == b[..key],
+        None => a == b,
+    }
 }
 
 fn merge(relation: &Relation, a: &Row, b: &Row) -> Row {

@@ -165,7 +165,7 @@ impl Onlooker {
             return BTreeMap::new();
         };
         self.scheduled = wish.ways;
-        self.last = Some(program.state_of(&now));
+        self.last = Some(program.state_of(now));
         wish.sent
     }
 }

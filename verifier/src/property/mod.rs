@@ -12,9 +12,6 @@
 mod monitor;
 mod solve;
 
-#[cfg(test)]
-mod tests;
-
 pub use monitor::{Change, Monitor};
 
 use crate::engine::{Facts, Row};

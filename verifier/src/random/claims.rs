@@ -112,27 +112,3 @@ impl Seen<'_> {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rows_do_not_contradict_what_is_claimed() {
-        let report = campaign(0, 600, 10, &|_, _| vec![]);
-        if let Some((seed, wrong)) = report.contradictions.first() {
-            panic!("{} wrong; seed {seed}: {wrong}", report.contradictions.len());
-        }
-        assert!(report.tried > 500 && report.lasting > 300, "{report:?}");
-    }
-
-    #[test]
-    fn a_wrong_claim_is_noticed() {
-        // That a tick has one row at most.
-        let wrong = |p: &Protocol, rel: RelId| {
-            let columns = p.relation(rel).columns.len().min(Columns::WIDEST - 1);
-            vec![Dependency { from: Columns::NOW, to: Columns::all(columns) }]
-        };
-        assert!(campaign(0, 20, 10, &wrong).contradictions.len() > 10);
-    }
-}

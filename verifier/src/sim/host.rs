@@ -532,7 +532,11 @@ impl World<'_> {
                 return self
                     .violation("log", format!("{} has its own folder, but: {exit}", self.place(node)));
             }
-            Err(exit @ (Exit::GivenUp { .. } | Exit::Outlived { .. })) => {
+            // Nodes that share fate crash together here.
+            Err(exit @ Exit::Outlived { .. }) => {
+                return self.violation("fate", format!("{} ends: {exit}", self.place(node)));
+            }
+            Err(exit @ Exit::GivenUp { .. }) => {
                 self.tell_note(format!("{} ends: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }

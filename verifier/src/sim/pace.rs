@@ -213,10 +213,13 @@ impl Pace {
                     (millis(from), jitter)
                 }
             };
-            delays.push(first.saturating_add(jitter.as_ref().map_or(0, millis)));
+            let repeats = matches!(timer.schedule, Schedule::Every { .. });
+            delays.push((first.saturating_add(jitter.as_ref().map_or(0, millis)), repeats));
         }
         delays.sort_unstable();
-        delays.dedup();
+        // Periodic timers of one length run side by side. Others may follow each other: suspect, evict, purge.
+        delays.dedup_by(|(ms, repeats), (before, _)| *repeats && ms == before);
+        let delays: Vec<u64> = delays.into_iter().map(|(ms, _)| ms).collect();
         let mut constants = Constants::of(protocol);
         constants.set(params);
         // A leap fires all timers, and records of requests must outlast their repeats.
@@ -251,9 +254,9 @@ impl Pace {
         Some(Span { us, longest_us: us, slow: true })
     }
 
-    /// The longest span of a run.
+    /// The longest timer that faults and the silence after them outlast: they take a part of a run's span.
     pub(super) fn most(&self) -> Duration {
-        Duration::from_micros(self.most_us)
+        Duration::from_micros(self.most_us / 3)
     }
 
     /// Until all that waits for timers is over.

@@ -128,7 +128,7 @@ impl Reach {
             longest_timer(tester.ir(), &tester.params).filter(|(delay, _)| *delay > most)
         {
             out.push(format!(
-                "`{name}` takes {delay:?}, and a quicker timer limits runs to about {most:?}: shorten it for some seeds, by `--param`"
+                "`{name}` takes {delay:?}, and a quicker timer limits what runs wait for to about {most:.0?}: shorten it for some seeds, by `--param`"
             ));
         }
         if self.uncertain > 0 && !tester.properties().is_empty() {

@@ -46,7 +46,7 @@ impl Shapes {
                 .any(|r| usize::from(r.role) == role || r.answered_by.iter().any(|&a| usize::from(a) == role))
         };
         let calls = protocol.calls();
-        let program = (!calls.is_empty()).then(|| anabranch_dsl::parse_str(protocol.text()).protocol);
+        let program = (!calls.is_empty()).then(|| super::tester::rules_of(protocol).ok());
         let constants = program.flatten().map_or_else(Constants::default, |p| Constants::of(&p));
         Shapes {
             calls,

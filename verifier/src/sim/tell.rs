@@ -42,6 +42,8 @@ pub(super) struct Teller {
     nodes: Vec<Told>,
     /// By role and name: columns of state relations, messages and requests.
     columns: BTreeMap<(u16, String), Vec<Schema>>,
+    /// State relations, by role and name.
+    states: BTreeSet<(u16, &'static str)>,
     /// When nodes crashed.
     crashes: Vec<(u64, u32)>,
     sent_at: BTreeMap<u64, (u64, u32, u32)>,
@@ -79,7 +81,9 @@ impl Teller {
             .collect();
         let mut columns = BTreeMap::new();
         let only = |c: Vec<(&str, Schema)>| c.into_iter().map(|c| c.1).collect::<Vec<_>>();
+        let mut states = BTreeSet::new();
         for t in protocol.tables() {
+            states.insert((t.role, t.name));
             columns.insert((t.role, t.name.to_string()), only(t.columns));
         }
         for m in protocol.messages() {
@@ -121,6 +125,7 @@ impl Teller {
             calls: BTreeMap::new(),
             nodes: told,
             columns,
+            states,
             crashes: Vec::new(),
             sent_at: BTreeMap::new(),
             time_us: 0,
@@ -313,8 +318,6 @@ impl World<'_> {
         }
         let replies = out.replies.clone();
         let ops: Vec<Option<u64>> = replies.iter().map(|reply| self.op_of(reply.req)).collect();
-        let states: BTreeSet<&'static str> =
-            self.protocol.tables().into_iter().filter(|t| t.role == seat.role).map(|t| t.name).collect();
         let Some((teller, shapes)) = self.teller() else { return };
         let roles = shapes.roles();
         let (mut sends, mut own) = (Vec::new(), Vec::new());
@@ -363,7 +366,7 @@ impl World<'_> {
         let none = Vec::new();
         for (name, rows) in &facts {
             let before = last.get(name).unwrap_or(&none);
-            let state = states.contains(name);
+            let state = teller.states.contains(&(seat.role, *name));
             let columns = teller.columns.get(&(seat.role, name.to_string()));
             for row in rows {
                 let fresh = !state || before.binary_search(row).is_err();
@@ -377,7 +380,7 @@ impl World<'_> {
             }
         }
         for (name, rows) in &last {
-            if states.contains(name) {
+            if teller.states.contains(&(seat.role, *name)) {
                 let now = facts.get(name).unwrap_or(&none);
                 let columns = teller.columns.get(&(seat.role, name.to_string()));
                 let left = rows.iter().filter(|row| now.binary_search(row).is_err());

@@ -120,17 +120,7 @@ impl Tester {
             return Err(problems);
         }
         let params = typed(protocol, params);
-        let parsed = anabranch_dsl::parse_str(protocol.text());
-        let errors: Vec<String> = parsed
-            .diagnostics
-            .iter()
-            .filter(|d| d.severity == Severity::Error)
-            .map(|d| d.message.clone())
-            .collect();
-        let ir = match parsed.protocol {
-            Some(ir) if errors.is_empty() => Arc::new(ir),
-            _ => return Err(errors),
-        };
+        let ir = rules_of(protocol)?;
         let layout = Arc::new(layout);
         let properties = Rc::new(properties(protocol, &ir, &layout, &params));
         let mut shapes = Shapes::new(protocol);
@@ -238,6 +228,13 @@ impl Tester {
         (outcome, trace.unwrap_or_default())
     }
 
+    /// The same without the interpreter, and much quicker: the trace does not say which of a relation's rules gave a row.
+    pub fn trace(&self, plan: &Plan) -> (Outcome, Trace) {
+        let (outcome, trace) =
+            self.go(plan, None, Some(Teller::new(self.protocol, &self.ir, plan)), 1, u64::MAX);
+        (outcome, trace.unwrap_or_default())
+    }
+
     /// Runs a plan, looking at properties after every macro-step: the first state that violates one ends it.
     pub fn run_closely(&self, plan: &Plan) -> Outcome {
         self.run_closely_for(plan, u64::MAX)
@@ -310,6 +307,23 @@ impl Tester {
         }
         (std::mem::take(&mut world.outcome), world.teller.take().map(Teller::finish))
     }
+}
+
+/// The rules of a compiled protocol. Reading them takes as long as several runs, so a thread keeps the last ones.
+pub(super) fn rules_of(protocol: &dyn Protocol) -> Result<Arc<ir::Protocol>, Vec<String>> {
+    thread_local! {
+        static LAST: RefCell<Option<(&'static str, Arc<ir::Protocol>)>> = const { RefCell::new(None) };
+    }
+    let text = protocol.text();
+    if let Some((_, rules)) = LAST.with_borrow(Clone::clone).filter(|(last, _)| *last == text) {
+        return Ok(rules);
+    }
+    let parsed = anabranch_dsl::parse_str(text);
+    let errors = parsed.diagnostics.iter().filter(|d| d.severity == Severity::Error);
+    let errors: Vec<String> = errors.map(|d| d.message.clone()).collect();
+    let rules = Arc::new(parsed.protocol.filter(|_| errors.is_empty()).ok_or(errors)?);
+    LAST.set(Some((text, rules.clone())));
+    Ok(rules)
 }
 
 thread_local! {

@@ -32,7 +32,7 @@ impl Workload {
         layout: Arc<Layout>,
         params: &BTreeMap<String, Value>,
     ) -> Workload {
-        let parsed = anabranch_dsl::parse_str(protocol.text()).protocol;
+        let parsed = super::tester::rules_of(protocol);
         let mut constants = parsed.map(|p| Constants::of(&p)).unwrap_or_default();
         constants.set(params);
         let drawn = Requests::new(Request::all(protocol), &constants, layout);

@@ -3,6 +3,3 @@
 //! need a rewriter, which this crate does not know: see the package `anabranch-soundness`.
 
 pub mod pairs;
-
-#[cfg(test)]
-mod tests;

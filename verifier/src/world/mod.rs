@@ -55,9 +55,6 @@ mod story;
 pub mod system;
 mod trace;
 
-#[cfg(test)]
-mod tests;
-
 pub use ask::told;
 pub use history::{Given, History, Operation};
 pub use moves::{Move, Moved};

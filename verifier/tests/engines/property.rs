@@ -1,6 +1,12 @@
-use super::*;
-use crate::eval::Closed;
-use crate::random::Dice;
+use anabranch_core::node::{Layout, Seat};
+use anabranch_core::value::Value;
+use anabranch_dsl::ir::RelId;
+use anabranch_verifier::engine::Facts;
+use anabranch_verifier::eval::Closed;
+use anabranch_verifier::property::*;
+use anabranch_verifier::random::Dice;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const TEXT: &str = "protocol p; role a; role b; message m(x: u64) to a; message n(x: u64) to b;
     at a { table t(x: u64, y: u64); t(x, x) <= m(x); }
@@ -178,7 +184,7 @@ fn states_of_one_moment_are_looked_at_together() {
     let s1 = Facts::from([(s, [row(&[1])].into())]);
     let t2 = Facts::from([(t, [row(&[2, 7])].into())]);
     let s2 = Facts::from([(s, [row(&[2])].into())]);
-    let names = |found: Vec<crate::property::Violation>| {
+    let names = |found: Vec<anabranch_verifier::property::Violation>| {
         found.into_iter().map(|v| v.name).filter(|n| n == "lonely").collect::<Vec<_>>()
     };
     let mut monitor = Monitor::new(&p, seats());

@@ -1,7 +1,8 @@
-use super::search::search;
-use super::*;
-use crate::world::{Call, Scope, System, World};
 use anabranch_core::value::Value;
+use anabranch_verifier::explore::search::search;
+use anabranch_verifier::explore::*;
+use anabranch_verifier::world::{Call, Scope, System, World};
+use std::collections::BTreeSet;
 
 /// Two-phase commit as in the library, payloads being numbers: 0 is refused.
 pub const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");
@@ -88,9 +89,10 @@ fn counterexamples_become_traces() {
     let found = report.violations.first().expect("a forgetful coordinator is found");
     let trace = world.trace(&found.moves, None);
     assert_eq!(trace.problems(), Vec::<String>::new());
-    let tells = |what: fn(&crate::trace::What) -> bool| trace.steps.iter().any(|s| what(&s.what));
-    assert!(tells(|w| matches!(w, crate::trace::What::Crash { .. })));
-    assert!(tells(|w| matches!(w, crate::trace::What::Return { .. })));
+    let tells =
+        |what: fn(&anabranch_verifier::trace::What) -> bool| trace.steps.iter().any(|s| what(&s.what));
+    assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Crash { .. })));
+    assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Return { .. })));
     assert!(world.story(&found.moves).contains("crashes"));
 }
 
@@ -100,7 +102,7 @@ fn counterexamples_become_traces() {
 fn reductions_lose_nothing() {
     let (mut compared, mut merged, mut spared) = (0, 0, 0);
     for seed in 0..400 {
-        let source = crate::random::program(seed).to_string();
+        let source = anabranch_verifier::random::program(seed).to_string();
         let Ok(system) = System::planned(&source, &[2, 1]) else { continue };
         if system.unsupported().is_some() {
             continue;
@@ -119,8 +121,11 @@ fn reductions_lose_nothing() {
         let search = |options: Options| {
             let mut world = World::new(system.clone(), scope.clone()).expect("a world");
             let report = search(&mut world, &Options { all: true, max_states: 1500, ends: false, ..options });
-            let shown: BTreeSet<_> =
-                report.histories.iter().map(|h| crate::equivalence::shown::Shown::of(&world, h)).collect();
+            let shown: BTreeSet<_> = report
+                .histories
+                .iter()
+                .map(|h| anabranch_verifier::equivalence::shown::Shown::of(&world, h))
+                .collect();
             (report, shown)
         };
         let (whole, histories) = search(Options { symmetry: false, exact: true, ..Options::default() });
@@ -150,14 +155,14 @@ fn reductions_lose_nothing() {
 /// Requests and messages stand for each other: clients can only make requests, so programs without are left out.
 fn calls(system: &System, seed: u64) -> Vec<Call> {
     use anabranch_dsl::ir::RelationKind;
-    let mut dice = crate::random::Dice::part(seed, 7);
+    let mut dice = anabranch_verifier::random::Dice::part(seed, 7);
     let mut calls = Vec::new();
     for _ in 0..2 {
         for relation in &system.protocol.relations {
             if !matches!(relation.kind, RelationKind::Request(_)) || calls.len() >= 3 {
                 continue;
             }
-            let value = |ty: &str, dice: &mut crate::random::Dice| {
+            let value = |ty: &str, dice: &mut anabranch_verifier::random::Dice| {
                 Some(match ty.replace(' ', "").as_str() {
                     "u64" => Value::Int(dice.below(3) as i128),
                     "bool" => Value::Bool(dice.percent(50)),
@@ -266,7 +271,9 @@ fn who_counts_messages_needs_once() {
     // Also if it is the executor's plan, the interpreter, or both that run.
     let system = System::interpreted(&text(""), &[1, 1]).expect("a program");
     let scope = Scope { clients: vec![vec![read(90, 9)]], ..Scope::default() };
-    let report =
-        crate::explore::search::search(&mut World::new(system, scope).expect("a world"), &Options::default());
+    let report = anabranch_verifier::explore::search::search(
+        &mut World::new(system, scope).expect("a world"),
+        &Options::default(),
+    );
     assert_eq!(report.states, found.states);
 }

@@ -1,14 +1,14 @@
 //! The executor beside the interpreter, on programs that each aim at one thing and random inputs.
 
-use super::Exec;
-use crate::campaign::run::difference;
-use crate::engine::{Engine, Facts, Input, Row};
-use crate::eval::Closed;
-use crate::interp::Interp;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol, RelationKind, RoleId};
+use anabranch_verifier::campaign::run::difference;
+use anabranch_verifier::engine::{Engine, Facts, Input, Row};
+use anabranch_verifier::eval::Closed;
+use anabranch_verifier::exec::Exec;
+use anabranch_verifier::interp::Interp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ fn compare(text: &str, seeds: u64) {
         let mut exec = Exec::new(protocol.clone(), closed.clone(), &setup, &defaults);
         assert_eq!(interp.resting(), exec.resting(), "at the beginning");
         let mut deferred = false;
-        let mut waiting: BTreeSet<crate::engine::Waiting> = BTreeSet::new();
+        let mut waiting: BTreeSet<anabranch_verifier::engine::Waiting> = BTreeSet::new();
         let mut history = vec![];
         for tick in 0..12 {
             let args = TickArgs { now_ms: 100 * tick, seed: dice.below(1 << 60) };

@@ -1,9 +1,9 @@
-use super::check::Evidence;
-use super::sample::{Runs, sampled};
-use super::*;
-use crate::soundness::pairs::ALL;
-use crate::world::Call;
 use anabranch_core::value::Value;
+use anabranch_verifier::equivalence::check::Evidence;
+use anabranch_verifier::equivalence::sample::{Runs, sampled};
+use anabranch_verifier::equivalence::*;
+use anabranch_verifier::soundness::pairs::ALL;
+use anabranch_verifier::world::{Call, Scope, System};
 
 /// Random runs with a search for each find most of what the exhaustive comparison finds, and no more.
 #[test]
@@ -29,9 +29,8 @@ fn random_runs_are_matched_or_refuted() {
 /// Two-phase commit is equivalent to itself, also when a node crashes.
 #[test]
 fn a_protocol_matches_itself() {
-    let system = || System::planned(crate::explore::tests::TWO_PC, &[1, 2]).expect("a program");
-    let scope =
-        Scope { clients: vec![vec![crate::explore::tests::commit(1)]], crashes: 1, ..Scope::default() };
+    let system = || System::planned(crate::explore::TWO_PC, &[1, 2]).expect("a program");
+    let scope = Scope { clients: vec![vec![crate::explore::commit(1)]], crashes: 1, ..Scope::default() };
     let pair = Pair { base: system(), derived: system(), scope };
     let compared = exhaustive(&pair, Budget::default()).expect("worlds");
     println!("{compared}");
@@ -42,8 +41,8 @@ fn a_protocol_matches_itself() {
 /// What was not finished is no pass.
 #[test]
 fn a_stopped_search_does_not_match() {
-    let system = || System::planned(crate::explore::tests::TWO_PC, &[1, 2]).expect("a program");
-    let scope = Scope { clients: vec![vec![crate::explore::tests::commit(1)]], ..Scope::default() };
+    let system = || System::planned(crate::explore::TWO_PC, &[1, 2]).expect("a program");
+    let scope = Scope { clients: vec![vec![crate::explore::commit(1)]], ..Scope::default() };
     let pair = Pair { base: system(), derived: system(), scope };
     for budget in [Budget { derived: 5, base: 1000 }, Budget { derived: 1000, base: 5 }] {
         let compared = exhaustive(&pair, budget).expect("worlds");
@@ -55,8 +54,8 @@ fn a_stopped_search_does_not_match() {
 /// What a part chooses the base may choose too, under some seed: few are tried, and which one chooses what is an accident.
 #[test]
 fn a_choice_tells_nothing_apart() {
-    use crate::world::Call;
     use anabranch_core::value::Value;
+    use anabranch_verifier::world::{Call, Scope, System};
     let ask = || vec![Call { request: "set".into(), at: 0, args: vec![Value::Int(1)] }];
     let system = |idle: usize| {
         let roles: String = (0..idle).map(|i| format!("role idle{i}; ")).collect();
@@ -74,8 +73,8 @@ fn a_choice_tells_nothing_apart() {
 /// What a crash takes is missed if nothing repairs it. A crash that came before the only `begin` would leave the base waiting, too.
 #[test]
 fn a_missing_repair_is_missed() {
-    use crate::world::Call;
     use anabranch_core::value::Value;
+    use anabranch_verifier::world::{Call, Scope, System};
     let again = "store(r) @ p <~ again(r), peer(p);";
     let text = format!(
         "protocol p; role node; role peer; request put(k: u64) -> () at node;
@@ -109,8 +108,8 @@ fn a_missing_repair_is_missed() {
 /// Functions outside answer late, in several ways, and not after a crash; what they are asked is told by what they answer.
 #[test]
 fn calls_are_answered_alike_and_tell_their_arguments() {
-    use crate::world::Call;
     use anabranch_core::value::Value;
+    use anabranch_verifier::world::{Call, Scope, System};
     let text = "protocol p; role shop; request buy(cents: u64) -> (n: u64) at shop;
         call charge(cents: u64 => tip: u64) -> (n: u64) at shop;
         at shop { table open(r: Req, cents: u64); open(r, c) <= buy(r, c); charge(c, 1) <~ buy(_, c);
@@ -427,7 +426,7 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
 #[test]
 fn constants_are_found_in_products_and_in_the_rust_around() {
     use check::{Judgement, Wanted, of_sources};
-    let items = crate::eval::Items::of_file(
+    let items = anabranch_verifier::eval::Items::of_file(
         "const _: () = (); const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
     );
     let program = |condition: &str| {

@@ -1,5 +1,5 @@
-use super::pairs::ALL;
-use crate::equivalence::{Budget, exhaustive};
+use anabranch_verifier::equivalence::{Budget, exhaustive};
+use anabranch_verifier::soundness::pairs::ALL;
 
 #[test]
 fn breaking_programs_are_found_and_right_ones_match() {
