@@ -44,7 +44,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 continue;
             }
             errors.push(error.help(
-                "break the cycle: read the tick's beginning with `old`, or write at the next tick with `<+`",
+                "break the cycle: write at the next tick with `<+`, or read the tick's beginning with an atom `old r(..)` in a rule that has an event",
             ));
         }
     }

@@ -95,7 +95,7 @@ impl Leaves<'_> {
                 format!("a look-up reads what holds now: there is no `{text} {table}[..]`"),
             );
             self.errors.push(error.help(format!(
-                "write `{table}` with `<+`, which no look-up sees before the next tick; or look up in `event before(k => v) <= …, {text} {table}(k, v);`"
+                "look up in `event before(k => v) <= …, {text} {table}(k, v);`; or write the tables with `<+`, which no look-up sees before the next tick"
             )));
             return Some((None, 3));
         }

@@ -214,8 +214,8 @@ impl Leaves<'_> {
             error = error.help(format!("a look-up cannot use what a closure binds: `event found(.., sum(v)) <= .., for {name} in .., t({name}, v)` reads a row for each"));
         } else if self.names.relation(self.role, &name).is_some() {
             error = error.help(format!("`{name}` is a relation: bind a variable with an atom `{name}(x)`, or look a key up with `{name}[key]`"));
-        } else if let Some(near) =
-            super::names::nearest(&name, self.bound.keys().chain(self.names.params.iter()))
+        } else if let Some(near) = super::names::nearest(&name, self.bound.keys().chain(&self.names.params))
+            .or_else(|| super::names::nearest(&name, self.names.locals[self.role?.index()].keys()))
         {
             error = error.help(format!("did you mean `{near}`?"));
         } else {

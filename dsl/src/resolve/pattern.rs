@@ -149,7 +149,7 @@ impl Leaves<'_> {
                 "`{name}` inside a pattern would bind a new variable; bind another name and compare with `if`"
             ))
         } else if self.names.roles.contains_key(&name) {
-            Some(format!("`{name}` is a role, not a variable"))
+            Some(format!("`{name}` is a role, not a variable: choose another name, or `_` for any"))
         } else if name == "self" {
             Some("`self` is a word of Rust".to_string())
         } else if name.starts_with("__") || name.starts_with("r#") {
