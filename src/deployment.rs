@@ -24,7 +24,7 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
     protocols.iter().copied().find(|p| p.name() == name).ok_or_else(|| {
         let all: Vec<&str> = protocols.iter().map(|p| p.name()).collect();
         let help = match all.is_empty() {
-_ if std::path::Path::new(name).is_file() => "this takes the name of a compiled protocol: `anabranch new` makes a crate for the file's rules".to_string(),
+            _ if std::path::Path::new(name).is_file() => "this takes the name of a compiled protocol: `anabranch new` makes a crate for the file's rules".to_string(),
             true => "protocols of a crate of your own are known to `cargo anabranch` there".to_string(),
             false => format!("it has {}; in a crate of your own, write `cargo anabranch`", all.join(", ")),
         };

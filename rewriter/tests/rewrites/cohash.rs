@@ -1,7 +1,7 @@
 //! Co-hashing, accepted and refused.
 
+use super::parse;
 use anabranch_dsl::ir::{Protocol, RoleId, Routing};
-use anabranch_dsl::parse_str;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::cohash::*;
 use anabranch_rewriter::routing::Routings;
@@ -9,11 +9,6 @@ use anabranch_rewriter::{Outcome, Rewritten};
 
 const TWO_PC: &str = include_str!("../../../protocols/two_pc/src/lib.rs");
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
-
-fn parse(text: &str) -> Protocol {
-    let outcome = parse_str(text);
-    outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics))
-}
 
 fn shipped(text: &str) -> Protocol {
     anabranch_dsl::parse_file(text).remove(0).outcome.protocol.expect("no errors")

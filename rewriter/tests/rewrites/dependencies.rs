@@ -1,4 +1,4 @@
-use anabranch_dsl::parse_str;
+use super::parse;
 use anabranch_rewriter::dependencies::Dependencies;
 
 const G: &str = "protocol p; use crate::{f, g}; role node; role peer; message m(k: u64, v: u64) to node; \
@@ -7,8 +7,7 @@ const G: &str = "protocol p; use crate::{f, g}; role node; role peer; message m(
 /// All dependencies, as `relation: column = value`.
 fn check(node: &str, peer: &str, expect: &[&str]) {
     let text = format!("{G} at node {{ {node} }} at peer {{ {peer} }}");
-    let outcome = parse_str(&text);
-    let p = outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics));
+    let p = parse(&text);
     let found = Dependencies::of(&p);
     let mut all = Vec::new();
     for rel in (0..p.relations.len() as u32).map(anabranch_dsl::ir::RelId) {

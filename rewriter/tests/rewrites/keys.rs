@@ -1,7 +1,6 @@
 //! `check(rule, question, answer)` over the terms of the first rule of a program.
 
 use anabranch_dsl::ir::Protocol;
-use anabranch_dsl::parse_str;
 use anabranch_rewriter::keys::{Closure, Using};
 
 const HEAD: &str = "protocol p; use crate::{f, g, h}; role node; request get(k: u64) -> () at node; \
@@ -10,8 +9,7 @@ const HEAD: &str = "protocol p; use crate::{f, g, h}; role node; request get(k: 
     at node { table t(k: u64 => v: u64); table s(k: u64, v: u64); table ids(i: Id, x: Req);";
 
 fn parse(rule: &str) -> Protocol {
-    let outcome = parse_str(&format!("{HEAD} {rule} }}"));
-    outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics))
+    super::parse(&format!("{HEAD} {rule} }}"))
 }
 
 /// Each variable pair `a b` of `equal` agrees and each of `not` does not.

@@ -1,17 +1,12 @@
 //! Partial partitioning and sealing, accepted and refused.
 
+use super::parse;
 use anabranch_dsl::ir::{Protocol, RoleId};
-use anabranch_dsl::parse_str;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::partial::*;
 
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
 const MICRO: &str = include_str!("../../../protocols/micro/src/partial.rs");
-
-fn parse(text: &str) -> Protocol {
-    let outcome = parse_str(text);
-    outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics))
-}
 
 fn shipped(text: &str) -> Protocol {
     anabranch_dsl::parse_file(text).remove(0).outcome.protocol.expect("no errors")
