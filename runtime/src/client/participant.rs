@@ -67,7 +67,7 @@ impl<S: State> Participant<S> {
     /// Goes on with the last version that stands; an empty state becomes the first one. Waits until that is known.
     pub async fn open(client: &Client, mut state: S) -> Result<Participant<S>, ParticipantError<S::Error>> {
         if state.versions().map_err(ParticipantError::State)?.is_empty() {
-            state.persist(1, &encode(&Points::default(), 0)).map_err(ParticipantError::State)?;
+            state.persist(1, &encode(&Points::default(), [0; 2])).map_err(ParticipantError::State)?;
         }
         let (thread, version) = go_back(client, &mut state).await?;
         Ok(Participant { client: client.clone(), thread, state, version })
@@ -88,7 +88,7 @@ impl<S: State> Participant<S> {
         let on = self.thread.0.rest_on(Points::default()).await?;
         self.version += 1;
         self.state
-            .persist(self.version, &encode(&on, self.client.layout))
+            .persist(self.version, &encode(&on, self.client.numbering))
             .map_err(ParticipantError::State)?;
         Ok(Unsure { value, thread: self.thread.clone() })
     }
@@ -117,7 +117,7 @@ async fn go_back<S: State>(
 ) -> Result<(Thread, u64), ParticipantError<S::Error>> {
     let versions = state.versions().map_err(ParticipantError::State)?;
     for (version, on) in versions.into_iter().rev() {
-        let Some(on) = decode(&on, client.layout) else { continue };
+        let Some(on) = decode(&on, client.numbering) else { continue };
         let thread = Thread(client.quick().await?);
         thread.0.rest_on(on).await?;
         if thread.0.barrier().await? {
@@ -132,23 +132,23 @@ async fn go_back<S: State>(
 fn make_certain<S: State>(state: &mut S, version: u64) -> Result<u64, S::Error> {
     // An action that was dropped may have changed the state since.
     state.restore(version)?;
-    state.persist(version + 1, &encode(&Points::default(), 0))?;
+    state.persist(version + 1, &encode(&Points::default(), [0; 2]))?;
     state.prune(version + 1)?;
     Ok(version + 1)
 }
 
-/// What a version rests on, if nodes with this layout can judge it: after `rescale` the same numbers are those of other nodes.
-fn decode(bytes: &[u8], layout: u64) -> Option<Points> {
+/// What a version rests on, if nodes with this numbering can judge it: after `rescale`, or with roles in another order, the same numbers are those of other nodes.
+fn decode(bytes: &[u8], numbering: [u64; 2]) -> Option<Points> {
     let mut input = Reader::new(bytes);
     let on = Points::decode(&mut input).ok()?;
-    // Earlier versions did not write the layout.
-    (on.is_empty() || input.is_empty() || input.rest() == layout.to_le_bytes()).then_some(on)
+    // Earlier versions wrote less of it.
+    (on.is_empty() || numbering.map(u64::to_le_bytes).as_flattened().starts_with(input.rest())).then_some(on)
 }
 
-fn encode(points: &Points, layout: u64) -> Vec<u8> {
+fn encode(points: &Points, numbering: [u64; 2]) -> Vec<u8> {
     let mut bytes = Vec::new();
     points.encode(&mut bytes);
-    bytes.extend(layout.to_le_bytes());
+    bytes.extend(numbering.map(u64::to_le_bytes).as_flattened());
     bytes
 }
 
@@ -158,10 +158,13 @@ mod tests {
     use anabranch_core::session::points::Point;
 
     #[test]
-    fn points_of_another_layout_are_not_judged() {
+    fn points_of_another_numbering_are_not_judged() {
         let on = Points::from(Point { node: 2, incarnation: 1, record: 7 });
-        assert_eq!(decode(&encode(&on, 5), 5), Some(on.clone()));
-        assert_eq!(decode(&encode(&on, 5), 6), None);
-        assert_eq!(decode(&encode(&Points::default(), 5), 6), Some(Points::default()));
+        let bytes = encode(&on, [5, 1]);
+        for less in [0, 8, 16] {
+            assert_eq!(decode(&bytes[..bytes.len() - less], [5, 1]), Some(on.clone()));
+        }
+        assert_eq!([[6, 1], [5, 2]].map(|other| decode(&bytes, other)), [None, None]);
+        assert_eq!(decode(&encode(&Points::default(), [5, 1]), [6, 2]), Some(Points::default()));
     }
 }

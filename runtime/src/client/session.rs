@@ -6,6 +6,7 @@
 use super::{CallError, Completion, ConnectError, Core};
 use crate::deploy::Deployment;
 use crate::transport;
+use anabranch_core::data::StableHasher;
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::host::Sock;
 use anabranch_core::host::client::To;
@@ -38,8 +39,8 @@ pub struct Client {
     /// Whom it asks where no key says so.
     to: To,
     session: u64,
-    /// Stands for how the nodes are numbered.
-    pub(super) layout: u64,
+    /// Stands for how the nodes are numbered: hashes of the layout and of their names.
+    pub(super) numbering: [u64; 2],
     /// If it hears answers at once: for as long as this lives it may ask. So none of them gets past a barrier by a handle that was kept.
     pub(super) lease: Option<Weak<()>>,
 }
@@ -127,7 +128,8 @@ impl Client {
         ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     ) -> Client {
         let (calls, queue) = mpsc::channel(QUEUE);
-        let (session, layout) = (core.client.session(), core.client.layout_hash());
+        let names = StableHasher::of_text(0, &core.deployment.node_names().join(" "));
+        let (session, numbering) = (core.client.session(), [core.client.layout_hash(), names]);
         let task = Task {
             core,
             queue,
@@ -140,7 +142,7 @@ impl Client {
             closed: false,
         };
         tokio::spawn(task.run());
-        Client { calls, requests, timeout, to: To::Any, session, layout, lease: None }
+        Client { calls, requests, timeout, to: To::Any, session, numbering, lease: None }
     }
 
     /// Another client, with a session of its own, which hears answers at once though they may be taken back.
