@@ -249,9 +249,17 @@ impl Deployment {
 
     /// The name of the node that has to vouch for this one's log, if any.
     pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: Seat) -> Option<String> {
-        let (nodes, me) = (self.speculates(protocol), self.layout().index(seat).0 as usize);
-        let first = self.syncs.cut_off.and(nodes.iter().position(|&speculates| speculates))?;
-        (nodes[me] && me != first).then(|| self.node_name(NodeIndex(first as u32)))
+        let (arbiter, me) = (self.arbiter(protocol)?, self.layout().index(seat));
+        (self.speculates(protocol)[me.0 as usize] && me != arbiter).then(|| self.node_name(arbiter))
+    }
+
+    /// The node that cuts off silent ones, if any does.
+    pub(crate) fn arbiter(&self, protocol: &dyn Protocol) -> Option<NodeIndex> {
+        self.syncs.cut_off?;
+        self.speculates(protocol)
+            .iter()
+            .position(|&speculates| speculates)
+            .map(|first| NodeIndex(first as u32))
     }
 
     /// [`Config::durability`](anabranch_core::host::Config::durability) of its nodes.

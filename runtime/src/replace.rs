@@ -10,7 +10,7 @@ use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, LOCK};
 use crate::store::{self, Nodes, SUPERSEDED, StoreError};
 use anabranch_core::disk::{Disk, DiskError};
-use anabranch_core::log::{Catalog, claim, incarnation, is_new};
+use anabranch_core::log::{claim, incarnation, is_new};
 use anabranch_core::node::{Protocol, Seat, fate_of};
 use std::fmt;
 use std::fs::{create_dir, remove_dir, rename};
@@ -77,10 +77,10 @@ pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
     folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
 }
 
-/// Fails unless a node keeps rows on a disk of its own.
+/// Fails unless a node has something to lose on a disk of its own.
 pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Result<(), ReplaceError> {
     let node = deployment.seat_name(seat);
-    if deployment.durability == Durability::Off || Catalog::of(protocol, seat.role).is_empty() {
+    if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, seat) {
         return Err(ReplaceError::Nothing {
             node,
             folder: Some(deployment.node_dir(seat)).filter(|folder| folder.is_dir()),
@@ -103,7 +103,7 @@ pub fn replace(
     let layout = deployment.layout();
     let fellows = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
     let mut seats: Vec<Seat> = fellows.into_iter().filter_map(|node| layout.seat(node)).collect();
-    seats.retain(|one| !Catalog::of(protocol, one.role).is_empty());
+    seats.retain(|one| store::may_lose(protocol, deployment, *one));
     // Their locks tell whether they run: all are taken before anything is changed.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &Seat| loop {

@@ -9,7 +9,7 @@ use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use anabranch_core::data::StableHasher;
 use anabranch_core::host::{Config, STRANGERS, Speculates};
-use anabranch_core::log::RebuildError;
+use anabranch_core::log::{Catalog, RebuildError};
 use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::hello::Who;
@@ -254,6 +254,7 @@ pub(crate) fn driver(
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
+        config.stateless = Catalog::of(protocol.as_ref(), seat.role).is_empty();
     }
     config.directory = deployment.directory()?;
     config.directory.merge(&untold);

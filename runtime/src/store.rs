@@ -2,7 +2,7 @@
 //!
 //! The data folder of a deployment has a file `nodes` with the names of all nodes that ever began there. A node that stands in
 //! it and finds its own folder empty has lost its state: what it had promised others, it would break. So it does
-//! not start, unless its role has nothing durable, or somebody has decided so ([`crate::replace`]).
+//! not start, unless it has nothing to lose ([`may_lose`]), or somebody has decided so ([`crate::replace`]).
 //!
 //! The file also says how many instances and partitions each role had. With other numbers rows would lie where nobody looks for them,
 //! and two majorities might have no node in common: so a role with anything durable keeps them ([`crate::rescale`] moves its rows).
@@ -140,7 +140,7 @@ impl fmt::Display for StoreError {
                 "it last ran with `cut_off`, and ended before {arbiter}, the arbiter, had vouched for its last changes: the others may have gone \
                  on without them\n  help: start all nodes once more with `durability` and `cut_off` as this one last had them, stop them at once when \
                  all are ready, and change the file then. The arbiter is of the first role that speculates, so the order of roles counts, too\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
-                 remove the file `{ARBITER}` in this node's folder"
+                 and there is no `storage`, remove the file `{ARBITER}` in this node's folder"
             ),
             StoreError::Rescaling(data) => write!(
                 f,
@@ -404,6 +404,12 @@ pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: S
     }
 }
 
+/// Whether others count on what is in a node's folder: durable rows, or an arbiter's decisions.
+pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> bool {
+    !Catalog::of(protocol, seat.role).is_empty()
+        || deployment.arbiter(protocol) == Some(deployment.layout().index(seat))
+}
+
 /// Fails if a node that is known to have run has no folder any more. Makes nothing: that would be in the way of the folder that is brought back.
 /// Whoever starts a node again `has_seen` it run, and knows that when the list of nodes is gone, too.
 pub(crate) fn check_present(
@@ -421,9 +427,9 @@ pub(crate) fn check_present(
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let is_listed = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.has(&node));
-    let gone = match Catalog::of(protocol, seat.role).is_empty() {
-        true => has_seen && is_empty(&deployment.data_dir),
-        false => is_empty(&folder) && (has_seen || is_listed()),
+    let gone = match may_lose(protocol, deployment, seat) {
+        false => has_seen && is_empty(&deployment.data_dir),
+        true => is_empty(&folder) && (has_seen || is_listed()),
     };
     // Then the deployment file is wrong, and the node says so.
     let role = &deployment.roles[usize::from(seat.role)];
@@ -443,10 +449,9 @@ pub(crate) fn folder(
     let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
-    let (forgets, role) =
-        (Catalog::of(protocol, seat.role).is_empty(), &deployment.roles[usize::from(seat.role)]);
+    let (forgets, role) = (!may_lose(protocol, deployment, seat), &deployment.roles[usize::from(seat.role)]);
     match begun.size(&role.name) {
-        _ if forgets => {}
+        _ if Catalog::of(protocol, seat.role).is_empty() => {}
         None => begun.set_size(role).map_err(data)?,
         Some(before) if before == size(role) => {}
         Some(before) => {
@@ -487,7 +492,7 @@ pub(crate) fn folder(
         // Without anything to lose it only has to be later than before.
         Some(_) => Ok((disk, fresh_incarnation())),
         None if begun_before && new => {
-            // Others may rest on its earlier lives all the same, and must keep what they took from them.
+            // Its role may have had durable rows once: others keep what they took from those lives.
             let incarnation = fresh_incarnation();
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
             Ok((disk, incarnation))
@@ -647,7 +652,7 @@ impl Store {
             tracing::warn!(node = %identity.node, ?cut, "the log's torn end was cut off");
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
-        let may_lose = !Catalog::of(protocol, seat.role).is_empty();
+        let may_lose = may_lose(protocol, deployment, seat);
         Ok(Store {
             wal,
             incarnation,

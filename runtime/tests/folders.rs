@@ -2,7 +2,7 @@
 
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::replace::{ReplaceError, replace};
 use anabranch::{StartError, StoreError};
@@ -202,6 +202,23 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     let cluster = start().expect("starts");
     let again = rows(&cluster, protocol.as_ref(), "store.0", "lost");
     assert!(again.len() == 1 && again[0] > told[0], "{again:?} after {told:?}");
+}
+
+/// It has no rows, but its decisions.
+#[test]
+fn an_arbiter_does_not_start_without_its_folder() {
+    let folder = Folder::new("arbiter");
+    let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    deployment.durability = Durability::Speculative;
+    deployment.syncs.cut_off = Some(Duration::from_secs(60));
+    let start = || LocalCluster::start(protocol.clone(), deployment.clone());
+    drop(start().expect("the first start makes the folders"));
+    std::fs::remove_dir_all(folder.0.join("front.0")).expect("the disk is lost");
+    assert!(matches!(start(), Err(StartError::Store { error: StoreError::Gone { .. }, .. })));
+    replace(protocol.as_ref(), &deployment, deployment.find_seat("front.0").expect("a node"))
+        .expect("replaced");
+    start().expect("it starts");
 }
 
 /// Its open files would take what it writes, and it would promise what no start finds.

@@ -164,6 +164,36 @@ fn what_was_answered_outlives_a_lost_disk() {
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![0], 0));
 }
 
+/// The back logs where one front has ended, while it rests on the other one, which then stays away.
+#[test]
+fn a_stateless_node_restarts_without_what_it_rested_on() {
+    #[derive(Clone, Default)]
+    struct Passes(Relay);
+    impl Behaviour for Passes {
+        fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+            self.0.request(cx, req, args);
+        }
+        fn message(&mut self, cx: &mut Cx<'_>, body: &[u8]) {
+            match cx.me.role {
+                0 => self.0.message(cx, body),
+                _ => cx.send(cx.node(0, words(body)[2] as u32), body),
+            }
+        }
+    }
+    let mut town = town(Passes::default(), &["front", "back"], |town| town.stateless = vec![BACK]);
+    note(&mut town, 0);
+    let log = town.kill(1);
+    restart(&mut town, 1, 2, log, Vec::new());
+    town.sync(BACK);
+    town.kill(0);
+    let log = town.kill(BACK);
+    assert!(!log.is_empty());
+    restart(&mut town, BACK, 2, log, Vec::new());
+    note(&mut town, 1);
+    town.sync(1);
+    assert_eq!(answers(&mut town, 1).len(), 1);
+}
+
 /// The back is down when a front says what it has lost, and the front's folder is lost before the back hears of that.
 #[test]
 fn an_end_outlives_the_folder_that_had_it() {

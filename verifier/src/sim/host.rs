@@ -9,7 +9,7 @@ use crate::workload::{BEGIN_MS, Pool};
 use anabranch_core::disk::{Crash, SimDisk};
 use anabranch_core::host::{Config, Exit, Host, Onlooker, Outside, Pace, Speculates};
 use anabranch_core::id::Req;
-use anabranch_core::log::{Batch as Records, Log, LogError, LogOptions, claim};
+use anabranch_core::log::{Batch as Records, Catalog, Log, LogError, LogOptions, claim};
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
 use anabranch_core::session::extent::Extent;
 use anabranch_core::wire::Reader;
@@ -378,8 +378,14 @@ impl World<'_> {
         let (layout, names) = (&self.plan.layout, self.names.clone());
         let mut config = Config::new(self.protocol, layout, seat, names, incarnation, home.boot);
         config.endless = ENDLESS;
+        config.stateless = Catalog::of(self.protocol, seat.role).is_empty();
+        let is_arbiter = self.plan.vary.cuts_off
+            && (0..self.nodes()).find(|&n| self.plan.vary.role_speculates(self.role(n))) == Some(node);
         // A fault that is planted in the runtime is to show in what clients see.
-        if !self.plan.runtime.releases_early && self.plan.runtime.breach.is_none() {
+        if (!config.stateless || is_arbiter)
+            && !self.plan.runtime.releases_early
+            && self.plan.runtime.breach.is_none()
+        {
             config.extent = Extent::of(&ends);
         }
         config.pace = if self.plan.vary.cuts_off { CLOSE_PACE } else { PACE };

@@ -296,6 +296,8 @@ pub struct Config {
     pub directory: Directory,
     /// How far its log went when it started.
     pub extent: Extent,
+    /// Its role has nothing durable. Its log holds only notes, so what it sends rests neither on that log nor on what earlier lives took.
+    pub stateless: bool,
     /// By node: the last life that earlier ones of this node have met ([`Outside::met`]).
     pub met: BTreeMap<u32, Life>,
 }
@@ -356,6 +358,7 @@ impl Config {
             speculates: None,
             directory: Directory::default(),
             extent: Extent::default(),
+            stateless: false,
             met: BTreeMap::new(),
         }
     }
@@ -674,7 +677,7 @@ impl<O: Outside> Host<O> {
             held: VecDeque::new(),
             record: Vec::new(),
             appended,
-            changed: appended,
+            changed: if config.stateless { 0 } else { appended },
             stable: if unheard { 0 } else { appended },
             stable_at: now,
             little_at: now,

@@ -117,16 +117,20 @@ pub(super) struct Speculation {
 impl Speculation {
     pub fn new(speculates: Speculates, config: &Config, node: &dyn Node, last: u64) -> Speculation {
         let Config { me, incarnation, .. } = *config;
-        let Speculates { nodes, ends, past, every, cut_off, breach } = speculates;
+        let Speculates { nodes, ends, mut past, every, cut_off, breach } = speculates;
         let heard = past.iter().flat_map(|past| past.ends.clone()).collect::<Vec<_>>();
         let arbiter = Arbiter::new(me, &nodes, cut_off);
         let mut on = Points::default();
         past.iter().flat_map(|past| &past.records).for_each(|(_, points)| on.unite(points));
+        let unsure = !on.is_empty();
+        if config.stateless {
+            on = Points::default();
+            past.iter_mut().flat_map(|past| &mut past.records).for_each(|(_, on)| *on = Points::default());
+        }
         let mut known = vec![Known::default(); nodes.len()];
         // Whoever rests on this node's present incarnation is within it.
         known[me as usize] = Known { incarnation, stable: u64::MAX, ends };
         let journal = Journal::new(me, nodes.len(), node, past, last);
-        let unsure = !on.is_empty();
         let mut speculation = Speculation {
             me,
             left: vec![Vec::new(); nodes.len()],

@@ -166,6 +166,8 @@ pub struct Town {
     pub directory: Directory,
     /// Nodes that stay under group commit while others speculate.
     pub committing: Vec<u32>,
+    /// Nodes whose behaviour logs nothing.
+    pub stateless: Vec<u32>,
     /// A node that is silent for so long is cut off.
     pub cut_off: Option<Duration>,
     /// A rule that all nodes break.
@@ -214,6 +216,7 @@ impl Town {
             breach: None,
             quick: false,
             committing,
+            stateless: Vec::new(),
             apart,
             address: None,
             hosts,
@@ -263,7 +266,8 @@ impl Town {
             };
             let rebuilt = recovered.rebuild_past(&*self.protocol, seat.role, &mut *fresh);
             let (_, past) = rebuilt.expect("what was logged is understood");
-            config.extent = Extent::of(&ends);
+            config.stateless = self.stateless.contains(&node);
+            config.extent = if config.stateless { Extent::default() } else { Extent::of(&ends) };
             let nodes = (0..self.layout.nodes()).map(|node| !self.committing.contains(&node)).collect();
             let every = Duration::from_millis(10);
             let (cut_off, breach) = (self.cut_off, self.breach);
