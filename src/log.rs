@@ -80,6 +80,14 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
         }
         LogVerb::Trim { name, below } => {
             let logs = connect(name, protocols).await?;
+            // A mistyped offset would drop everything.
+            let end = logs.end(&name.log).await.map_err(failed)?;
+            if *below > end {
+                return Err(CommandError::usage(format!(
+                    "`{}` ends at {end}, before {below}: nothing is trimmed",
+                    name.log
+                )));
+            }
             println!("{}", logs.trim(&name.log, *below).await.map_err(failed)?);
         }
         LogVerb::Seal { name } => {

@@ -332,7 +332,7 @@ impl Disk for LogDisk {
     }
     /// Another handle may have heard of the fence.
     fn check(&mut self) -> Result<(), DiskError> {
-        if self.jobs.is_closed() { Err(fault("use", "the folder", &FENCED)) } else { Ok(()) }
+        if self.jobs.is_closed() { Err(fault("use", "the folder", &FENCED)) } else { self.cache.check() }
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (cache, jobs) = (self.cache.beside()?, self.jobs.clone());

@@ -465,7 +465,12 @@ anabranch::protocol! {
         settle(log, n) @ l <~ forgotten(log, _), newest(log, n), leader(l);
         // Whoever was sure of what lies before a turn may have lost its disk. Then only a new ballot decides that again.
         outbid(log, (r + 1, l)) @ l <~ forgotten(log, have), known(log, k), let ((r, l), low, _) = k,
-            if have < low;
+            if have < low, !copying(log, _);
+        // A store that is only slow to catch up must not keep interrupting the leader.
+        table copying(log: String => upto: u64);
+        copying(log, n) <+ reach(log, n), if n > sure[log].unwrap_or(0);
+        timer stalled(log: String, upto: u64) after 10s while copying(log, upto);
+        copying(log, _) <- stalled(log, _);
 
         // A trim is answered when a majority has it on the disk: it must outlive the store that was asked.
         floor(log, below.min(sure[log].unwrap_or(0))) <= trim(_, log, below);

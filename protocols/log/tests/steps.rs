@@ -76,6 +76,11 @@ fn what_only_a_lost_disk_was_sure_of_is_decided_again() {
 }
 
 #[test]
+fn a_store_that_catches_up_leaves_the_leader_alone() {
+    anabranch::transcript::check(anabranch_log::log::protocol(), "tests/slow.transcript");
+}
+
+#[test]
 fn a_store_answers_no_reads_while_it_recovers() {
     anabranch::transcript::check(anabranch_log::log::protocol(), "tests/forgotten.transcript");
 }
