@@ -100,6 +100,9 @@ pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
         // Some mistakes show only when code is generated.
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
+        if !source::is_bare(text) {
+            outcome.diagnostics.extend(anabranch_dsl::check::scope::unknown(p));
+        }
     }
     let reports = outcomes.iter().flat_map(|o| &o.diagnostics).map(|d| report(text, d)).collect();
     Found {

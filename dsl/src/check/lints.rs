@@ -1,16 +1,17 @@
 //! Rules that are allowed and may not mean what was intended.
 
-use super::walk::{aggregates, atoms, bound, exprs, idents, lookups, vars};
+use super::walk::{aggregates, atoms, body_exprs, bound, exprs, idents, lookups, vars};
 use crate::diag::Diagnostic;
 use crate::ir::{
     Aggregate, AggregateFn, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind,
     Rule, Var, Version,
 };
+use crate::resolve::distance;
 use crate::resolve::typed::typed;
 use crate::resolve::types::INTEGERS;
 use crate::strata::head_exprs;
 use quote::ToTokens;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, BinaryHeap};
 use syn::visit::{self, Visit};
 
 /// Runs the lints.
@@ -23,9 +24,62 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         same_tick(p, rule, errors);
         compares(&rule.body, Vec::new(), errors);
         unguarded(p, rule, errors);
+        let block = p.rules.iter().filter(|r| r.on.is_some() && r.on == rule.on);
+        misspelt(
+            &rule.body,
+            block.clone().flat_map(|r| atoms(&r.body)),
+            block.chain([rule]).flat_map(exprs),
+            errors,
+        );
     }
-    p.invariants.iter().for_each(|property| compares(&property.body, Vec::new(), errors));
+    for property in &p.invariants {
+        compares(&property.body, Vec::new(), errors);
+        misspelt(
+            &property.body,
+            [].into_iter(),
+            body_exprs(&property.body).into_iter().chain(&property.args),
+            errors,
+        );
+    }
     casts(p, errors);
+}
+
+/// `paid(lot) <= confirmed(lot), closed(lto)`: a variable that stands once joins nothing. `block` has the atoms of the rules that share a prefix with
+/// this body, and `uses` the expressions of all.
+fn misspelt<'p>(
+    body: &'p [Literal],
+    block: impl Iterator<Item = (&'p Atom, bool)>,
+    uses: impl Iterator<Item = &'p Expr>,
+    errors: &mut Vec<Diagnostic>,
+) {
+    let of_atom = |(atom, _): (&'p Atom, bool)| atom.args.iter().chain(&atom.at).flat_map(bound);
+    let own: Vec<&Var> = atoms(body).into_iter().flat_map(of_atom).collect();
+    let (block, mut used): (Vec<&Var>, _) = (block.flat_map(of_atom).collect(), BTreeSet::new());
+    uses.for_each(|e| super::unused::add_expr(e, &mut used));
+    for literal in body {
+        if let Literal::Let(pattern, _) | Literal::For(pattern, _) = literal {
+            used.extend(vars(pattern));
+        }
+    }
+    let letters = |name: &str| BinaryHeap::from_iter(name.chars()).into_sorted_vec();
+    // Short names, and those with numbers, are alike on purpose.
+    let is_word = |name: &str| name.len() > 2 && !name.starts_with('_') && !name.contains(char::is_numeric);
+    for var in own.iter().filter(|var| is_word(&var.name) && !used.contains(&var.name)) {
+        let again = |other: &&Var| other.name == var.name && other.place.0.start() != var.place.0.start();
+        let alike = |other: &&&Var| {
+            other.name != var.name
+                && is_word(&other.name)
+                && (distance(&other.name, &var.name) == 1 || letters(&other.name) == letters(&var.name))
+        };
+        if own.iter().filter(|other| other.name == var.name).count() == 1
+            && !block.iter().any(again)
+            && let Some(meant) = own.iter().find(alike)
+        {
+            let text = format!("`{}` stands only here, so it matches anything", var.name);
+            let help = format!("did you mean `{}`? If not, write `_`", meant.name);
+            errors.push(Diagnostic::warning("unused", var.place.0, text).help(help));
+        }
+    }
 }
 
 /// `n as u32` of a `u64`: what does not fit becomes another number, without a word.

@@ -19,6 +19,7 @@ pub mod lints;
 pub mod repeats;
 pub mod requests;
 pub mod scale;
+pub mod scope;
 pub mod unused;
 pub mod walk;
 

@@ -92,18 +92,6 @@ fn read(p: &Protocol) -> BTreeSet<RelId> {
 
 /// All identifiers in expressions, and parameters in timers.
 fn words(p: &Protocol) -> BTreeSet<String> {
-    fn add_expr(e: &crate::ir::Expr, words: &mut BTreeSet<String>) {
-        idents(&e.tokens.0, words);
-        for hole in &e.holes {
-            match hole {
-                crate::ir::Hole::Lookup { args, .. } => args.iter().for_each(|e| add_expr(e, words)),
-                crate::ir::Hole::Aggregate(a) => {
-                    body_exprs(&a.over).into_iter().chain(&a.args).for_each(|e| add_expr(e, words));
-                }
-                _ => {}
-            }
-        }
-    }
     let mut words = BTreeSet::new();
     p.rules.iter().flat_map(exprs).for_each(|e| add_expr(e, &mut words));
     other_exprs(p).into_iter().for_each(|e| add_expr(e, &mut words));
@@ -122,4 +110,18 @@ fn words(p: &Protocol) -> BTreeSet<String> {
         }
     }
     words
+}
+
+/// Adds the identifiers of an expression and its holes.
+pub(super) fn add_expr(e: &crate::ir::Expr, words: &mut BTreeSet<String>) {
+    idents(&e.tokens.0, words);
+    for hole in &e.holes {
+        match hole {
+            crate::ir::Hole::Lookup { args, .. } => args.iter().for_each(|e| add_expr(e, words)),
+            crate::ir::Hole::Aggregate(a) => {
+                body_exprs(&a.over).into_iter().chain(&a.args).for_each(|e| add_expr(e, words));
+            }
+            _ => {}
+        }
+    }
 }

@@ -146,6 +146,21 @@ impl Leaves<'_> {
                 fine = false;
             }
         }
+        if let syn::Expr::Path(path) = &parsed
+            && let Some(role) = path.path.get_ident()
+            && used.is_empty()
+            && self.names.roles.contains_key(&role.to_string())
+        {
+            let error = Diagnostic::error(
+                "expression",
+                span,
+                format!("`{role}` is a role, not one of its instances"),
+            );
+            self.errors.push(
+                error.help(format!("the atom `{role}(x)` binds each of them; `{role}.at(0)` is the first")),
+            );
+            fine = false;
+        }
         if !fine {
             return None;
         }
@@ -216,6 +231,7 @@ impl Leaves<'_> {
             error = error.help(format!("`{name}` is a relation: bind a variable with an atom `{name}(x)`, or look a key up with `{name}[key]`"));
         } else if let Some(near) = super::names::nearest(&name, self.bound.keys().chain(&self.names.params))
             .or_else(|| super::names::nearest(&name, self.names.locals[self.role?.index()].keys()))
+            .or_else(|| super::names::nearest(&name, self.role_names.iter()))
         {
             error = error.help(format!("did you mean `{near}`?"));
         } else {

@@ -31,7 +31,7 @@ pub mod types;
 pub mod vars;
 
 pub(crate) use globals::imported;
-pub(crate) use names::WORDS;
+pub(crate) use names::{WORDS, distance};
 pub use number::number_leaves;
 pub use operators::describe;
 

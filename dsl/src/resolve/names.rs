@@ -131,7 +131,7 @@ pub fn nearest<'a>(name: &str, among: impl Iterator<Item = &'a String>) -> Optio
 }
 
 /// Edit distance.
-fn distance(a: &str, b: &str) -> usize {
+pub fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {

@@ -29,7 +29,7 @@ pub fn parse_file_with(text: &str, files: Files) -> Vec<Found> {
     match text.parse::<TokenStream>() {
         Ok(tokens) => search(tokens, files, &mut found),
         Err(error) => found.push(Found {
-            outcome: Outcome { protocol: None, diagnostics: vec![lexical(&error)] },
+            outcome: Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
             tokens: TokenStream::new(),
             span: error.span(),
             whole: error.span(),

@@ -144,6 +144,22 @@ fn item(
             c.span(),
             "expected `module name(parameters) { … }`, outside of `at` blocks and other modules",
         )),
+        _ if named
+            && !["reply", "refuse", "redirect", "forget", "on", "at", "require"].contains(&word.as_str()) =>
+        {
+            let known = match inside {
+                true => {
+                    "`table`, `var`, `event` (each also `durable`), `view`, `timer`, `machine`, `on`, `reply`, `refuse`, `redirect`, `forget`"
+                }
+                false => {
+                    "`role`, `param`, `type`, `require`, `message`, `request`, `call`, `at`, and for properties `never`, `sometimes`, `eventually`"
+                }
+            };
+            let error = Diagnostic::error("syntax", c.span(), format!("no statement begins with `{word}`"));
+            errors.push(error.help(format!("here there are {known}")));
+            out.extend(declared_name(&tokens[1..]).map(Item::Broken));
+            return;
+        }
         _ => {
             if let Some(rule) = rules::rule(docs, tokens, false, false, errors) {
                 if !inside {

@@ -105,7 +105,7 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
 pub fn parse_str(text: &str) -> Outcome {
     match text.parse::<TokenStream>() {
         Ok(tokens) => parse_protocol(tokens),
-        Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error)] },
+        Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
     }
 }
 
@@ -134,16 +134,21 @@ pub fn with_modules(
 }
 
 fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic>> {
-    let tokens = text.parse::<TokenStream>().map_err(|error| vec![lexical(&error)])?;
+    let tokens = text.parse::<TokenStream>().map_err(|error| vec![lexical(&error, text)])?;
     let mut outcome = parse(tokens, files, false);
     outcome.diagnostics.retain(|d| d.severity == Severity::Error);
     outcome.protocol.ok_or(outcome.diagnostics)
 }
 
-fn lexical(error: &proc_macro2::LexError) -> Diagnostic {
+fn lexical(error: &proc_macro2::LexError, source: &str) -> Diagnostic {
     let text =
         "these are not Rust's tokens: a bracket, quote or comment is not closed, or a character is unknown";
-    Diagnostic::error("syntax", error.span(), text)
+    let error = Diagnostic::error("syntax", error.span(), text);
+    // Rust's lexer stops where it notices, which may be far behind.
+    match crate::fmt::format_body(source) {
+        Err(found @ crate::fmt::FormatError::Bracket { .. }) => error.help(found.to_string()),
+        _ => error,
+    }
 }
 
 /// Source order, each report once: an `on` prefix is read with every rule in its block.

@@ -54,9 +54,11 @@ pub fn statements<'a>(tokens: &'a [TokenTree], errors: &mut Vec<Diagnostic>) -> 
             start = block + 1;
             continue;
         }
-        // A forgotten semicolon must not swallow the next block.
+        // A forgotten semicolon must not swallow the next block, or declaration.
         let mut end = head;
-        while end < tokens.len() && !is_punct(tokens.get(end), ';') && !(end > head && starts_at(tokens, end))
+        while end < tokens.len()
+            && !is_punct(tokens.get(end), ';')
+            && !(end > head && (starts_at(tokens, end) || declares_after_atom(tokens, end)))
         {
             end += 1;
         }
@@ -87,6 +89,12 @@ fn starts_at(tokens: &[TokenTree], i: usize) -> bool {
     is_word(tokens.get(i), "at")
         && matches!(tokens.get(i + 1), Some(TokenTree::Ident(_)))
         && matches!(tokens.get(i + 2), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Brace)
+}
+
+/// Whether `) view name` or the like is here.
+fn declares_after_atom(tokens: &[TokenTree], i: usize) -> bool {
+    matches!(&tokens[i - 1..], [TokenTree::Group(_), TokenTree::Ident(word), TokenTree::Ident(_), ..]
+        if ["durable", "ghost", "table", "var", "event", "view", "timer"].iter().any(|known| word == known))
 }
 
 /// The block of an `on`: the first braces that do not belong to an expression of the prefix. As after

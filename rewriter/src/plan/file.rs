@@ -138,7 +138,7 @@ pub fn parse(text: &str) -> Result<Plan, PlanError> {
             if let Some(n) = n
                 && *n.get_ref() == 0
             {
-                return Err(PlanError::at(n.span(), format!("`{name}` needs at least one of `{what}`")));
+                return Err(PlanError::at(n.span(), format!("the `{what}` of `{name}` cannot be 0")));
             }
         }
         let [instances, partitions] = [size.instances, size.partitions].map(|n| n.map(Spanned::into_inner));

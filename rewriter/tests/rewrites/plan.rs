@@ -63,7 +63,7 @@ fn mistakes_have_places() {
     );
     assert_eq!(
         wrong("partitions = 3", "partitions = 0"),
-        "24:14: `follower` needs at least one of `partitions`"
+        "24:14: the `partitions` of `follower` cannot be 0"
     );
     assert_eq!(wrong("counter_scaled", "counter scaled"), "2:8: `counter scaled` is no name for a protocol");
     assert!(wrong("rules", "rule").starts_with("8:1: unknown field `rule`"), "{}", wrong("rules", "rule"));

@@ -183,7 +183,7 @@ impl Module {
         let tokens = match text.parse::<TokenStream>() {
             Ok(tokens) => flatten(tokens),
             Err(error) => {
-                errors.push(lexical(&error));
+                errors.push(lexical(&error, text));
                 return Vec::new();
             }
         };
