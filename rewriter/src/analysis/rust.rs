@@ -5,7 +5,7 @@
 use crate::routing::spaced;
 use anabranch_dsl::ir::{Expr, Hole};
 use anabranch_dsl::resolve::types::INTEGERS;
-use anabranch_dsl::syntax::cursor::is_punct;
+use anabranch_dsl::syntax::cursor::{is_member, is_punct};
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use quote::ToTokens;
 use std::collections::BTreeSet;
@@ -43,6 +43,38 @@ fn is_partial(function: &syn::Path) -> bool {
         || standard && is_among(name, &[ARITHMETIC, PARTIAL])
         || of == "Duration"
             && is_among(name, &["new from_mins from_hours from_nanos_u128 from_secs_f32 from_secs_f64"])
+}
+
+/// Whether there is a number without a suffix that may give an expression its type. Arguments of functions have those of the parameters.
+pub(crate) fn has_bare_number(tokens: &TokenStream) -> bool {
+    let all = Vec::from_iter(tokens.clone());
+    let is_function = |at: usize| {
+        let is_name = |word: &Ident| {
+            word.to_string().starts_with(char::is_lowercase) && !is_among(word, &["min max from match"])
+        };
+        matches!(&all[at], TokenTree::Ident(word) if is_name(word)) && !is_member(&all, at)
+    };
+    all.iter().enumerate().any(|(at, token)| match token {
+        TokenTree::Literal(number) => {
+            matches!(syn::Lit::new(number.clone()), syn::Lit::Int(n) if n.suffix().is_empty())
+                && !is_member(&all, at)
+        }
+        TokenTree::Group(group) => {
+            !(group.delimiter() == Delimiter::Parenthesis && at > 0 && is_function(at - 1))
+                && has_bare_number(&group.stream())
+        }
+        _ => false,
+    })
+}
+
+/// Whether one part is taken of a tuple that may have been made on the spot.
+pub(crate) fn drops_a_part(tokens: &TokenStream) -> bool {
+    let all = Vec::from_iter(tokens.clone());
+    all.iter().enumerate().any(|(at, token)| {
+        let is_part =
+            is_punct(all.get(at + 1), '.') && matches!(all.get(at + 2), Some(TokenTree::Literal(_)));
+        matches!(token, TokenTree::Group(group) if is_part || drops_a_part(&group.stream()))
+    })
 }
 
 /// An expression and those inside of its look-ups and aggregates.

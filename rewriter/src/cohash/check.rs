@@ -352,7 +352,8 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         let branching = |e: &Expr| rust::fails(e).is_some() && branches(&e.tokens.0);
         let skipped =
             rust::may_panic_itself(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
-        if always(rule, rel) && !skipped {
+        // `(k, 1 / j).0` counts as equal to `k`, so rules that never divide would rely on it.
+        if always(rule, rel) && !skipped && !rust::drops_a_part(&e.tokens.0) {
             return Ok(());
         }
         guarded.get_or_insert(rule.place);

@@ -42,6 +42,7 @@ mod deeds;
 pub(crate) use answers::commute;
 pub(crate) use deeds::{Deeds, all_or_nothing};
 
+use crate::analysis::rust::has_bare_number;
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::cohash::Assume;
 use crate::routing::is_input;
@@ -51,7 +52,7 @@ use anabranch_dsl::ir::{
     Schedule, Timer,
 };
 use anabranch_dsl::print::body_text;
-use anabranch_dsl::resolve::typed::{Known, Vars, typed};
+use anabranch_dsl::resolve::typed::{Known, typed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which node runs a rule.
@@ -753,21 +754,30 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
     let mut apart = before.clone();
     apart.rules.iter_mut().for_each(|rule| rule.on = None);
     anabranch_dsl::resolve::number_leaves(&mut apart);
-    let (together, alone) = (typed(before).rules, typed(&apart).rules);
-    for ((rule, together), alone) in before.rules.iter().zip(together).zip(alone) {
-        let is_guessed =
-            |types: &Vars, name: &str| types.get(name).is_some_and(|told| told.known == Known::Guessed);
-        let Some(name) = alone.keys().find(|name| is_guessed(&alone, name) && !is_guessed(&together, name))
-        else {
-            continue;
+    for (rule, alone) in before.rules.iter().zip(typed(&apart).rules) {
+        let untold = |literal: &Literal| {
+            let (Literal::Let(pattern, e) | Literal::For(pattern, e)) = literal else { return None };
+            let is_open = |name: &String| {
+                alone
+                    .get(name)
+                    .map_or_else(|| has_bare_number(&e.tokens.0), |told| told.known == Known::Guessed)
+            };
+            anabranch_dsl::check::walk::vars(pattern).into_iter().find(is_open)
         };
-        let own = block(before, rule);
-        let size = |p: &Protocol| p.rules.iter().filter(|other| block(p, other) == own).count();
-        if size(before) != size(after) {
+        let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(untold) else { continue };
+        // Of all such blocks: what is left of one may be as large as another one was.
+        let own = block(before, rule).map(|(bindings, _)| bindings);
+        let sizes = |p: &Protocol| {
+            let mut all = Vec::from_iter(p.rules.iter().filter_map(|other| block(p, other)));
+            all.retain(|(bindings, size)| Some(bindings) == own.as_ref() && *size > 1);
+            all.sort();
+            all
+        };
+        if sizes(before) != sizes(after) {
             return Err(Against::new(
                 "block",
                 rule.place,
-                format!("only another rule of this `on` block tells the type of `{name}`"),
+                format!("the type of `{name}` may depend on another rule of this `on` block"),
             )
             .here("the block would not stay whole")
             .help("write the type of the number where it is bound: `1u64`"));

@@ -297,6 +297,8 @@ fn routings_have_a_value_for_every_row() {
     );
     let total = "reply get(r, kv[k / 2]) <~ get(r, k), if k > 0; reply get(r, None) <~ get(r, 0);";
     check(&get(total), "node", "put.k", Holds(&["put by k", "get by (k / 2)"]));
+    let dropped = "reply get(r, kv[k]) <~ get(r, k); table u(k: u64); u((k, 1 / v).0) <= put(_, k, v);";
+    check(&get(dropped), "node", "put by (k, 1 / v).0", Refused("total", "u((k"));
     for key in ["100 / k", "k - 1", "k % k"] {
         let guarded =
             format!("reply get(r, kv[{key}]) <~ get(r, k), if k > 0; reply get(r, None) <~ get(r, 0);");

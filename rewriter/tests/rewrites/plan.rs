@@ -145,3 +145,25 @@ fn nothing_is_taken_on_trust() {
     let steps = auto::choose(&base).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() != "echo"), "{steps:#?}");
 }
+
+/// By itself the answer would take `z` for an `i32`.
+#[test]
+fn a_block_whose_rules_share_the_type_of_a_number_stays_whole() {
+    let plan = parse("name = 'q'\n[[step]]\nrewrite = 'functional'\nrole = 's'\npart = 't'\nmove = ['m']")
+        .expect("a plan");
+    let larger = "on p(r), let z = 200 { m(z) @ me <~; n(z) @ me <~; reply p(r, z) <~; }";
+    for (binding, more, refused) in [
+        ("let z = match k { 0 => 1, _ => 200 }", "", true),
+        ("for z in vec![200]", "", true),
+        ("let z = 200", larger, true),
+        ("for z in vec![200u8]", "", false),
+        ("let z = f(k, 200)", "", false),
+    ] {
+        let text = format!(
+            "protocol b; role s; request o(k: u64) -> (n: u64) at s; request p() -> (n: u8) at s; message m(z: u8) to s; message n(z: u8) to s;
+             at s {{ on m(_) {{}} on n(_) {{}} on o(r, k), {binding} {{ m(z) @ me <~; reply o(r, !z as u64) <~; }} {more} }}"
+        );
+        let stuck = apply(&anabranch_dsl::reparse(&text).expect("a program"), &plan).err();
+        assert_eq!(stuck.map(|stuck| stuck.refusal.item.name), refused.then_some("block"), "{binding}");
+    }
+}
