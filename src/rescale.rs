@@ -56,10 +56,10 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
             })
         ),
         Format::Text => {
-            println!(
-                "{role}: {} partitions of each instance instead of {}; {} rows moved",
-                done.partitions.1, done.partitions.0, done.moved
-            );
+            // Of a role without rows only the file says how many there were, and it may have the new number already.
+            let (before, now) = done.partitions;
+            let instead = if before == now { String::new() } else { format!(" instead of {before}") };
+            println!("{role}: {now} partitions of each instance{instead}; {} rows moved", done.moved);
             for (table, rows) in &done.rows {
                 let rows: Vec<String> = rows.iter().map(usize::to_string).collect();
                 println!("  {table}: {} rows", rows.join(" + "));

@@ -307,10 +307,11 @@ pub fn rescale(
 fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> Result<(), RescaleError> {
     let layout = deployment.layout();
     let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
-    let seats = seats.filter(|seat| !Catalog::of(protocol, seat.role).is_empty());
+    let seats = seats.filter(|seat| store::may_lose(protocol, deployment, *seat));
     let (here, away): (Vec<Seat>, _) = seats.partition(|seat| deployment.node_dir(*seat).exists());
     // The deployment file cannot say how many partitions there were.
-    let mut roles = here.iter().map(|seat| &deployment.roles[usize::from(seat.role)].name);
+    let with_rows = here.iter().filter(|seat| !Catalog::of(protocol, seat.role).is_empty());
+    let mut roles = with_rows.map(|seat| &deployment.roles[usize::from(seat.role)].name);
     let lacks = match (roles.find(|role| begun.partitions(role).is_none()), away.first()) {
         (Some(role), _) => format!("line about `{role}` in its file `nodes`"),
         (_, Some(seat)) if !here.is_empty() => format!("folder of {}", deployment.seat_name(*seat)),

@@ -493,7 +493,8 @@ pub(crate) fn folder(
         Some(_) => Ok((disk, fresh_incarnation())),
         None if begun_before && new => {
             // Its role may have had durable rows once: others keep what they took from those lives.
-            let incarnation = fresh_incarnation();
+            let incarnation = begun.later(&node);
+            begun.add(&node, incarnation).map_err(data)?;
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
             Ok((disk, incarnation))
         }

@@ -196,6 +196,10 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
         let lives = rows(&cluster, protocol.as_ref(), "front.0", "lives");
         assert!(told[0] > number(1_000_000) && lives[0] > number(1_000_000), "{told:?} {lives:?}");
     }
+    let front_starts = || rows(&start().expect("starts"), protocol.as_ref(), "front.0", "lives");
+    let before = front_starts();
+    std::fs::remove_dir_all(folder.0.join("front.0")).expect("lost once more");
+    assert!(front_starts() > before);
     // What is there is kept when it is given up.
     let kept = replace(protocol.as_ref(), &deployment, store).expect("replaced").expect("kept");
     assert!(kept.join("node").exists());
