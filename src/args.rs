@@ -94,7 +94,7 @@ pub enum Command {
 /// The verbs for those who write protocols: built in with the feature `tools`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
-    /// Report mistakes in protocols, as rustc would
+    /// Report mistakes in protocols; most types within expressions are left to rustc
     ///
     /// Unlike the compiler, which can point a macro's error at one place only, this shows every rule that
     /// is involved. Warnings alone do not make it fail.
@@ -164,10 +164,9 @@ pub struct Fmt {
 }
 
 /// Kinds of pictures.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Picture {
     /// A picture of its own, laid out by this program.
-    #[default]
     Svg,
     /// For Graphviz.
     Dot,
@@ -184,9 +183,9 @@ pub struct Graph {
     /// Which protocol, if the file holds several
     #[arg(long, value_name = "NAME")]
     pub protocol: Option<String>,
-    /// What to write
-    #[arg(long, value_enum, default_value_t)]
-    pub format: Picture,
+    /// What to write; if absent, what the ending of OUT says, or SVG
+    #[arg(long, value_enum)]
+    pub format: Option<Picture>,
     /// Where to write it; standard output if absent
     #[arg(short, long, value_name = "OUT")]
     pub output: Option<PathBuf>,
@@ -817,7 +816,7 @@ pub struct Bench {
 /// `anabranch verify`
 #[derive(Debug, Args)]
 pub struct Verify {
-    /// The protocol's name
+    /// The protocol's name. With --exhaustive or --against also a file, which needs no compiling: FILE, or FILE:NAME
     #[arg(value_name = "PROTOCOL")]
     pub protocol: String,
     /// How many runs; 1000 if absent. With --against: at most so many lists of requests

@@ -3,7 +3,7 @@
 use crate::args::{Graph, Picture};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
-use std::io::Write;
+use std::io::{Write, stdout};
 
 /// Runs the command.
 pub fn run(args: &Graph) -> Result {
@@ -11,16 +11,27 @@ pub fn run(args: &Graph) -> Result {
     let protocol = &source::one(&args.file, &text, args.protocol.as_deref())?;
     let name = args.file.file_name().unwrap_or_default().to_string_lossy();
     let graph = anabranch_dsl::graph::Graph::new(protocol, &name);
-    let picture = match args.format {
+    let format = match (args.format, args.output.as_ref().and_then(|path| path.extension()?.to_str())) {
+        (Some(format), _) => format,
+        (None, None | Some("svg")) => Picture::Svg,
+        (None, Some("dot" | "gv")) => Picture::Dot,
+        (None, Some("mmd" | "mermaid")) => Picture::Mermaid,
+        (None, Some(other)) => {
+            return Err(CommandError::usage(format!(
+                "no picture ends in `.{other}`\n  help: there are `.svg`, `.dot` and `.mmd`; or say `--format`"
+            )));
+        }
+    };
+    let picture = match format {
         Picture::Svg => graph.svg(),
         Picture::Dot => graph.dot(),
         Picture::Mermaid => graph.mermaid(),
     };
-    let written = match &args.output {
-        Some(path) => {
-            std::fs::write(path, picture).map_err(|e| format!("{} cannot be written: {e}", path.display()))
-        }
-        None => std::io::stdout().write_all(picture.as_bytes()).map_err(|e| format!("standard output: {e}")),
-    };
-    written.map_err(CommandError::failure).map(|()| Exit::Ok)
+    match &args.output {
+        Some(path) => source::write_beside(&args.file, path, &picture)?,
+        None => stdout()
+            .write_all(picture.as_bytes())
+            .map_err(|e| CommandError::failure(format!("standard output: {e}")))?,
+    }
+    Ok(Exit::Ok)
 }

@@ -8,7 +8,6 @@ use crate::verify::{after_a_while, usual_checks};
 use anabranch_verifier::diagram;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::trace::Detail;
-use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &Replay, protocols: &Protocols) -> Result {
@@ -28,12 +27,16 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     if let Some(path) = &args.diagram {
         let html = path.extension().is_some_and(|e| e == "html" || e == "htm");
         let picture = if html { diagram::html(&trace) } else { diagram::svg(&trace) };
-        write(path, &picture)?;
+        crate::source::write_beside(&args.file, path, &picture)?;
         eprintln!("drawn: {}", path.display());
     }
     if let Some(path) = &args.test {
         let protocol = format!("{}::protocol()", protocol.module());
-        write(path, &file.as_test(&tester, &protocol, &args.file.display().to_string()))?;
+        crate::source::write_beside(
+            &args.file,
+            path,
+            &file.as_test(&tester, &protocol, &args.file.display().to_string()),
+        )?;
         eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
     }
     match args.format {
@@ -57,9 +60,4 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
             Ok(Exit::Ok)
         }
     }
-}
-
-fn write(path: &Path, text: &str) -> Result<()> {
-    std::fs::write(path, text)
-        .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))
 }

@@ -4,9 +4,8 @@ use crate::args::{Effort, Rewrite};
 use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
-use anabranch::deploy::parse_duration;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role, Tokens};
+use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role};
 use anabranch_dsl::print::reread;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
@@ -84,7 +83,16 @@ pub fn run(args: &Rewrite) -> Result {
         }
     };
     print!("{derivation}");
+    let planned = |role| plan.roles.get(&derivation.protocol.role(role).name).and_then(|size| size.instances);
+    let permitted =
+        derivation.protocol.permitted_instances(&Default::default(), |role| planned(role).unwrap_or(1));
     for (name, size) in &plan.roles {
+        if let Some((wanted, n)) = size.instances.zip(permitted.get(name)).filter(|(wanted, n)| wanted != *n)
+        {
+            eprintln!(
+                "warning: the deployment gets {n} of `{name}`, not {wanted}: a `require` takes that, with the other roles as planned and the defaults of params"
+            );
+        }
         let wrong = match derivation.protocol.roles.iter().find(|role| role.name == *name) {
             None => "there is no such role",
             Some(role) if size.partitions.is_some() && !role.partitioned => "no step partitions it",
@@ -131,16 +139,11 @@ fn deployment_of(file: &Path, base: &Protocol) -> Result<Option<toml::Table>> {
 
 /// A param of the deployment as its default would be written: the result is checked as it will run.
 fn deployed(base: &Protocol, name: &str, value: &toml::Value) -> Option<(String, Constant)> {
-    let rust = |text: String| Some(Constant::Rust(Tokens(text.parse().ok()?)));
-    let ty = base.params.iter().find(|param| param.name == name).map(|param| param.ty.0.to_string());
-    let constant = match (ty.as_deref().unwrap_or_default(), value) {
-        ("Duration", toml::Value::String(text)) => parse_duration(text).map(Constant::Millis),
-        (ty @ ("String" | "Bytes"), toml::Value::String(text)) => rust(format!("{ty}::from({text:?})")),
-        ("bool", toml::Value::Boolean(_)) => rust(value.to_string()),
-        ("u8" | "u16" | "u32" | "u64", toml::Value::Integer(n @ 0..))
-        | ("i8" | "i16" | "i32" | "i64", toml::Value::Integer(n)) => rust(n.to_string()),
-        _ => None,
-    };
+    let constant = base
+        .params
+        .iter()
+        .find(|param| param.name == name)
+        .and_then(|param| source::constant(base, param, value));
     let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
     println!("{how} `{name} = {value}` of the crate's deployment.toml");
     Some((name.into(), constant?))
@@ -168,12 +171,8 @@ fn check(
         params.into_iter().flatten().filter_map(|(name, value)| deployed(base, name, value)).collect();
     let wanted =
         Wanted { defaults, budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
-    let mut items = if source::is_bare(text) { Items::default() } else { Items::of_file(text) };
-    // The crate's root, and the modules beside it from which the protocol imports.
-    let mut modules = ["lib", "main"].map(String::from).into();
-    base.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
-    let files = modules.iter().map(|module| args.file.with_file_name(format!("{module}.rs")));
-    files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.learn_types(&text));
+    let mut items = Items::default();
+    source::add_items(&mut items, &args.file, text, base);
     let _comparing = crate::verify::after_a_while(format!("still comparing the result with `{}`", base.name));
     keys(derivation, &items, &wanted)?;
     let checked = of_sources(base, derived, &items, &wanted).map_err(|what| CommandError {
@@ -181,6 +180,9 @@ fn check(
         message: format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name),
     })?;
     print!("\ncompared with `{}`: {checked}", base.name);
+    if !base.invariants.is_empty() {
+        println!("  its properties were not asked: `verify` does that");
+    }
     if apart {
         println!(
             "  crashes were left out, since the plan assumes them: `verify {}` tries them",

@@ -2,8 +2,12 @@
 
 pub use crate::deployment::read;
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::deploy::parse_duration;
 use anabranch_dsl::Outcome;
-use anabranch_dsl::ir::Protocol;
+use anabranch_dsl::fmt::protocol_blocks;
+use anabranch_dsl::ir::{Constant, Param, Protocol, Tokens};
+use anabranch_verifier::eval::Items;
+use anabranch_verifier::eval::ty::Ty;
 use std::path::Path;
 
 /// Whether a file holds a protocol's text itself, as the printer writes it, rather than Rust.
@@ -58,4 +62,48 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
             CommandError::usage(format!("{file} holds no protocol `{name}`\n  help: there is {names}"))
         }),
     }
+}
+
+/// Adds the Rust around a protocol: that of its file, of the crate's root, and of the modules beside it from which it imports.
+pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol) {
+    items.add_file(text);
+    let mut modules = ["lib", "main"].map(String::from).into();
+    protocol.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
+    let files = modules.iter().map(|module| path.with_file_name(format!("{module}.rs")));
+    files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));
+}
+
+/// A value of a param as its default would be written, if it has a simple type, or is a list of such.
+pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Option<Constant> {
+    fn rust(ty: &Ty, value: &toml::Value) -> Option<String> {
+        match (ty, value) {
+            (Ty::Str, toml::Value::String(text)) => Some(format!("String::from({text:?})")),
+            (Ty::Bytes, toml::Value::String(text)) => Some(format!("Bytes::from({text:?})")),
+            (Ty::Bool, toml::Value::Boolean(_)) => Some(value.to_string()),
+            (Ty::Int(width), toml::Value::Integer(n)) if width.holds((*n).into()) => Some(n.to_string()),
+            (Ty::List(ty), toml::Value::Array(items)) => {
+                let items: Option<Vec<String>> = items.iter().map(|item| rust(ty, item)).collect();
+                Some(format!("vec![{}]", items?.join(", ")))
+            }
+            _ => None,
+        }
+    }
+    match Ty::parse(&param.ty, protocol) {
+        Ty::Duration => parse_duration(value.as_str()?).map(Constant::Millis),
+        ty => Some(Constant::Rust(Tokens(rust(&ty, value)?.parse().ok()?))),
+    }
+}
+
+/// Writes what was made from the file `from`, unless that would replace this file or one with a protocol.
+pub fn write_beside(from: &Path, path: &Path, text: &str) -> Result<()> {
+    let is_input = path.canonicalize().is_ok_and(|path| from.canonicalize().is_ok_and(|from| from == path));
+    let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());
+    if path.is_file() && (is_input || read(path).is_ok_and(has_rules)) {
+        return Err(CommandError::usage(format!(
+            "{} would be lost: name another file to write",
+            path.display()
+        )));
+    }
+    std::fs::write(path, text)
+        .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))
 }

@@ -4,21 +4,24 @@ use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
+use crate::source;
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
-use anabranch_dsl::ir::RoleId;
+use anabranch_dsl::ir::{Protocol as Rules, RoleId};
 use anabranch_verifier::check::models::Builtin;
-use anabranch_verifier::equivalence::check::{self, Judgement};
-use anabranch_verifier::equivalence::scopes::counted;
+use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
+use anabranch_verifier::equivalence::scopes::{counted, timers};
+use anabranch_verifier::eval::Items;
 use anabranch_verifier::explore::ENDLESS;
-use anabranch_verifier::explore::command::{Wanted, asked};
+use anabranch_verifier::explore::command::{Told, Wanted, asked};
 use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::kv::{self, Linearizable};
 use anabranch_verifier::sim::pace::longest_timer;
 use anabranch_verifier::sim::{CheckMaker, Faults, Kind, Shape, Tester, Workload};
+use anabranch_verifier::workload::Request;
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -41,29 +44,38 @@ fn slow(tester: &Tester) -> String {
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
+    if protocols.iter().all(|known| known.name() != args.protocol) && args.protocol.contains(['.', '/']) {
+        return from_source(args);
+    }
     let protocol = named(protocols, &args.protocol)?;
     let unfit = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
     unfit.iter().for_each(|problem| eprintln!("warning: its nodes would not start: {problem}"));
-    let (partitions, infos) = (numbers(protocol, &args.partitions)?, protocol.role_infos());
-    let mut roles = protocol.roles().iter().zip(&infos);
-    if let Some((role, _)) = roles.find(|(role, info)| !info.partitioned && partitions.get(**role) > Some(&1))
-    {
-        return Err(CommandError::usage(format!(
-            "`{role}` is not partitioned\n  help: `--nodes` gives it more instances"
-        )));
-    }
+    let rules = &compiled_rules(protocol)?;
     if let Some(base) = &args.against {
-        return against(args, protocol, named(protocols, base)?);
+        let base = named(protocols, base)?;
+        let params = params(args, &[base, protocol], BTreeMap::new())?;
+        let compare = |wanted: &_| check::of_compiled(base, protocol, &params, wanted);
+        return against(args, rules, &compiled_rules(base)?, &Request::all(base), compare);
     }
     if args.exhaustive {
-        return small(args, protocol);
+        let params = params(args, &[protocol], BTreeMap::new())?;
+        return small(args, rules, |wanted| {
+            let mut told = Wanted { params, ..wanted }.explore(protocol)?;
+            if !usual_checks(protocol).is_empty() {
+                let what =
+                    "the checks of what clients were told, which random runs have beside the properties";
+                told.text += &format!("left out: {what}\n");
+                told.json["left_out"] = what.into();
+            }
+            Ok(told)
+        });
     }
     if !args.ask.is_empty() {
         let text =
             "`--ask` is for `--exhaustive` and `--against`\n  help: random runs take values by `--arg`";
         return Err(CommandError::usage(text));
     }
-    let (layout, params, deployed) = scope(args, protocol)?;
+    let (layout, params, deployed) = scope(args, protocol, rules)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
     {
@@ -240,7 +252,7 @@ pub fn usual_workload(
 /// How many nodes, with which parameters, and [how](Shape::deployed) a deployment file has them speculate, if it does.
 type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>);
 
-fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<Setting> {
+fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Result<Setting> {
     if let Some(path) = &args.deployment {
         let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
         let (layout, speculates) = (deployment.layout(), deployment.speculates(protocol));
@@ -251,9 +263,9 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol) -> Result<Setting> {
         return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed)));
     }
     let params = params(args, &[protocol], BTreeMap::new())?;
-    let mut layout = usual_layout(protocol, &numbers(protocol, &args.nodes)?, &params);
+    let mut layout = usual_layout(protocol, &numbers(rules, &args.nodes)?, &params);
     let infos = protocol.role_infos();
-    let partitions = numbers(protocol, &args.partitions)?;
+    let partitions = partitions(rules, args)?;
     for (role, info) in infos.iter().enumerate() {
         if let Some(whole) = info.whole {
             layout.roles[role].instances = layout.roles[usize::from(whole)].instances;
@@ -327,7 +339,7 @@ fn number(given: &str) -> Option<(&str, u32)> {
 }
 
 /// Numbers by role, as in `role=3`.
-fn numbers(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String, u32>> {
+fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let mut all = BTreeMap::new();
     for given in given {
         let Some((role, n)) = number(given).filter(|&(_, n)| (1..=1000).contains(&n)) else {
@@ -335,9 +347,9 @@ fn numbers(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String,
                 "`{given}` is no number of nodes: write role=3, for `--nodes` as for `--partitions`"
             )));
         };
-        if !protocol.roles().contains(&role) {
-            let roles = protocol.roles().join(", ");
-            let name = protocol.name();
+        let roles = Vec::from_iter(rules.roles.iter().map(|role| role.name.as_str()));
+        if !roles.contains(&role) {
+            let (name, roles) = (&rules.name, roles.join(", "));
             return Err(CommandError::usage(format!(
                 "`{name}` has no role `{role}`\n  help: it has {roles}"
             )));
@@ -347,34 +359,113 @@ fn numbers(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String,
     Ok(all)
 }
 
+/// The same for `--partitions`.
+fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
+    let all = numbers(rules, &args.partitions)?;
+    match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
+        Some(role) => Err(CommandError::usage(format!(
+            "`{}` is not partitioned\n  help: `--nodes` gives it more instances",
+            role.name
+        ))),
+        None => Ok(all),
+    }
+}
+
+/// The clients of a search, if they are given. Each needs a request.
+fn clients(args: &Verify) -> Result<Option<usize>> {
+    let requests = if args.ask.is_empty() { args.requests } else { Some(args.ask.len() as u32) };
+    match args.clients.zip(requests).filter(|(clients, requests)| clients > requests) {
+        Some((clients, n)) => {
+            Err(CommandError::usage(format!("{clients} clients need as many requests, not {n}")))
+        }
+        None => Ok(args.clients.map(|n| n as usize)),
+    }
+}
+
 /// How many rows of which timers may fire, as in `election=2`; `_` stands for all others.
-fn limits(protocol: &dyn Protocol, given: &[String]) -> Result<BTreeMap<String, u32>> {
+fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let wrong = |given: &String| format!("`{given}` is no number of firings: write timer=2");
     let limit = |(timer, n): (&str, u32)| (timer.to_string(), n);
     let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g))));
     let mut named = named.collect::<Result<BTreeMap<_, _>>>()?;
     let others = named.remove("_").into_iter();
-    let others = others.flat_map(|n| protocol.timers().into_iter().map(move |timer| limit((timer.name, n))));
+    let others = others.flat_map(|n| timers(rules).into_iter().map(move |timer| (timer, n)));
     Ok(others.chain(named).collect())
 }
 
 /// What the rewriter knows of the order of deliveries.
-fn keys(protocol: &anabranch_dsl::ir::Protocol) -> anabranch_verifier::explore::keys::Keys {
+fn keys(protocol: &Rules) -> anabranch_verifier::explore::keys::Keys {
     anabranch_rewriter::analysis::apart::apart(protocol).unwrap_or_default()
 }
 
+fn compiled_rules(protocol: &dyn Protocol) -> Result<Rules> {
+    rules_of(protocol, &BTreeMap::new()).map_err(CommandError::usage)
+}
+
+/// A search or a comparison of files, without compiling anything.
+fn from_source(args: &Verify) -> Result {
+    let (mut unknown, mut items) = (Vec::from_iter(&args.param), Items::default());
+    let mut read = |given: &str| {
+        let (file, name) = given.rsplit_once(':').map_or((given, None), |(file, name)| (file, Some(name)));
+        let (path, text) = (Path::new(file), source::read(Path::new(file))?);
+        let mut rules = source::one(path, &text, name).map_err(|error| CommandError {
+            message: error.message.replace("--protocol", "FILE:NAME"),
+            ..error
+        })?;
+        for given in &args.param {
+            let (name, text) =
+                given.split_once('=').map_or(("", ""), |(name, text)| (name.trim(), text.trim()));
+            let Some(at) = rules.params.iter().position(|param| param.name == name) else { continue };
+            let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
+            let value = values.find_map(|value| source::constant(&rules, param, &value));
+            let wrong = format!("--param: `{text}` cannot be read as `{}`", param.ty.0);
+            rules.params[at].default = Some(value.ok_or(CommandError::usage(wrong))?);
+            unknown.retain(|other| *other != given);
+        }
+        source::add_items(&mut items, path, &text, &rules);
+        Ok::<_, CommandError>((rules, file.to_string()))
+    };
+    let (rules, file) = read(&args.protocol)?;
+    let base = args.against.as_deref().map(read).transpose()?;
+    if let Some(given) = unknown.first() {
+        let all = String::from_iter(rules.params.iter().map(|param| format!(" {}=VALUE", param.name)));
+        let help = if all.is_empty() { " none".into() } else { all };
+        return Err(CommandError::usage(format!(
+            "--param: `{given}` sets no param\n  help: `{}` takes{help}",
+            rules.name
+        )));
+    }
+    match base {
+        Some((mut base, _)) => {
+            if base.name == rules.name {
+                base.name += "_base";
+            }
+            let compare = |wanted: &_| check::of_files(&base, &rules, &items, wanted);
+            against(args, &rules, &base, &items.requests(&base), compare)
+        }
+        None if args.exhaustive => small(args, &rules, |wanted| wanted.explore_source(&rules, &items, &file)),
+        None => Err(CommandError::usage(format!(
+            "random runs take compiled nodes\n  help: `verify {} --exhaustive` searches the file as it is; in a crate of `anabranch new`, `cargo anabranch verify {}` compiles it",
+            args.protocol, rules.name
+        ))),
+    }
+}
+
 /// All orders of a small scope.
-fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
+fn small(
+    args: &Verify,
+    rules: &Rules,
+    explore: impl FnOnce(Wanted) -> std::result::Result<Told, String>,
+) -> Result {
     let wanted = Wanted {
-        instances: numbers(protocol, &args.nodes)?,
-        partitions: numbers(protocol, &args.partitions)?,
-        params: params(args, &[protocol], BTreeMap::new())?,
-        requests: args.requests.unwrap_or(2) as usize,
+        instances: numbers(rules, &args.nodes)?,
+        partitions: partitions(rules, args)?,
+        requests: args.requests.unwrap_or(args.clients.unwrap_or(2).max(2)) as usize,
         asks: args.ask.clone(),
-        clients: args.clients.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }) as usize,
+        clients: clients(args)?.unwrap_or(if args.ask.is_empty() { 2 } else { 1 }),
         crashes: args.crashes.unwrap_or(0),
         timers: args.timers.unwrap_or(0),
-        limits: limits(protocol, &args.firings)?,
+        limits: limits(rules, &args.firings)?,
         repeats: args.repeats,
         together: args.together,
         max_states: args.max_states.unwrap_or(10_000_000),
@@ -382,17 +473,12 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
         ..Wanted::default()
     };
     // A search may have no end, and tells nothing before it.
-    let searching = after_a_while(match protocol.timers().is_empty() {
+    let searching = after_a_while(match timers(rules).is_empty() {
         true => "still searching. Fewer nodes, requests or crashes make fewer states.".into(),
         false => format!("still searching. {ENDLESS}"),
     });
-    let mut told = wanted.explore(protocol).map_err(CommandError::usage)?;
+    let mut told = explore(wanted).map_err(CommandError::usage)?;
     drop(searching);
-    if !usual_checks(protocol).is_empty() {
-        let what = "the checks of what clients were told, which random runs have beside the properties";
-        told.text += &format!("left out: {what}\n");
-        told.json["left_out"] = what.into();
-    }
     told.json["report"] = told.text.clone().into();
     match args.json {
         true => println!("{}", told.json),
@@ -407,27 +493,33 @@ fn small(args: &Verify, protocol: &'static dyn Protocol) -> Result {
 }
 
 /// A comparison with the protocol that this one was made from.
-fn against(args: &Verify, protocol: &'static dyn Protocol, base: &'static dyn Protocol) -> Result {
+fn against(
+    args: &Verify,
+    rules: &Rules,
+    base: &Rules,
+    requests: &[Request],
+    compare: impl FnOnce(&check::Wanted) -> std::result::Result<Checked, String>,
+) -> Result {
     let wanted = check::Wanted {
         budget: args.max_states.unwrap_or(check::USUAL),
         seed: args.first_seed,
         scripts: args.seeds.map(|n| n as usize),
-        instances: numbers(protocol, &args.nodes)?,
-        partitions: numbers(protocol, &args.partitions)?,
+        instances: numbers(rules, &args.nodes)?,
+        partitions: partitions(rules, args)?,
         requests: args.requests.map(|n| n as usize),
-        clients: args.clients.map(|n| n as usize),
+        clients: clients(args)?,
         crashes: args.crashes,
         timers: args.timers,
         limits: limits(base, &args.firings)?,
         repeats: args.repeats,
         together: args.together,
-        asks: asked(base, &args.ask, args.clients.unwrap_or(1) as usize).map_err(CommandError::usage)?,
+        asks: asked(base, requests, &args.ask, args.clients.unwrap_or(1) as usize)
+            .map_err(CommandError::usage)?,
         defaults: BTreeMap::new(),
+        fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
     };
     let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
-    let checked =
-        check::of_compiled(base, protocol, &params(args, &[base, protocol], BTreeMap::new())?, &wanted)
-            .map_err(CommandError::usage)?;
+    let checked = compare(&wanted).map_err(CommandError::usage)?;
     drop(comparing);
     match args.json {
         true => println!("{}", checked.json()),

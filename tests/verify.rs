@@ -795,6 +795,111 @@ fn searches_finish_or_are_incomplete() {
 }
 
 #[test]
+fn a_file_is_searched_like_its_compiled_protocol() {
+    for (name, code) in [("sound", 0), ("leaky", 1)] {
+        let [compiled, source] = [name.into(), format!("{}:{name}", file!())].map(|given: String| {
+            json(&["verify", &given, "--exhaustive", "--requests", "3", "--crashes", "1", "--json"], code)
+        });
+        assert_eq!(compiled["searches"], source["searches"]);
+    }
+}
+
+/// A file with a counter, whose rule for `take` ends so.
+fn counter(name: &str, rest: &str, rust: &str) -> String {
+    let text = format!(
+        "anabranch::protocol! {{
+            protocol {name}; use crate::*; role a; param least: u64 = 1; require a.len() < 3;
+            request take(n: u64) -> (left: u64) at a;
+            at a {{ reply take(req, left) <~ take(req, n), {rest}; }}
+        }} {rust}"
+    );
+    let path = folder(name).join("rules.rs");
+    std::fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+#[test]
+fn a_file_has_no_verdict_that_rests_on_a_guess() {
+    let search =
+        |file: &str, more: &[&str], code| check(&[&["verify", file, "--exhaustive"], more].concat(), code);
+    let minus = counter("minus", "let left = n - least", "");
+    assert!(search(&minus, &["--param", "least=2"], 1).contains("arithmetic has no value"));
+    search(&minus, &["--param", "least=0"], 0);
+    assert!(search(&minus, &["--param", "most=0"], 2).contains("`most=0`"));
+    assert!(search(&minus, &["--nodes", "a=3"], 2).contains("does not hold"));
+    assert!(check(&["verify", &minus], 2).contains("random runs take compiled nodes"));
+    assert!(
+        search(&counter("panics", "let left = n.checked_sub(2).unwrap()", ""), &[], 1).contains("panics")
+    );
+    assert!(search(&counter("elsewhere", "let left = f(n)", ""), &[], 2).contains("`f`: it is not built in"));
+
+    for (rust, why) in [
+        ("mod m { fn f(n: u64) -> u64 { 0 } } fn f(n: u64) -> u64 { n }", "several of that name"),
+        ("use other::g as f; mod m { fn f(n: u64) -> u64 { 0 } }", "another name"),
+        ("fn f(n: u64) -> u64 { other::g(n) } fn g(n: u64) -> u64 { n }", "other :: g"),
+        ("fn f(n: u64) -> u64 { u64::from(Reverse(n) < Reverse(1)) }", "`Reverse`: its declaration"),
+        ("fn f(n: u64) -> u64 { R(n).0 } struct R(u64); impl PartialEq for R { fn eq() {} }", "by hand"),
+        ("fn f(n: u64) -> u64 { #[cfg(unix)] let n = 0; n }", "`cfg`"),
+        ("fn f(mut n: u64) -> u64 { [1].iter().map(|_| n += 1); n }", "a change of `n`"),
+        ("fn f(n: u64) -> u64 { assert!(n > 1); n }", "it panics"),
+    ] {
+        let said = search(&counter("unsure", "let left = f(n)", rust), &[], 2);
+        assert!(said.contains(why), "{said}");
+    }
+
+    let [one, two] = [1, 2].map(|n| {
+        counter(&format!("plus{n}"), "let left = f(n)", &format!("fn f(n: u64) -> u64 {{ n + {n} }}"))
+    });
+    search(&one, &[], 0);
+    assert!(check(&["verify", &one, "--against", &two], 2).contains("several of that name"));
+    assert!(check(&["verify", &one, "--against", &minus], 1).contains("DIFFERENT"));
+}
+
+#[test]
+fn searches_ask_with_the_constants_of_the_rules() {
+    let file = counter("constant", "let left = if n > 40 { 7 - n } else { n }", "");
+    assert!(check(&["verify", &file, "--exhaustive"], 1).contains("take(41)"));
+    let file = counter("silent", "let left = n; reply take(req, 9) <~ take(req, n), if n < n", "");
+    assert!(check(&["verify", &file, "--exhaustive"], 0).contains("never gave anything: 1"));
+}
+
+#[test]
+fn a_default_that_cannot_be_run_has_to_be_given() {
+    let file = counter("listed", "let left = u64::from(least[0])", "");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("u64 = 1", "Vec<u8> = f()"))
+        .unwrap();
+    assert!(check(&["verify", &file, "--exhaustive"], 2).contains("the param `least`"));
+    for (value, code) in [("least=[3]", 0), ("least=[]", 1), ("least=[300]", 2)] {
+        check(&["verify", &file, "--exhaustive", "--param", value], code);
+    }
+}
+
+#[test]
+fn what_options_ask_for_has_to_happen() {
+    let compare =
+        |more: &[&str], code| check(&[&["verify", "waiting", "--against", "waiting"], more].concat(), code);
+    let said = compare(&["--ask", "wait(0)", "--ask", "wait(1)", "--ask", "wait(0)"], 4);
+    assert!(said.contains("more than 2 of the 3 requests"), "{said}");
+    assert!(compare(&["--clients", "3", "--requests", "2"], 2).contains("3 clients need as many requests"));
+    assert!(check(&["verify", "sound", "--exhaustive", "--clients", "3"], 0).contains("client.2 asks"));
+}
+
+#[test]
+fn names_that_nothing_imports_are_mistakes_and_pictures_replace_no_rules() {
+    let file = counter("unknown", "let left = avg(Lot, |f| f(n), None)", "");
+    check(&["check", &file], 0);
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("use crate::*;", "")).unwrap();
+    let said = check(&["check", &file], 1);
+    assert!(
+        said.contains("`avg` is not known")
+            && said.contains("`Lot` is not known")
+            && said.contains("2 errors"),
+        "{said}"
+    );
+    assert!(check(&["graph", &file, "--format", "svg", "-o", &file], 2).contains("would be lost"));
+}
+
+#[test]
 fn comparisons_match_or_do_not() {
     let said = check(&["verify", "sound", "--against", "sound"], 0);
     assert!(said.contains("matched"), "{said}");

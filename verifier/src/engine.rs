@@ -130,7 +130,7 @@ pub trait Engine {
         false
     }
 
-    /// Has a tick break in which arithmetic has no value ([`no_value`]). Only compiled nodes know of that.
+    /// Has a tick break in which arithmetic has no value ([`no_value`]). The interpreter does not know of that, nor the executor in views and sums.
     fn insist(&mut self) {}
 }
 

@@ -29,7 +29,7 @@ use super::long::Trouble;
 use super::scopes::{layout, timers};
 use super::script::{Plan, script};
 use super::{Compared, Difference, Verdict, Worlds, long};
-use crate::eval::items::schema;
+use crate::eval::closed::none_guessed;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
 use crate::random::Dice;
@@ -39,7 +39,7 @@ use crate::world::system::{plain, rules_of};
 use crate::world::{Call, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Constant, Head, Protocol};
+use anabranch_dsl::ir::{Constant, Head, Protocol, Relation, RelationKind};
 use stages::Stages;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +89,8 @@ pub struct Wanted {
     pub asks: Vec<Call>,
     /// For sources: other defaults of params.
     pub defaults: BTreeMap<String, Constant>,
+    /// For sources: params that are not made small.
+    pub fixed: BTreeSet<String>,
 }
 
 /// Looked at in passing, as after each rewrite: some five seconds.
@@ -114,6 +116,7 @@ impl Default for Wanted {
             together: 1,
             scripts: None,
             defaults: BTreeMap::new(),
+            fixed: BTreeSet::new(),
             asks: Vec::new(),
         }
     }
@@ -134,6 +137,14 @@ pub struct Checked {
     pub unmodelled: Vec<&'static str>,
     /// The most requests in one of them.
     pub longest: usize,
+    /// The most clients in one of them.
+    clients: usize,
+    /// The most requests that nodes took in a history that was compared.
+    taken: usize,
+    /// What options have asked for, and no run had.
+    pub missed: Vec<String>,
+    /// Requests that were answered in long runs which stayed undecided. That compares nothing, but they are not withheld.
+    uncompared: BTreeSet<String>,
     /// Of the others: why the first was not.
     pub open: Option<String>,
     /// States of base and derived protocol.
@@ -245,8 +256,22 @@ impl Checked {
             () if self.endless() => Judgement::Vacuous,
             () if self.named && self.open.is_some() => Judgement::Incomplete,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
+            () if !self.missed.is_empty() => Judgement::Vacuous,
             () => Judgement::Matched,
         }
+    }
+
+    /// What was asked for by number, and never happened.
+    fn lacks(&self, wanted: &Wanted) -> Vec<String> {
+        let (clients, asks) = (wanted.clients.unwrap_or(0), wanted.asks.len());
+        let all = [
+            (self.clients < clients, format!("{clients} clients")),
+            (
+                self.taken < asks,
+                format!("more than {} of the {asks} requests, since a client waits for ever", self.taken),
+            ),
+        ];
+        all.into_iter().filter_map(|(lacks, what)| lacks.then_some(what)).collect()
     }
 
     /// Whether the base does something for ever, as far as one can see. That stops all of its rules, and the part that a rewrite makes goes on.
@@ -281,7 +306,10 @@ impl Checked {
 
     /// Requests that only the base answers.
     fn withheld(&self) -> Vec<&str> {
-        self.unanswered().into_iter().filter(|name| self.answerable.contains(*name)).collect()
+        self.unanswered()
+            .into_iter()
+            .filter(|name| self.answerable.contains(*name) && !self.uncompared.contains(*name))
+            .collect()
     }
 
     /// What was covered, in a line or two, without the verdict.
@@ -351,6 +379,7 @@ impl Checked {
             "events_not_compared": self.events,
             "crashes": self.crashes,
             "timers_limited": self.limited,
+            "missed": self.missed,
             "left_out": self.left_out,
             "left_to_random_runs": self.unmodelled,
             "report": self.to_string(),
@@ -414,7 +443,10 @@ impl Checked {
         Ok(())
     }
 
-    fn add_long(&mut self, pair: &Worlds, outcome: long::Outcome) {
+    fn add_long(&mut self, pair: &Worlds, mut outcome: long::Outcome) {
+        if outcome.undecided {
+            self.uncompared.extend(std::mem::take(&mut outcome.answered).into_keys());
+        }
         self.count(pair.derived.scope.clients[0].iter().map(|call| call.request.clone()), &outcome.answered);
         self.saw(pair);
         self.long += 1;
@@ -476,6 +508,8 @@ impl Checked {
     fn add(&mut self, script: &[Vec<Call>], compared: Compared) {
         self.looked += compared.looked + FIXED;
         self.longest = self.longest.max(script.iter().map(Vec::len).sum());
+        self.clients = self.clients.max(script.len());
+        self.taken = self.taken.max(compared.taken);
         if let ([one, others @ ..], false) = (script, compared.open[0]) {
             for (a, b) in one.iter().flat_map(|a| others.iter().flatten().map(|b| (&a.request, &b.request))) {
                 self.unmet.remove(&(a.min(b).clone(), a.max(b).clone()));
@@ -551,6 +585,9 @@ impl fmt::Display for Checked {
                     f,
                     "VACUOUS: no rule that the rewrite has made or partitioned gave anything, so it was not compared"
                 )?;
+            }
+            Judgement::Vacuous if !self.missed.is_empty() && !self.served.is_empty() => {
+                writeln!(f, "VACUOUS: no run that was compared had {}", self.missed.join(", or "))?;
             }
             Judgement::Vacuous if !self.refused().is_empty() => {
                 writeln!(f, "VACUOUS: all answers were refusals; `--ask` names requests that get further")?;
@@ -693,7 +730,10 @@ pub fn check(
         checked.unmet =
             names().flat_map(|a| names().map(move |b| (a.min(b).clone(), a.max(b).clone()))).collect();
     }
+    // Rules of which nodes do not tell count as fired from the beginning.
+    let watched = silent([&read(0).derived].into_iter());
     Stages::new(&read, all.len(), requests, wanted)?.run(&mut checked)?;
+    checked.missed = checked.lacks(wanted);
     if !checked.named {
         requests.all.iter().for_each(|request| _ = checked.requests.entry(request.name.clone()).or_default());
     }
@@ -714,18 +754,16 @@ pub fn check(
     checked.answering = (0..base.rules.len()).filter(answers).map(|rule| rule_text(&base, rule)).collect();
     let silent = silent(all.iter().filter_map(OnceCell::get).map(|two| &two.derived));
     let mut made: Vec<usize> =
-        (0..derived.rules.len()).filter(|rule| is_made(&base, &derived, *rule)).collect();
+        watched.iter().copied().filter(|rule| is_made(&base, &derived, *rule)).collect();
     if made.is_empty() {
         // Partitioning makes no rule; it changes where those of its role run.
         let divided = |role: &anabranch_dsl::ir::Role| {
             role.partitioned && base.roles.iter().any(|r| r.name == role.name && !r.partitioned)
         };
-        made.extend((0..derived.rules.len()).filter(|rule| divided(derived.role(derived.rules[*rule].role))));
+        made.extend(watched.into_iter().filter(|rule| divided(derived.role(derived.rules[*rule].role))));
     }
     checked.unused = !made.is_empty() && made.iter().all(|rule| silent.contains(rule));
-    let does =
-        |rule: &usize| derived.rules[*rule].head.relation().is_some_and(|rel| !derived.relation(rel).ghost);
-    checked.silent = silent.into_iter().filter(does).map(|rule| rule_text(&derived, rule)).collect();
+    checked.silent = texts_of(&derived, silent);
     Ok(checked)
 }
 
@@ -752,7 +790,7 @@ fn is_made(base: &Protocol, derived: &Protocol, rule: usize) -> bool {
 }
 
 /// The rules that never gave anything, in none of the systems of a protocol, where that is known.
-fn silent<'s>(systems: impl Iterator<Item = &'s System>) -> Vec<usize> {
+pub(crate) fn silent<'s>(systems: impl Iterator<Item = &'s System>) -> Vec<usize> {
     let fired: Vec<_> = systems.filter_map(|system| system.fired.as_ref()).collect();
     let rules = fired.first().map_or(0, |fired| fired.len());
     (0..rules).filter(|rule| !fired.iter().any(|fired| fired[*rule].load(Relaxed))).collect()
@@ -815,6 +853,12 @@ fn few(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeMap<S
 /// What a script costs besides its moves.
 const FIXED: usize = 100;
 
+/// Those of some rules that do something and are no ghosts, each in a line.
+pub(crate) fn texts_of(p: &Protocol, rules: Vec<usize>) -> Vec<String> {
+    let does = |rule: &usize| p.rules[*rule].head.relation().is_some_and(|rel| !p.relation(rel).ghost);
+    rules.into_iter().filter(does).map(|rule| rule_text(p, rule)).collect()
+}
+
 fn rule_text(p: &Protocol, rule: usize) -> String {
     let text = anabranch_dsl::print::rule_text(p, &p.rules[rule]);
     text.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -822,6 +866,40 @@ fn rule_text(p: &Protocol, rule: usize) -> String {
 
 /// How many readings of symbols are tried.
 const READINGS: u64 = 5;
+
+/// [`of_sources`] for two files that may differ in anything, so that nothing can be taken for the same unknown function in both.
+///
+/// # Errors
+/// As there; and what cannot be run.
+pub fn of_files(
+    base: &Protocol,
+    derived: &Protocol,
+    items: &Items,
+    wanted: &Wanted,
+) -> Result<Checked, String> {
+    let [ours, theirs] = [base, derived].map(|p| {
+        let types = |r: &Relation| {
+            let RelationKind::Request(request) = &r.kind else { return None };
+            let all = r.columns.iter().chain(&request.reply).map(|column| &column.ty).chain(&request.error);
+            Some((r.name.clone(), Vec::from_iter(all.map(|ty| Ty::parse(ty, p)))))
+        };
+        Vec::from_iter(p.relations.iter().filter_map(types))
+    });
+    if let Some((name, _)) = ours.iter().find(|request| !theirs.contains(request)) {
+        return Err(format!(
+            "`{}` has no request `{name}` with the types that it has in the base",
+            derived.name
+        ));
+    }
+    for p in [base, derived] {
+        Closed::is_exact(p, items)?;
+        let layout = layout(p, &wanted.instances, &wanted.partitions);
+        System::with_symbols(plain(Arc::new(p.clone()))?, items, 0, layout, &BTreeMap::new())
+            .meets_requirements()?;
+    }
+    let checked = of_sources(base, derived, items, wanted)?;
+    none_guessed(&checked.symbols).map(|()| checked)
+}
 
 /// Compares two protocols as they are written, without compiling anything. `items` is the Rust around them.
 ///
@@ -841,8 +919,7 @@ pub fn of_sources(
     };
     let (base, derived) = (deployed(base.clone())?, deployed(derived.clone())?);
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
-    let shapes = items.shapes(&base);
-    let all = Request::of_columns(&base, &|column| schema(&Ty::parse(&column.ty, &base), &shapes));
+    let all = items.requests(&base);
     let sizes = layout(&base, &wanted.instances, &wanted.partitions);
     let mut constants = Constants::of(&base);
     items.used_by(&base).into_iter().for_each(|body| constants.tokens(body));
@@ -853,7 +930,8 @@ pub fn of_sources(
             "{what} cannot be run from the source; `verify --against` compares compiled protocols"
         ));
     }
-    let few = few(&[&base], closed.defaults());
+    let mut few = few(&[&base, &derived], closed.defaults());
+    few.retain(|name, _| !wanted.fixed.contains(name));
     let late = late(&base).map(Arc::new);
     late.iter().for_each(|p| Closed::learn(p, items));
     let mut own = items.clone();

@@ -140,7 +140,9 @@ pub struct Compared {
     pub contradicts: Option<String>,
     /// Requests that were answered in a complete history of the derived system, and whether by more than refusals.
     pub answered: BTreeMap<String, bool>,
-    /// Those that were in one of the base, if all of the derived system was seen.
+    /// The most requests that nodes took in one history, where all orders of events were tried.
+    pub taken: usize,
+    /// Requests that were answered in a complete one of the base, if all of the derived system was seen.
     pub answerable: BTreeMap<String, bool>,
     /// Whether there was too much to see: of the base, and of the derived system.
     pub open: [bool; 2],
@@ -500,6 +502,13 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
         histories: (ours.histories.len(), ours.complete.len()),
         contradicts: base.contradicted.clone(),
         answered: BTreeMap::new(),
+        taken: ours
+            .histories
+            .iter()
+            .chain(&ours.complete)
+            .map(|h| h.0.iter().filter(|op| op.taken).count())
+            .max()
+            .unwrap_or(0),
         answerable: BTreeMap::new(),
         open: [theirs.stopped.is_some(), ours.stopped.is_some()],
         looked: permitted.looked + ours.transitions + STEP * (derived.effort().0 - before),

@@ -93,7 +93,7 @@ pub fn each_role(
 ) -> Result<BTreeMap<String, u32>, String> {
     let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
     let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
-    if let Some(require) = base.forbids(&all) {
+    if let Some(require) = base.forbids(&all).or_else(|| derived.forbids(&all)) {
         return Err(format!(
             "`require {require}` does not hold with the defaults of the params and any numbers of instances that were tried"
         ));

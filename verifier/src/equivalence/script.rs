@@ -40,7 +40,7 @@ impl Plan {
     }
 
     fn fixed(mut self, wanted: &Wanted) -> Plan {
-        self.requests = wanted.requests.unwrap_or(self.requests);
+        self.requests = wanted.requests.unwrap_or(self.requests.max(wanted.clients.unwrap_or(1)));
         self.clients = wanted.clients.unwrap_or(self.clients).clamp(1, self.requests.max(1));
         self.crashes = wanted.crashes.unwrap_or(self.crashes);
         self.timers = wanted.timers.unwrap_or(self.timers);

@@ -27,6 +27,8 @@ pub struct Closed {
     machines: Vec<Engine>,
     /// Parameters' defaults.
     defaults: BTreeMap<String, Value>,
+    /// The parameters whose defaults could be run without a symbol or a guess.
+    exact: BTreeSet<String>,
     /// How symbols are taken.
     reading: Arc<Reading>,
     /// Whether expressions without a value are symbols, too.
@@ -101,6 +103,41 @@ impl Closed {
         out
     }
 
+    /// Fails unless a protocol runs without a symbol or a guess: a property holds or fails by what a function does, and two files may mean different
+    /// things by one name.
+    ///
+    /// # Errors
+    /// What cannot be run, and why.
+    pub fn is_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
+        Closed::learn(protocol, items);
+        let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
+        let doubts = items.doubts(p);
+        let mut all = Vec::from_iter(doubts.iter().map(|(name, why)| format!("`{name}`: {why}")));
+        let is_told = |symbol: &String| {
+            doubts.keys().any(|name| name.rsplit("::").next() == Some(symbol.trim_start_matches('.')))
+        };
+        let symbols = closed.symbols().into_iter().filter(|symbol| !is_told(symbol));
+        all.extend(
+            symbols
+                .map(|name| format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it")),
+        );
+        all.extend(closed.unsupported.clone());
+        all.extend(p.machines.iter().map(|machine| format!("the machine `{}`", machine.name)));
+        let is_guessed = |r: &&Relation| {
+            matches!(r.kind, RelationKind::Var(None))
+                && r.columns.iter().any(|c| Ty::parse(&c.ty, p).default().is_none())
+        };
+        all.extend(
+            p.relations
+                .iter()
+                .filter(is_guessed)
+                .map(|r| format!("the first value of `{}`: write it down", r.name)),
+        );
+        let open = p.params.iter().filter(|param| !closed.exact.contains(&param.name));
+        all.extend(open.map(|param| format!("the param `{0}`: give it by `--param {0}=VALUE`", param.name)));
+        can_run(all)
+    }
+
     /// Parameters' defaults, for [`Env::params`].
     pub fn defaults(&self) -> BTreeMap<String, Value> {
         self.defaults.clone()
@@ -127,6 +164,23 @@ impl Closed {
             });
         }
         out
+    }
+}
+
+/// Fails if values were made up in some run, for these functions and expressions.
+pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
+    let why = "for some arguments it panics or overflows, or its values have types that are not expected";
+    can_run(guessed.into_iter().map(|name| format!("`{name}`: {why}")).collect())
+}
+
+fn can_run(obstacles: Vec<String>) -> Result<(), String> {
+    let help = "in a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
+    match obstacles.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "this cannot be run from the source:\n    {}\n  help: {help}",
+            obstacles.join("\n    ")
+        )),
     }
 }
 
@@ -185,6 +239,7 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
             Some(Constant::Millis(ms)) => {
                 let value = Value::Duration(std::time::Duration::from_millis(*ms));
                 walk.out.defaults.insert(param.name.clone(), value);
+                walk.out.exact.insert(param.name.clone());
             }
             Some(Constant::Rust(tokens)) => {
                 if let Some((tree, _)) = walk.parse(tokens, &ty, &Frame::default(), param.place) {
@@ -192,6 +247,11 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
                     match run::eval(&tree, &mut Vec::new(), &scene) {
                         Ok(value) => drop(walk.out.defaults.insert(param.name.clone(), value)),
                         Err(_) => walk.error(format!("the default of `{}`", param.name), param.place),
+                    }
+                    let mut exact = scene.reading.guessed.lock().is_ok_and(|guessed| guessed.is_empty());
+                    tree.visit(&mut |tree| exact &= !matches!(tree, Tree::Symbol(..)));
+                    if exact && walk.out.defaults.contains_key(&param.name) {
+                        walk.out.exact.insert(param.name.clone());
                     }
                 }
             }

@@ -2,14 +2,16 @@
 //!
 //! A program is only a part of a file. Types that are declared beside it get their values taken apart as compiled code
 //! does; functions whose bodies lie in the subset that [`super::parse`] knows are run. What is declared elsewhere, or
-//! lies outside of the subset, is a symbol ([`super::symbol`]).
+//! lies outside of the subset, is a symbol ([`super::symbol`]). Paths are not resolved: a name counts if it can mean one thing only.
 
 use super::ty::Ty;
+use crate::workload::Request;
 use anabranch_core::data::Schema;
 use anabranch_dsl::check::walk::idents;
-use anabranch_dsl::ir::Protocol;
-use proc_macro2::TokenStream;
-use quote::ToTokens;
+use anabranch_dsl::ir::{Protocol, Tokens};
+use anabranch_dsl::print::print;
+use proc_macro2::{Group, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -23,8 +25,6 @@ pub struct Written {
     pub output: Option<syn::Type>,
     /// What it does.
     pub body: syn::Block,
-    /// The type whose method it is.
-    pub own: Option<String>,
 }
 
 /// The items of a file, by name; a method's is `Type::name`. A constant is a function without parameters.
@@ -32,6 +32,13 @@ pub struct Written {
 pub struct Items {
     types: BTreeMap<String, Fields<syn::Type>>,
     pub(super) functions: BTreeMap<String, Written>,
+    /// What each of them says.
+    texts: BTreeMap<String, TokenStream>,
+    modules: BTreeSet<String>,
+    /// Why a name may not mean what it would be taken for here.
+    doubts: BTreeMap<String, String>,
+    /// What was not understood in a function.
+    pub(super) failures: RefCell<BTreeMap<String, String>>,
     /// What functions return that are declared elsewhere, as learned from where their results first go. Shared by all
     /// programs that are compared, so that a function means the same in each.
     pub(super) returns: RefCell<BTreeMap<String, Ty>>,
@@ -71,74 +78,165 @@ impl Items {
     /// The items of a file of Rust; none if it cannot be parsed.
     pub fn of_file(text: &str) -> Items {
         let mut out = Items::default();
-        if let Ok(file) = syn::parse_file(text) {
-            out.take(&file.items);
-        }
+        out.add_file(text);
         out
     }
 
-    /// Adds the types of another file: the order of their variants cannot be guessed.
-    pub fn learn_types(&mut self, text: &str) {
-        for (name, fields) in Items::of_file(text).types {
-            self.types.entry(name).or_insert(fields);
-        }
+    /// Adds those of another file.
+    pub fn add_file(&mut self, text: &str) {
+        syn::parse_file(text).iter().for_each(|file| self.take(&file.items));
     }
 
     fn take(&mut self, items: &[syn::Item]) {
         for item in items {
             match item {
-                syn::Item::Mod(module) => {
-                    if let Some((_, items)) = &module.content {
-                        self.take(items);
+                syn::Item::Mod(module)
+                    if !has(&module.attrs, "cfg", "test") || has(&module.attrs, "cfg", "not") =>
+                {
+                    self.modules.insert(module.ident.to_string());
+                    module.content.iter().for_each(|(_, items)| self.take(items));
+                }
+                syn::Item::Struct(syn::ItemStruct { attrs, ident, fields: parts, .. }) => {
+                    self.declare(ident, quote!(#parts));
+                    self.types.entry(ident.to_string()).or_insert(Fields::Struct(fields(parts)));
+                    if has(attrs, "derive", "Default") {
+                        let members = parts.members();
+                        self.derived_default(ident, quote!(#ident { #(#members: Default::default()),* }));
                     }
                 }
-                syn::Item::Struct(item) => {
-                    self.types.entry(item.ident.to_string()).or_insert(Fields::Struct(fields(&item.fields)));
-                }
-                syn::Item::Enum(item) => {
-                    let variants = item.variants.iter().map(|v| (v.ident.to_string(), fields(&v.fields)));
-                    self.types.entry(item.ident.to_string()).or_insert(Fields::Enum(variants.collect()));
-                }
-                syn::Item::Fn(item) => self.function(None, &item.sig, &item.block),
-                syn::Item::Const(item) => {
-                    let stmts = vec![syn::Stmt::Expr((*item.expr).clone(), None)];
-                    let (body, output) =
-                        (syn::Block { brace_token: Default::default(), stmts }, Some((*item.ty).clone()));
-                    let written = Written { params: Vec::new(), output, body, own: None };
-                    self.functions.entry(item.ident.to_string()).or_insert(written);
-                }
-                syn::Item::Impl(item) => {
-                    let syn::Type::Path(own) = &*item.self_ty else { continue };
-                    let Some(own) = own.path.segments.last().map(|s| s.ident.to_string()) else { continue };
-                    for part in &item.items {
-                        if let syn::ImplItem::Fn(part) = part {
-                            self.function(Some(&own), &part.sig, &part.block);
-                        }
+                syn::Item::Enum(syn::ItemEnum { ident, variants, .. }) => {
+                    self.declare(ident, quote!(#variants));
+                    if variants.iter().any(|variant| variant.discriminant.is_some()) {
+                        self.doubt(ident, "its variants have numbers");
                     }
+                    let is_default = |v: &&syn::Variant| v.attrs.iter().any(|a| a.path().is_ident("default"));
+                    if let Some(syn::Variant { ident: variant, .. }) = variants.iter().find(is_default) {
+                        self.derived_default(ident, quote!(#ident::#variant));
+                    }
+                    let variants = variants.iter().map(|v| (v.ident.to_string(), fields(&v.fields)));
+                    self.types.entry(ident.to_string()).or_insert(Fields::Enum(variants.collect()));
+                }
+                syn::Item::Type(alias) => self.doubt(&alias.ident, "it is an alias outside of the protocol"),
+                syn::Item::Use(import) => {
+                    renamed(import.to_token_stream()).iter().for_each(|name| self.doubt(name, RENAMED));
+                }
+                syn::Item::Fn(item) => {
+                    self.function(item.sig.ident.to_string(), &item.sig, &item.block, None)
+                }
+                syn::Item::Const(item) => self.constant(item.ident.to_string(), &item.ty, &item.expr),
+                syn::Item::Impl(item) => self.methods(item),
+                _ => {}
+            }
+        }
+    }
+
+    fn methods(&mut self, item: &syn::ItemImpl) {
+        let syn::Type::Path(own) = &*item.self_ty else { return };
+        let Some(own) = own.path.segments.last().map(|s| &s.ident) else { return };
+        for part in item.items.iter().filter_map(|part| syn::parse2(spell_self(quote!(#part), own)).ok()) {
+            match part {
+                syn::ImplItem::Fn(syn::ImplItemFn { sig, block, .. }) => {
+                    if item.trait_.is_some() && IMPLICIT.iter().any(|method| sig.ident == method) {
+                        self.doubt(own, format!("its `{}` is written by hand", sig.ident));
+                    }
+                    self.function(format!("{own}::{}", sig.ident), &sig, &block, Some(&item.self_ty));
+                }
+                syn::ImplItem::Const(part) => {
+                    self.constant(format!("{own}::{}", part.ident), &part.ty, &part.expr)
                 }
                 _ => {}
             }
         }
     }
 
-    fn function(&mut self, own: Option<&String>, signature: &syn::Signature, body: &syn::Block) {
+    fn derived_default(&mut self, ty: &syn::Ident, value: TokenStream) {
+        self.constant(format!("{ty}::default"), &syn::parse_quote!(#ty), &syn::parse_quote!(#value));
+    }
+
+    fn constant(&mut self, name: String, ty: &syn::Type, value: &syn::Expr) {
+        self.function(name, &syn::parse_quote!(fn constant() -> #ty), &syn::parse_quote!({ #value }), None);
+    }
+
+    fn function(
+        &mut self,
+        name: String,
+        signature: &syn::Signature,
+        body: &syn::Block,
+        own: Option<&syn::Type>,
+    ) {
+        self.declare(&name, quote!(#signature #body));
         let mut params = Vec::new();
         for input in &signature.inputs {
-            match input {
-                syn::FnArg::Typed(param) => params.push(((*param.pat).clone(), (*param.ty).clone())),
-                // What changes its receiver is no function.
-                syn::FnArg::Receiver(receiver) if receiver.mutability.is_some() => return,
-                syn::FnArg::Receiver(_) => params.push((syn::parse_quote!(this), syn::parse_quote!(Self))),
+            match (input, own) {
+                (syn::FnArg::Typed(param), _) => params.push(((*param.pat).clone(), (*param.ty).clone())),
+                (_, Some(own)) if !words(input).contains("mut") => {
+                    params.push((syn::parse_quote!(this), own.clone()))
+                }
+                _ => return self.doubt(name, "it changes its receiver"),
             }
         }
         let output = match &signature.output {
             syn::ReturnType::Default => None,
             syn::ReturnType::Type(_, ty) => Some((**ty).clone()),
         };
-        let name = signature.ident.to_string();
-        let full = own.map_or(name.clone(), |own| format!("{own}::{name}"));
-        let written = Written { params, output, body: body.clone(), own: own.cloned() };
-        self.functions.entry(full).or_insert(written);
+        self.functions.entry(name).or_insert(Written { params, output, body: body.clone() });
+    }
+
+    fn declare(&mut self, name: &impl ToString, text: TokenStream) {
+        let name = name.to_string();
+        if ["#[cfg(", "cfg!("].iter().any(|mark| text.to_string().replace(' ', "").contains(mark)) {
+            self.doubt(name.clone(), "it depends on a `cfg`");
+        }
+        if self.texts.entry(name.clone()).or_insert(text.clone()).to_string() != text.to_string() {
+            self.doubt(name, "there are several of that name");
+        }
+    }
+
+    fn doubt(&mut self, name: impl ToString, why: impl ToString) {
+        self.doubts.entry(name.to_string()).or_insert(why.to_string());
+    }
+
+    /// The function or constant that a name stands for, if that is certain.
+    pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&Written> {
+        let is_other = |import: &Tokens| {
+            let root = import.0.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
+            words(&import.0).contains(name) && !root.is_some_and(|root| self.has_module(&root))
+                || renamed(import.0.clone()).iter().any(|other| other == name)
+        };
+        self.functions
+            .get(name)
+            .filter(|_| !self.doubts.contains_key(name) && !protocol.uses.iter().any(is_other))
+    }
+
+    /// Whether a path through this module may lead to these items.
+    pub(super) fn has_module(&self, name: &str) -> bool {
+        ["crate", "super", "self"].contains(&name) || self.modules.contains(name)
+    }
+
+    /// What a protocol may use that cannot be run, or only by a guess, and why. It has to be [taken in](super::Closed::with_symbols) before.
+    pub(super) fn doubts(&self, protocol: &Protocol) -> BTreeMap<String, String> {
+        let mut named = BTreeSet::new();
+        idents(&print(protocol).parse().unwrap_or_default(), &mut named);
+        let is_among =
+            |name: &str, named: &BTreeSet<String>| name.split("::").all(|part| named.contains(part));
+        let mut texts = self.texts.clone();
+        while let Some((_, text)) = texts.extract_if(.., |name, _| is_among(name, &named)).take(1).last() {
+            idents(&text, &mut named);
+        }
+        let mut all = self.doubts.clone();
+        all.extend(
+            self.mentioned.borrow().keys().map(|name| (name.clone(), "its declaration was not found".into())),
+        );
+        all.extend(
+            protocol
+                .uses
+                .iter()
+                .flat_map(|import| renamed(import.0.clone()))
+                .map(|name| (name, RENAMED.into())),
+        );
+        all.extend(self.failures.borrow().clone());
+        all.retain(|name, _| is_among(name, &named));
+        all
     }
 
     /// The bodies of the functions and constants that a protocol imports, and of those that these name.
@@ -153,6 +251,12 @@ impl Items {
         bodies.into_values().collect()
     }
 
+    /// A protocol's requests, with what is known here of their types.
+    pub fn requests(&self, protocol: &Protocol) -> Vec<Request> {
+        let shapes = self.shapes(protocol);
+        Request::of_columns(protocol, &|column| schema(&Ty::parse(&column.ty, protocol), &shapes))
+    }
+
     /// The shapes of all types that are known.
     pub fn shapes(&self, protocol: &Protocol) -> BTreeMap<String, Shape> {
         let mut all = self.mentioned.borrow().clone();
@@ -164,6 +268,39 @@ impl Items {
         all.retain(|name, _| !recursive.contains(name));
         all
     }
+}
+
+/// Methods of traits that operators, tables and routing call unseen. Here they do what the derived ones do.
+const IMPLICIT: [&str; 7] = ["eq", "cmp", "partial_cmp", "hash", "clone", "deref", "encode"];
+
+const RENAMED: &str = "it is imported under another name";
+
+fn words(of: &impl ToTokens) -> BTreeSet<String> {
+    let mut words = BTreeSet::new();
+    idents(&of.to_token_stream(), &mut words);
+    words
+}
+
+/// Whether there is an attribute of this name with a word in it.
+fn has(attributes: &[syn::Attribute], name: &str, word: &str) -> bool {
+    attributes.iter().any(|attribute| attribute.path().is_ident(name) && words(attribute).contains(word))
+}
+
+/// The names behind `as` in an import.
+fn renamed(import: TokenStream) -> Vec<String> {
+    let text = import.to_string();
+    let name = |rest: &str| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    text.split(" as ").skip(1).map(name).filter(|name| name != "_").collect()
+}
+
+/// Tokens with the name of a type in the place of `Self`.
+fn spell_self(tokens: TokenStream, own: &syn::Ident) -> TokenStream {
+    let spell = |token| match token {
+        TokenTree::Ident(word) if word == "Self" => TokenTree::Ident(own.clone()),
+        TokenTree::Group(group) => Group::new(group.delimiter(), spell_self(group.stream(), own)).into(),
+        other => other,
+    };
+    tokens.into_iter().map(spell).collect()
 }
 
 fn holds_itself(name: &str, shapes: &BTreeMap<String, Shape>) -> bool {

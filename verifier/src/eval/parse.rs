@@ -54,6 +54,7 @@ impl<'a> About<'a> {
                 let variant = Some((place, last.clone()));
                 return Some(Constructor { ty: "Result".into(), variant, fields: vec![("0".into(), item)] });
             }
+            (1, _) if let Some(ty) = self.only_enum_with(last) => (ty.clone(), Some(last.as_str())),
             (1, Ty::Named(ty)) if last != ty => (ty.clone(), Some(last.as_str())),
             (1, _) => (last.clone(), None),
             (n, _) if upper(&names[n - 2]) => (names[n - 2].clone(), Some(last.as_str())),
@@ -105,6 +106,14 @@ impl<'a> About<'a> {
         Constructor::of(&ty, variant, shape)
     }
 
+    /// The enum of a variant that was imported, if nothing else has its name.
+    pub fn only_enum_with(&self, variant: &str) -> Option<&String> {
+        let mut all =
+            self.shapes.iter().filter(|(ty, shape)| Constructor::of(ty, Some(variant), shape).is_some());
+        let is_other = self.shapes.contains_key(variant) || self.items?.functions.contains_key(variant);
+        all.next().filter(|_| all.next().is_none() && !is_other).map(|(ty, _)| ty)
+    }
+
     /// Remembers what type a symbol has, the first time that it is told.
     pub fn returned(&self, name: &str, ty: &Ty) {
         if let Some(items) = self.items.filter(|_| self.learning) {
@@ -117,42 +126,38 @@ impl<'a> About<'a> {
         if let Some(known) = self.functions.borrow().get(name) {
             return known.clone();
         }
-        let written = self.items?.functions.get(name)?;
+        let written = self.items?.written(name, self.protocol)?;
         // One that calls itself finds nothing, and stays a symbol.
         self.functions.borrow_mut().insert(name.to_string(), None);
-        let function = self.understood(name, written).ok().map(Arc::new);
+        let function = self.understood(name, written).map(Arc::new);
+        if let (Err(what), false) = (&function, self.learning) {
+            self.items?.failures.borrow_mut().insert(name.into(), format!("it has {what}"));
+        }
+        let function = function.ok();
         self.functions.borrow_mut().insert(name.to_string(), function.clone());
         function
     }
 
     fn understood(&self, name: &str, written: &Written) -> Result<Function, String> {
-        let own = written.own.as_deref();
         let mut names = Vec::new();
         let mut params = Vec::new();
         for (pat, ty) in &written.params {
-            params.push(Pat::parse(pat, &self.ty(ty, own), None, &mut names, self)?);
+            params.push(Pat::parse(pat, &Ty::of(ty, self.protocol), None, &mut names, self)?);
         }
         let output = self.output(written);
-        let parser = Parser { about: self, own, exact: true };
+        let parser = Parser { about: self, returns: &output, outer: 0, exact: true };
         let (body, _) = parser.block(&written.body.stmts, &output, &Frame(names, None))?;
         Ok(Function { name: name.to_string(), params, body, output })
     }
 
     fn output(&self, written: &Written) -> Ty {
-        written.output.as_ref().map_or(Ty::Unit, |ty| self.ty(ty, written.own.as_deref()))
-    }
-
-    fn ty(&self, ty: &syn::Type, own: Option<&str>) -> Ty {
-        match (Ty::of(ty, self.protocol), own) {
-            (Ty::Named(name), Some(own)) if name == "Self" => Ty::Named(own.into()),
-            (ty, _) => ty,
-        }
+        written.output.as_ref().map_or(Ty::Unit, |ty| Ty::of(ty, self.protocol))
     }
 }
 
 /// Parses an expression whose value should have type `want`; says what is not understood.
 pub fn parse(e: &syn::Expr, want: &Ty, frame: &Frame, about: &About<'_>) -> Parsed {
-    let (tree, ty) = Parser { about, own: None, exact: false }.expr(e, want, frame)?;
+    let (tree, ty) = Parser { about, returns: &Ty::Unknown, outer: 0, exact: false }.expr(e, want, frame)?;
     // Symbols are made plain where their type is known at last.
     let settle = about.items.is_some() && *want != Ty::Unknown && ty.vague();
     Ok(if settle { (Tree::Settle(want.clone(), Box::new(tree)), want.clone()) } else { (tree, ty) })
@@ -181,8 +186,10 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
 #[derive(Clone, Copy)]
 struct Parser<'a> {
     about: &'a About<'a>,
-    /// What `Self` is.
-    own: Option<&'a str>,
+    /// What the function or closure returns.
+    returns: &'a Ty,
+    /// So many slots lie outside of the closure. Iterators are lists here, so it would change them at other times than in Rust.
+    outer: usize,
     /// Whether what is not known is a fault: in functions, which then are symbols as a whole.
     exact: bool,
 }
@@ -220,7 +227,7 @@ impl Parser<'_> {
             (name, parts.into_iter().filter_map(|e| part(e).ok()).collect())
         };
         let is_path = name.chars().all(|c| c.is_alphanumeric() || "_: ".contains(c));
-        let last = name.rsplit("::").next().filter(|_| is_path).unwrap_or(&name).to_string();
+        let last = name.rsplit("::").next().filter(|_| is_path).unwrap_or(&name).trim().to_string();
         let items = self.about.items.expect("symbols are for programs with their surroundings");
         let written = items.functions.get(&last).or_else(|| items.functions.get(&name));
         let ty = match written {
@@ -261,7 +268,7 @@ impl Parser<'_> {
                 let ty = types.into_iter().fold(want.item(), Ty::or);
                 Ok((Tree::List(trees), Ty::List(Box::new(ty))))
             }
-            Struct(e) if e.rest.is_none() => self.made(e, want, frame),
+            Struct(e) => self.made(e, want, frame),
             Field(e) => {
                 let (tree, ty) = self.expr(&e.base, &Ty::Unknown, frame)?;
                 let (index, ty) = match (&e.member, ty) {
@@ -328,7 +335,10 @@ impl Parser<'_> {
                 Ok((Tree::Range(Box::new(low), Box::new(high), closed), Ty::List(Box::new(ty))))
             }
             Cast(e) => {
-                let (tree, _) = self.expr(&e.expr, &Ty::Unknown, frame)?;
+                let (tree, ty) = self.expr(&e.expr, &Ty::Unknown, frame)?;
+                if ty == Ty::Unknown && self.about.items.is_some() && text(&e.expr).contains("<<") {
+                    return Err(format!("a shift of unknown width in `{}`", text(e)));
+                }
                 match Ty::of(&e.ty, self.about.protocol) {
                     Ty::Int(width) => Ok((Tree::Cast(Box::new(tree), width), Ty::Int(width))),
                     _ => Err(format!("the cast `{}`", text(e))),
@@ -339,7 +349,7 @@ impl Parser<'_> {
             Macro(e) => self.expand(&e.mac, want, frame),
             Return(e) if self.exact => {
                 let value = match &e.expr {
-                    Some(e) => self.expr(e, want, frame)?.0,
+                    Some(e) => self.expr(e, self.returns, frame)?.0,
                     None => Tree::Const(Value::Unit),
                 };
                 Ok((Tree::Return(Box::new(value)), Ty::Unknown))
@@ -373,7 +383,7 @@ impl Parser<'_> {
             _ => None,
         };
         let found = name.and_then(|name| frame.0.iter().rposition(|(n, _)| *n == name));
-        found.ok_or_else(|| format!("a change of `{}`", text(e)))
+        found.filter(|slot| *slot >= self.outer).ok_or_else(|| format!("a change of `{}`", text(e)))
     }
 
     /// Statements, the last of which gives the value.
@@ -403,6 +413,17 @@ impl Parser<'_> {
                     arms.push(Arm { pattern: Pat::Wild, guard: None, body });
                 }
                 Ok((Tree::Match(Box::new(value), frame.0.len(), arms), result))
+            }
+            syn::Stmt::Macro(statement) => {
+                let mac = syn::Expr::Macro(syn::ExprMacro { attrs: Vec::new(), mac: statement.mac.clone() });
+                self.block(&[&[syn::Stmt::Expr(mac, statement.semi_token)], rest].concat(), want, frame)
+            }
+            // Variants are found by their names.
+            syn::Stmt::Item(syn::Item::Use(syn::ItemUse { tree: syn::UseTree::Path(path), .. }))
+                if self.about.shapes.contains_key(&path.ident.to_string())
+                    && !text(path).contains(" as ") =>
+            {
+                self.block(rest, want, frame)
             }
             other => Err(format!("the statement `{}`", text(other))),
         }
@@ -451,21 +472,21 @@ impl Parser<'_> {
         let names: Vec<String> = e.fields.iter().map(|f| text(&f.member)).collect();
         let found = self.constructor(&e.path, &names, want)?;
         let mut parts = Vec::new();
-        for (name, ty) in &found.fields {
+        for (place, (name, ty)) in found.fields.iter().enumerate() {
             let given = e.fields.iter().find(|f| text(&f.member) == *name);
-            parts.push(self.expr(&given.ok_or_else(|| format!("`{}`", text(e)))?.expr, ty, frame)?.0);
+            parts.push(match (given, &e.rest) {
+                (Some(given), _) => self.expr(&given.expr, ty, frame)?.0,
+                (None, Some(rest)) => {
+                    Tree::Field(Box::new(self.expr(rest, &Ty::Named(found.ty.clone()), frame)?.0), place)
+                }
+                (None, None) => return Err(format!("`{}`", text(e))),
+            });
         }
         Ok(build(found, parts))
     }
 
     fn constructor(&self, path: &syn::Path, fields: &[String], want: &Ty) -> Result<Constructor, String> {
-        let mut path = path.clone();
-        if let (Some(own), Some(first)) = (self.own, path.segments.first_mut())
-            && first.ident == "Self"
-        {
-            first.ident = quote::format_ident!("{own}");
-        }
-        self.about.constructor(&path, fields, want).ok_or_else(|| format!("the name `{}`", text(&path)))
+        self.about.constructor(path, fields, want).ok_or_else(|| format!("the name `{}`", text(path)))
     }
 
     fn path(&self, path: &syn::Path, want: &Ty, frame: &Frame) -> Parsed {
@@ -510,7 +531,7 @@ impl Parser<'_> {
                 return Ok((Tree::Const(Value::Int(n)), Ty::Int(width)));
             }
         }
-        let constant = path.get_ident().and_then(|name| self.run(&name.to_string(), &[], frame));
+        let constant = self.run_path(&segments, &[], frame);
         constant.unwrap_or_else(|| Ok(build(self.constructor(path, &[], want)?, Vec::new())))
     }
 
@@ -606,8 +627,11 @@ impl Parser<'_> {
                         about.protocol,
                     ),
                 };
-                let value = ty.default().ok_or_else(|| format!("the default `{}`", text(e)))?;
-                return Ok((Tree::Const(value), ty));
+                return Ok((self.default(&ty)?, ty));
+            }
+            ([.., "cmp", name @ ("min" | "max")], 2) => {
+                let (a, name, b) = (&e.args[0], quote::format_ident!("{name}"), &e.args[1]);
+                return self.expr(&syn::parse_quote!((#a).#name(#b)), want, frame);
             }
             (["Box" | "Arc" | "Rc", "new"], 1) => return self.expr(&e.args[0], want, frame),
             (["Bytes", "from" | "from_static" | "copy_from_slice"], 1) => {
@@ -629,14 +653,34 @@ impl Parser<'_> {
             }
             return Ok(build(found, parts));
         }
-        let own = match segments.as_slice() {
-            [.., ty, _] if ty == "Self" => self.own.map(str::to_string),
-            [.., ty, _] if ty.starts_with(|c: char| c.is_ascii_uppercase()) => Some(ty.clone()),
-            _ => None,
-        };
-        let name = own.map_or(last.clone(), |own| format!("{own}::{last}"));
         let arguments: Vec<&syn::Expr> = e.args.iter().collect();
-        self.run(&name, &arguments, frame).unwrap_or_else(|| Err(format!("the function in `{}`", text(e))))
+        self.run_path(&segments, &arguments, frame)
+            .unwrap_or_else(|| Err(format!("the function in `{}`", text(e))))
+    }
+
+    /// `Default::default()`.
+    fn default(&self, ty: &Ty) -> Result<Tree, String> {
+        let made = match ty {
+            Ty::Tuple(items) => {
+                Some(Tree::Tuple(items.iter().map(|ty| self.default(ty)).collect::<Result<_, _>>()?))
+            }
+            Ty::Named(name) => {
+                self.about.function(&format!("{name}::default")).map(|f| Tree::Call(f, Vec::new()))
+            }
+            _ => ty.default().map(Tree::Const),
+        };
+        made.ok_or_else(|| "a default of unknown type".into())
+    }
+
+    /// A function or constant by its path, if it can be run.
+    fn run_path(&self, path: &[String], arguments: &[&syn::Expr], frame: &Frame) -> Option<Parsed> {
+        match path {
+            [.., ty, name] if ty.starts_with(char::is_uppercase) => {
+                self.run(&format!("{ty}::{name}"), arguments, frame)
+            }
+            [.., module, _] if !self.about.items?.has_module(module) => None,
+            _ => self.run(path.last()?, arguments, frame),
+        }
     }
 
     /// A call of a function that can be run.
@@ -646,9 +690,9 @@ impl Parser<'_> {
         if written.params.len() != arguments.len() {
             return None;
         }
-        let own = written.own.as_deref();
         let arguments = arguments.iter().zip(&written.params);
-        let trees = arguments.map(|(e, (_, ty))| Ok(self.expr(e, &self.about.ty(ty, own), frame)?.0));
+        let trees =
+            arguments.map(|(e, (_, ty))| Ok(self.expr(e, &Ty::of(ty, self.about.protocol), frame)?.0));
         Some(trees.collect::<Result<Vec<_>, String>>().map(|trees| {
             let output = function.output.clone();
             (Tree::Call(function, trees), output)
@@ -664,6 +708,13 @@ impl Parser<'_> {
                 let tokens = &mac.tokens;
                 let array = syn::parse2::<syn::Expr>(quote::quote!([#tokens])).map_err(unknown)?;
                 self.expr(&array, want, frame)
+            }
+            Some("panic" | "unreachable" | "todo") => {
+                self.expr(&syn::parse_quote!(None.unwrap()), want, frame)
+            }
+            Some("assert") => {
+                let condition = list.parse2(mac.tokens.clone()).map_err(unknown)?.into_iter().next();
+                self.expr(&syn::parse_quote!(if !(#condition) { panic!() }), want, frame)
             }
             Some("matches") => {
                 let parse = |input: syn::parse::ParseStream<'_>| {
@@ -706,7 +757,11 @@ impl Parser<'_> {
                         "" => items.next().cloned().ok_or_else(|| format!("`{pattern}`"))?,
                         name => syn::parse_str(name).map_err(unknown)?,
                     };
-                    parts.push((before.to_string(), Some(self.expr(&value, &Ty::Unknown, frame)?.0)));
+                    let (value, ty) = self.expr(&value, &Ty::Unknown, frame)?;
+                    if let Ty::Named(name) = ty {
+                        return Err(format!("the text of a `{name}`"));
+                    }
+                    parts.push((before.to_string(), Some(value)));
                     rest = after;
                 }
                 parts.push((rest.to_string(), None));
@@ -726,7 +781,7 @@ impl Parser<'_> {
         {
             return self.role_method(role as u16, &name, e, frame);
         }
-        let unknown = || format!("the method in `{}`", text(e));
+        let unknown = || format!("the method `{name}`, which is not built in for such values");
         // Changes of a variable, and open ranges, are no values.
         match (name.as_str(), e.args.first()) {
             ("push" | "extend", Some(item)) => {
@@ -735,6 +790,16 @@ impl Parser<'_> {
                 let ty = frame.0[slot].1.clone();
                 let (item, _) = self.expr(item, &if many { ty } else { ty.item() }, frame)?;
                 return Ok((Tree::Grow(slot, Box::new(item), many), Ty::Unit));
+            }
+            // They would move an iterator on.
+            ("any" | "all" | "find" | "position", _) if matches!(*e.receiver, syn::Expr::Path(_)) => {
+                return Err(unknown());
+            }
+            ("ok_or", Some(error)) => {
+                let option = &e.receiver;
+                let (tree, _) =
+                    self.expr(&syn::parse_quote!(#option.map_or(Err(#error), |v| Ok(v))), want, frame)?;
+                return Ok((tree, self.expr(option, &Ty::Unknown, frame)?.1));
             }
             ("zip", Some(other)) => {
                 let sides = [(&*e.receiver, other, false), (other, &*e.receiver, true)];
@@ -790,8 +855,8 @@ impl Parser<'_> {
             Min | Max if e.args.is_empty() => unary(receiver, option(ty.item())),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | SaturatingMul
             | RemEuclid | AbsDiff | DivCeil | Min | Max => {
-                let (a, _) = argument(0, &own)?;
-                Ok((Tree::Method(method, receiver, vec![a], width), own))
+                let (a, other) = argument(0, &own)?;
+                Ok((Tree::Method(method, receiver, vec![a], width.or(other.width())), own.or(other)))
             }
             Pow => Ok((Tree::Method(method, receiver, vec![argument(0, &number)?.0], width), own)),
             Clamp => {
@@ -811,8 +876,8 @@ impl Parser<'_> {
                 Ok((Tree::Method(method, receiver, vec![f], None), ty.item().or(other)))
             }
             UnwrapOrDefault => {
-                let default = ty.item().or(want.clone()).default().ok_or("a default of unknown type")?;
-                Ok((Tree::Method(UnwrapOr, receiver, vec![Tree::Const(default)], None), ty.item()))
+                let default = self.default(&ty.item().or(want.clone()))?;
+                Ok((Tree::Method(UnwrapOr, receiver, vec![default], None), ty.item()))
             }
             Unwrap => unary(receiver, ty.item()),
             IsSome | IsNone | IsEmpty | IsOk | IsErr | IsZero => unary(receiver, Ty::Bool),
@@ -901,7 +966,7 @@ impl Parser<'_> {
             }
             Same => Ok((*receiver, ty)),
             ToString if ty == Ty::Str => Ok((*receiver, ty)),
-            ToString => unary(receiver, Ty::Str),
+            ToString | Trim | Lower | Upper => unary(receiver, Ty::Str),
         }
     }
 
@@ -920,7 +985,7 @@ impl Parser<'_> {
         };
         let mut frame = frame.clone();
         frame.0.extend(names);
-        let (body, ty) = self.expr(&closure.body, want, &frame)?;
+        let (body, ty) = Parser { returns: want, outer: first, ..*self }.expr(&closure.body, want, &frame)?;
         Ok((Tree::Closure(Box::new(pattern), first, Box::new(body)), ty))
     }
 

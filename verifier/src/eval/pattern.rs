@@ -60,10 +60,13 @@ impl Pat {
                     return Ok(Pat::Const(Value::Option(None)));
                 }
                 if anabranch_dsl::resolve::vars::is_constant(&p.ident) && p.subpat.is_none() {
-                    let constant = about.items.and_then(|items| items.functions.get(&name));
+                    let constant = about.items.and_then(|items| items.written(&name, about.protocol));
                     return match constant.map(|constant| &constant.body.stmts[..]) {
                         Some([syn::Stmt::Expr(syn::Expr::Lit(e), None)]) => {
                             super::parse::literal(&e.lit, ty).map(|(value, _)| Pat::Const(value))
+                        }
+                        None if about.only_enum_with(&name).is_some() => {
+                            parts(&p.ident.clone().into(), Vec::new(), ty, known, names, about)
                         }
                         _ => unknown(),
                     };

@@ -358,7 +358,7 @@ fn apply(closure: &Tree, argument: Value, frame: &mut Vec<Value>, scene: &Scene<
     }
     let result = eval(body, frame, scene);
     frame.truncate(*first);
-    result
+    if let Err(Stop::Return(value)) = result { Ok(value) } else { result }
 }
 
 fn method(
@@ -379,7 +379,7 @@ fn method(
                 of(Ty::Option(Box::new(Ty::Unknown)))
             }
             ThenSome | Then => of(Ty::Bool),
-            ToString => of(Ty::Str),
+            ToString | Trim | Lower | Upper => of(Ty::Str),
             Read | ToBytes => of(Ty::Bytes),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | CheckedAdd
             | CheckedSub | CheckedMul | CheckedDiv | SaturatingMul | RemEuclid | Fits | AbsDiff | DivCeil => {
@@ -441,6 +441,9 @@ fn method(
         (Index, Value::Addr(_, instance)) => Ok(Value::Int(i128::from(instance))),
         (ToString, Value::Int(n)) => Ok(Value::str(&n.to_string())),
         (ToString, Value::Str(s)) => Ok(Value::Str(s)),
+        (Trim, Value::Str(s)) => Ok(Value::str(s.trim())),
+        (Lower, Value::Str(s)) => Ok(Value::str(&s.to_lowercase())),
+        (Upper, Value::Str(s)) => Ok(Value::str(&s.to_uppercase())),
         (Len, Value::Str(s)) => Ok(Value::Int(s.len() as i128)),
         (Len, Value::Bytes(b)) => Ok(Value::Int(b.len() as i128)),
         (Read, Value::Bytes(b)) => match (first(frame)?, eval(&arguments[1], frame, scene)?) {
@@ -575,8 +578,10 @@ fn of_list(
         Filter | Any | All | Find | Position => {
             let mut kept = Vec::new();
             for (i, item) in items.iter().enumerate() {
-                if truth(&apply(&arguments[0], item.clone(), frame, scene)?, scene)? {
-                    kept.push((i, item.clone()));
+                let holds = truth(&apply(&arguments[0], item.clone(), frame, scene)?, scene)?;
+                kept.extend(holds.then(|| (i, item.clone())));
+                if method != Filter && holds != (method == All) {
+                    break;
                 }
             }
             Ok(match method {

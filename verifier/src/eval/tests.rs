@@ -32,6 +32,36 @@ const AROUND: &str = r#"
     pub fn elsewhere(n: u64) -> u64 { some_crate::hash(n) }
 "#;
 
+macro_rules! also_as_text {
+    ($($item:item)*) => {
+        $($item)*
+        const COMPILED: &str = stringify!($($item)*);
+    };
+}
+
+also_as_text! {
+    #[derive(Default)]
+    enum Phase { Paid { second: u64, first: u64 }, #[default] Open }
+    #[derive(Default)]
+    struct Order { cents: u64, phase: Phase }
+    impl Phase {
+        const FEE: u64 = 7;
+        fn of(n: u64) -> Self {
+            use Phase::*;
+            if n > 3 { Paid { first: 1, second: n } } else { Open }
+        }
+        fn first(&self) -> u64 {
+            use Phase::Open;
+            match self { Self::Paid { first, second } => first + second / 2, Open => Self::FEE }
+        }
+    }
+    fn price(n: u64) -> Result<u64, u8> {
+        assert!(n != 1);
+        let cents = n.checked_mul(60).ok_or(1)?;
+        Ok(Some(cents).and_then(|c| Some(c.checked_sub(200)? / 2)).unwrap_or(5))
+    }
+}
+
 fn program(e: &str) -> Protocol {
     let text = format!(
         "protocol p; role n; request ask(x: u64) -> (y: u64) at n; at n {{ table t(k: u64 => v: u64); event e(r: Req, y: u64); \
@@ -44,7 +74,7 @@ fn program(e: &str) -> Protocol {
 /// The value of an expression over `x`, by a reading.
 fn value(e: &str, x: u64, reading: u64) -> Value {
     let protocol = program(e);
-    let items = Items::of_file(AROUND);
+    let items = Items::of_file(&[AROUND, COMPILED].concat());
     Closed::learn(&protocol, &items);
     let closed = Closed::with_symbols(&protocol, &items, reading);
     let seat = Seat { role: 0, instance: 0, partition: 0 };
@@ -100,6 +130,12 @@ fn it_calculates_as_rust_does() {
         (if x > 3 { None } else { Some(x) }).and_then(|n| n.checked_sub(1)).unwrap_or(9);
         [x, 1].iter().filter_map(|n| n.checked_sub(2)).count() as u64;
         u64::from(b"ab"[1]);
+        Phase::of(x).first();
+        Order { cents: x, ..Default::default() }.phase.first() + Order::default().cents;
+        match price(x) { Ok(n) => n, Err(e) => e as u64 };
+        std::cmp::max(x, 5);
+        u64::from(" aB ".trim().to_lowercase() == "ab" && "aB".to_uppercase() == "AB");
+        u64::from([5u64, 0].iter().any(|n| n - 1 > 0));
     }
 }
 

@@ -204,5 +204,6 @@ methods! {
     Index "index"; Len "len" "count"; IsEmpty "is_empty"; First "first"; Last "last"; Get "get"; Contains "contains";
     StartsWith "starts_with"; EndsWith "ends_with"; Sum "sum"; Any "any"; All "all"; Find "find"; Position "position";
     Zip "zip"; Enumerate "enumerate"; Skip "skip"; Take "take"; Chain "chain"; Rev "rev"; ToString "to_string"; Read "read"; ToBytes "Bytes::from";
+    Trim "trim"; Lower "to_lowercase"; Upper "to_uppercase";
     Same "clone" "iter" "into_iter" "copied" "cloned" "as_ref" "as_deref" "as_str" "as_slice" "to_owned" "to_vec" "into" "collect";
 }

@@ -20,9 +20,10 @@ use crate::engine::{Engine, Facts, Input, Outcome, Row};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{MachineId, Protocol, RelId, RoleId};
+use anabranch_dsl::ir::{LeafId, MachineId, Protocol, RelId, RoleId};
 use anabranch_dsl::plan::*;
 use apply::ViewState;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -67,6 +68,9 @@ pub struct Exec {
     fired: Option<Fired>,
     /// Whether outcomes have no facts.
     lean: bool,
+    /// See [`Engine::insist`]; and the last expression that had no value.
+    insists: bool,
+    no_value: Cell<Option<LeafId>>,
     /// Durable tables and machines after the last tick that did not break.
     durable: (BTreeMap<RelIx, Arc<Store>>, BTreeMap<MachineId, MachineState>),
 }
@@ -123,6 +127,8 @@ impl Exec {
             scheduled: BTreeMap::new(),
             fired: None,
             lean: false,
+            insists: false,
+            no_value: Cell::new(None),
             durable: (BTreeMap::new(), BTreeMap::new()),
         };
         exec.begin();
@@ -280,6 +286,10 @@ impl Engine for Exec {
     fn bound(&mut self, rows: usize) -> bool {
         self.bound = rows;
         true
+    }
+
+    fn insist(&mut self) {
+        self.insists = true;
     }
 
     fn crash(&mut self) {

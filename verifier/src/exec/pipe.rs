@@ -3,13 +3,16 @@
 use super::Exec;
 use super::store::project;
 use crate::draw::{self, Minter};
-use crate::engine::Row;
+use crate::engine::{Row, no_value};
 use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
 use crate::world::local::drawn;
+use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
+use anabranch_dsl::check::walk::{exprs, lookups};
 use anabranch_dsl::ir;
 use anabranch_dsl::plan::*;
+use anabranch_dsl::print::rule_text;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -192,7 +195,25 @@ impl Exec {
                 Hole::NowMs => Value::Int(i128::from(self.args.now_ms)),
             });
         }
-        self.leaves.eval(e.expr.leaf.0, &values, &self.env)
+        let value = self.leaves.eval(e.expr.leaf.0, &values, &self.env);
+        if value.is_none() && !e.early {
+            self.no_value.set(Some(e.expr.leaf));
+        }
+        value
+    }
+
+    /// Does the work of rules with an event, which breaks the tick if the executor insists and something has no value. Views also meet mixes
+    /// of rows that no tick shows, so they do not count.
+    pub(super) fn insisting<T>(&self, work: impl FnOnce() -> T) -> Result<T, Broken> {
+        self.no_value.take();
+        let done = work();
+        let Some(leaf) = self.no_value.take().filter(|_| self.insists) else { return Ok(done) };
+        let has =
+            |e: &ir::Expr| lookups(e).iter().flat_map(|(_, key, _)| *key).chain([e]).any(|e| e.leaf == leaf);
+        let rule = self.protocol.rules.iter().find(|rule| exprs(rule).into_iter().any(has));
+        let rule =
+            rule.map_or("a rule".into(), |rule| format!("`{}`", rule_text(&self.protocol, rule).trim()));
+        Err(Broken { message: no_value(&rule) })
     }
 }
 

@@ -153,7 +153,7 @@ impl Exec {
         match step {
             Step::Run(pipelines) => {
                 for p in pipelines {
-                    for emitted in self.run(p, None) {
+                    for emitted in self.insisting(|| self.run(p, None))? {
                         self.emit(emitted, wishes)?;
                     }
                 }
@@ -269,9 +269,9 @@ impl Exec {
             *groups.entry(c.group.clone()).or_default().members.entry(c.clone()).or_default() += 1;
         }
         for group in groups.values() {
-            for row in
+            for row in self.insisting(|| {
                 rows(&self.protocol, spec, group, &numbers, self.args.seed, &|e, slot| self.evaluate(e, slot))
-            {
+            })? {
                 self.append(rel, row, "an aggregate")?;
             }
         }
@@ -309,7 +309,7 @@ impl Exec {
             self.release(*unit);
         }
         for p in &fix.seeds {
-            for emitted in self.run(p, None) {
+            for emitted in self.insisting(|| self.run(p, None))? {
                 self.emit(emitted, wishes)?;
             }
         }
@@ -320,7 +320,7 @@ impl Exec {
                     if delta.new && !self.stores[rel.index()].news.contains(&row) {
                         continue;
                     }
-                    for emitted in self.run(&delta.pipeline, Some(&row)) {
+                    for emitted in self.insisting(|| self.run(&delta.pipeline, Some(&row)))? {
                         self.emit(emitted, wishes)?;
                     }
                 }

@@ -5,20 +5,21 @@
 
 use super::search::search;
 use super::{Bound, Options, Report};
-use crate::equivalence::scopes::{counted, layout};
+use crate::equivalence::check::{silent, texts_of};
+use crate::equivalence::scopes::{counted, timers};
+use crate::sim::finding;
 use crate::sim::pace::first_ms;
 use crate::workload::{self, Constants};
 use crate::world::ask::{reference, replaced};
 use crate::world::local::SEEDS;
-use crate::world::system::rules_of;
 use crate::world::{Call, Scope, System, World, flow, told};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Id;
-use anabranch_core::node::{Layout, Protocol};
+use anabranch_core::node::Layout;
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What is asked for.
 #[derive(Clone, Debug)]
@@ -85,39 +86,32 @@ pub struct Told {
     pub code: u8,
 }
 
-impl Wanted {
-    /// A compiled protocol in the wanted size.
-    pub fn system(&self, descriptor: &'static dyn Protocol) -> Result<System, String> {
-        let parsed = rules_of(descriptor, &self.params)?;
-        for name in self.instances.keys().chain(self.partitions.keys()) {
-            if !parsed.roles.iter().any(|r| r.name == *name) {
-                return Err(format!("there is no role `{name}`"));
-            }
-        }
-        let instances = parsed.permitted_instances(&self.instances, |role| {
-            if parsed.serves_alone(role) { 1 } else { parsed.several_instances(&parsed.role(role).name) }
-        });
-        let layout = layout(&parsed, &instances, &self.partitions);
-        let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
-        Ok(System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout))
+impl Told {
+    pub(super) fn panic(what: &str) -> Told {
+        let text = format!(
+            "VIOLATION: a rule or a property panics: {what}\nrandom runs of the compiled protocol show how it comes to that\n"
+        );
+        Told { text, json: serde_json::json!({ "verdict": "violation", "violations": ["panic"] }), code: 1 }
     }
+}
 
+impl Wanted {
     /// The clients' scripts: what is asked for, or requests of these kinds with such arguments. Each at different instances, then at one.
     fn scripts(
         &self,
-        descriptor: &dyn Protocol,
+        requests: &[workload::Request],
         kinds: &[usize],
         arguments: &[Arguments],
         system: &System,
     ) -> Result<Vec<Vec<Vec<Call>>>, String> {
-        let (requests, mut scripts) = (descriptor.requests(), Vec::new());
+        let mut scripts = Vec::new();
         for arguments in arguments {
-            let mut all = asked(descriptor, &self.asks, self.clients)?;
+            let mut all = asked(&system.protocol, requests, &self.asks, self.clients)?;
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };
                 let args = (0..request.args.len()).map(|place| arguments.value(&request.args, number, place));
-                all.push(Call { request: request.name.into(), at: ANY, args: args.collect() });
+                all.push(Call { request: request.name.clone(), at: ANY, args: args.collect() });
             }
             let deal = |all: &[Call], clients| dealt(all, clients, &system.protocol, &system.layout);
             let mut lists = deal(&all, self.clients);
@@ -126,9 +120,8 @@ impl Wanted {
                 lists.extend(deal(&all, 1));
                 all.reverse();
                 lists.extend([self.clients, 1].into_iter().flat_map(|clients| deal(&all, clients)));
-                let requests = workload::Request::all(descriptor);
                 lists.retain_mut(|clients| {
-                    clients.iter_mut().fold(false, |any, calls| hear(&requests, calls) | any)
+                    clients.iter_mut().fold(false, |any, calls| hear(requests, calls) | any)
                 });
             }
             for script in lists {
@@ -140,10 +133,17 @@ impl Wanted {
         Ok(scripts)
     }
 
-    /// Searches a protocol exhaustively, and tells what came of it.
-    pub fn explore(&self, descriptor: &'static dyn Protocol) -> Result<Told, String> {
-        let system = self.system(descriptor)?;
-        let searches = self.searches(descriptor, &system)?;
+    /// Searches all lists, and tells what came of it. `left` is what this kind of system cannot show.
+    pub(super) fn search_all(
+        &self,
+        system: &System,
+        requests: &[workload::Request],
+        left: &[&str],
+    ) -> Result<Told, String> {
+        let searches = match finding(|| self.searches(requests, &system.clone().insisting())) {
+            Ok(searches) => searches?,
+            Err(panic) => return Ok(Told::panic(&panic)),
+        };
         let Searches { all, skipped, .. } = &searches;
         let wrong = |wanted: u8| all.iter().find(|searched| code(&searched.report) == wanted);
         let (told, report) = match wrong(1).or(wrong(5)) {
@@ -152,7 +152,8 @@ impl Wanted {
             }
             None => searches.together(),
         };
-        let mut text = format!("{}\n{told}", counted(descriptor.roles().iter().copied(), &system.layout));
+        let mut text =
+            format!("{}\n{told}", counted(role_names(&system.protocol).into_iter(), &system.layout));
         let code = code(&report);
         let spared = [
             (self.crashes == 0, "crashes (--crashes 1)"),
@@ -165,12 +166,12 @@ impl Wanted {
                 "whether keys of messages hold (random runs do)",
             ),
             (
-                self.repeats < 2 && descriptor.requests().iter().any(|request| request.resend),
+                self.repeats < 2 && resends(&system.protocol),
                 "a repeat that comes beside its request, or after the answer (--repeats 2)",
             ),
             (self.together < 2, "two inputs in one tick (--together 2)"),
             (
-                self.timers == 0 && !descriptor.timers().is_empty(),
+                self.timers == 0 && !timers(&system.protocol).is_empty(),
                 "timers that fire while requests or messages are under way (--timers 1)",
             ),
         ];
@@ -183,12 +184,18 @@ impl Wanted {
                 spared.push(format!("several instances of `{name}` (--nodes {name}={several})"));
             }
         }
+        spared.extend(left.iter().map(ToString::to_string));
         if !spared.is_empty() && code != 1 {
             text += &format!("not tried: {}\n", spared.join(", "));
         }
         let unmodelled = system.unmodelled();
         if code != 1 && !unmodelled.is_empty() {
             text += &format!("left to random runs: {}\n", unmodelled.join("; "));
+        }
+        let silent = texts_of(&system.protocol, silent([system].into_iter()));
+        if code != 1 && !silent.is_empty() {
+            text += &format!("rules that never gave anything: {}, such as\n", silent.len());
+            text.extend(silent.iter().take(3).map(|rule| format!("  {rule}\n")));
         }
         if let Some(asked) = skipped {
             text += &format!(
@@ -198,6 +205,7 @@ impl Wanted {
         let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
         json["searches"] = all.iter().map(|searched| searched.json(&searched.report)).collect();
         json["left_to_random_runs"] = unmodelled.into();
+        json["silent_rules"] = silent.into();
         json["not_tried"] = spared.into();
         json["all_choices"] =
             (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
@@ -206,15 +214,16 @@ impl Wanted {
 
     /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
     /// outlast every time which they name.
-    fn searches(&self, descriptor: &'static dyn Protocol, system: &System) -> Result<Searches, String> {
+    fn searches(&self, kinds: &[workload::Request], system: &System) -> Result<Searches, String> {
         use Arguments::{
             Absent, Apart, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Swapped, Two, Zero,
         };
         let mut constants = Constants::of(&system.protocol);
         constants.set(&system.params);
         let requests = if self.asks.is_empty() { self.requests } else { 0 };
-        let with = |arguments: &'static [Arguments]| {
-            choices(descriptor.requests().len(), requests).map(move |choice| (choice, arguments))
+        let with = |arguments: &[Arguments]| {
+            let arguments = arguments.to_vec();
+            choices(kinds.len(), requests).map(move |choice| (choice, arguments.clone()))
         };
         let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
         for (number, (choice, arguments)) in with(&[Two, Equal])
@@ -230,15 +239,16 @@ impl Wanted {
             ]))
             .chain(with(&[OneKeyFalling, Falling]))
             .chain(with(&[Apart, Swapped]))
+            .chain(with(&Arguments::constants(kinds, &constants)))
             .enumerate()
         {
-            let mut scripts = self.scripts(descriptor, &choice, arguments, system)?;
+            let mut scripts = self.scripts(kinds, &choice, &arguments, system)?;
             scripts.retain(|script| !known.contains(script));
             for (pause, clients) in
                 constants.pauses().into_iter().flat_map(|pause| scripts.iter().map(move |s| (pause, s)))
             {
                 let most = if number == 0 { self.max_states } else { left };
-                let mut searched = self.search(descriptor, clients, pause, most)?;
+                let mut searched = self.search(system, kinds, clients, pause, most)?;
                 let states = searched.report.states + SEARCH;
                 if number == 0 {
                     done.first += 1;
@@ -250,7 +260,8 @@ impl Wanted {
                 // A crash that has no part in it would send the reader the wrong way.
                 if code(&searched.report) == 1 && self.crashes > 0 {
                     let plain = Wanted { crashes: 0, ..self.clone() }.search(
-                        descriptor,
+                        system,
+                        kinds,
                         clients,
                         pause,
                         2 * states,
@@ -271,16 +282,12 @@ impl Wanted {
 
     fn search(
         &self,
-        descriptor: &'static dyn Protocol,
+        system: &System,
+        kinds: &[workload::Request],
         clients: &[Vec<Call>],
         pause: u64,
         max_states: usize,
     ) -> Result<Searched, String> {
-        let mut system = self.system(descriptor)?.insisting();
-        system.places = (0..system.protocol.rules.len() as u32)
-            .map_while(|rule| descriptor.rule_place(rule))
-            .map(String::from)
-            .collect();
         let mut scope = Scope {
             clients: clients.to_vec(),
             pause,
@@ -292,12 +299,12 @@ impl Wanted {
             together: self.together,
             ..Scope::default()
         };
-        let lists = self.texts(descriptor, clients, &system);
+        let lists = self.texts(kinds, clients, system);
         let asks = lists.iter().enumerate().map(|(i, list)| format!("client.{i} asks {}", list.join(", ")));
         let waits =
             (pause > 0).then(|| format!("`now_ms()` goes on by {pause} ms after each round of answers"));
         let asked = asks.chain(waits).collect::<Vec<_>>().join("; ");
-        let late = outlast_clients(&system, &scope);
+        let late = outlast_clients(system, &scope);
         scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
         let mut notes = String::from_iter(late.iter().map(|name| {
             format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
@@ -311,7 +318,7 @@ impl Wanted {
                 "`random()`, `choose` and `index()` are tried with {SEEDS} seeds in each tick; no others are\n"
             );
         }
-        let mut world = World::new(system, scope)?;
+        let mut world = World::new(system.clone(), scope)?;
         let options = Options {
             keys: self
                 .keys
@@ -343,8 +350,13 @@ impl Wanted {
     }
 
     /// Each client's requests, as `--ask` takes them, but for what it has from answers.
-    fn texts(&self, descriptor: &dyn Protocol, clients: &[Vec<Call>], system: &System) -> Vec<Vec<String>> {
-        let (requests, roles) = (descriptor.requests(), descriptor.roles());
+    fn texts(
+        &self,
+        requests: &[workload::Request],
+        clients: &[Vec<Call>],
+        system: &System,
+    ) -> Vec<Vec<String>> {
+        let roles = &role_names(&system.protocol);
         let call = |call: &Call| {
             let columns = requests.iter().filter(|r| r.name == call.request).flat_map(|r| &r.args);
             let text = |((_, schema), arg): (&(_, Schema), &Value)| {
@@ -359,9 +371,9 @@ impl Wanted {
             format!("{}({})", call.request, args.join(", "))
         };
         let place = |call: &Call| {
-            let request = requests.iter().find(|r| r.name == call.request);
-            let free = request.filter(|_| choice(&system.protocol, &system.layout, &call.request) > 1);
-            free.map_or(String::new(), |r| format!(" at {}.{}", roles[usize::from(r.role)], call.at))
+            let free = taker(&system.protocol, &call.request)
+                .filter(|_| choice(&system.protocol, &system.layout, &call.request) > 1);
+            free.map_or(String::new(), |role| format!(" at {}.{}", roles[role.index()], call.at))
         };
         let texts = |(i, calls): (usize, &Vec<Call>)| -> Vec<String> {
             let mut given = self.asks.iter().skip(i).step_by(clients.len());
@@ -391,7 +403,7 @@ fn choices(kinds: usize, requests: usize) -> impl Iterator<Item = Vec<usize>> {
 }
 
 /// What the requests of a list come with.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Arguments {
     /// Two values in turn.
     Two,
@@ -413,14 +425,44 @@ enum Arguments {
     /// Those of one type differ within a request, as the two accounts of a transfer do; and the same, swapped in every second request.
     Apart,
     Swapped,
+    /// As `OneKey`, but those of this name are a constant of the rules.
+    Constant(String, Value),
+}
+
+fn fits(schema: &Schema, value: &Value) -> bool {
+    matches!(schema, Schema::Int { .. } | Schema::Str) && schema.encode(value, &mut Vec::new()).is_ok()
 }
 
 impl Arguments {
+    /// For each argument that does not say how many rows there will be: the texts and numbers of the rules, and the number after each.
+    fn constants(requests: &[workload::Request], constants: &Constants) -> Vec<Arguments> {
+        let numbers =
+            constants.ints.iter().flat_map(|n| [*n, n.saturating_add(1)]).filter(|n| !(0..=2).contains(n));
+        let values = BTreeSet::from_iter(
+            numbers.map(Value::Int).chain(constants.strs.iter().map(|text| Value::str(text))),
+        );
+        let columns = requests
+            .iter()
+            .flat_map(|request| &request.args)
+            .filter(|(name, _)| !constants.lengths.contains(name));
+        let pairs = columns.flat_map(|(name, schema)| {
+            values.iter().filter(|value| fits(schema, value)).map(move |value| (name, value))
+        });
+        BTreeSet::from_iter(pairs)
+            .into_iter()
+            .map(|(name, value)| Arguments::Constant(name.clone(), value.clone()))
+            .collect()
+    }
+
     /// The argument at a place among `all` of the request with a number.
-    fn value<N>(self, all: &[(N, Schema)], number: usize, place: usize) -> Value {
+    fn value(&self, all: &[(String, Schema)], number: usize, place: usize) -> Value {
         let (schema, of) = (&all[place].1, all.len());
         let rank = all[..place].iter().filter(|(_, other)| other == schema).count();
         match (self, schema, place) {
+            (Arguments::Constant(name, value), ..) if *name == all[place].0 && fits(schema, value) => {
+                value.clone()
+            }
+            (Arguments::Constant(..), ..) => Arguments::OneKey.value(all, number, place),
             (Arguments::Apart, ..) => sample(schema, rank),
             (Arguments::Swapped, ..) => sample(schema, (rank + number) % 2),
             (Arguments::Absent(which), ..) => {
@@ -547,12 +589,20 @@ impl Searched {
     }
 }
 
+fn role_names(p: &Rules) -> Vec<&str> {
+    p.roles.iter().map(|role| role.name.as_str()).collect()
+}
+
+/// Whether clients repeat some request.
+fn resends(p: &Rules) -> bool {
+    p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend))
+}
+
 /// Timers that take longer than a client repeats a request. A world without time would fire them before a repeat, and a record of requests
 /// would be found forgotten too soon.
 pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     let p = &system.protocol;
-    let repeats =
-        p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend));
+    let repeats = resends(p);
     let is_late =
         |timer: &Timer| u128::from(first_ms(p, &system.params, timer)) > REMEMBERED_FOR.as_millis() / 2;
     let late = p
@@ -567,25 +617,31 @@ pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
 ///
 /// # Errors
 /// What is no request of the protocol, and an id that its client has not heard.
-pub fn asked(descriptor: &dyn Protocol, texts: &[String], clients: usize) -> Result<Vec<Call>, String> {
+pub fn asked(
+    p: &Rules,
+    requests: &[workload::Request],
+    texts: &[String],
+    clients: usize,
+) -> Result<Vec<Call>, String> {
     // No node draws this one. It is what is asked with if the answer has none.
     let stand_in = |serial: usize| Id { route: 0, node: u32::MAX, serial: serial as u64 };
-    let (requests, roles, clients) = (descriptor.requests(), descriptor.roles(), clients.max(1));
+    let (roles, clients) = (&role_names(p), clients.max(1));
     let call = |(place, text): (usize, &String)| {
         let (text, instance) = placed(text);
         let (name, args) = text.split_at(text.find('(').unwrap_or(text.len()));
         let request = requests.iter().find(|r| r.name == name);
         let request = request.ok_or_else(|| format!("there is no request `{name}`"))?;
-        let role = roles[usize::from(request.role)];
-        let number = |instance: &str| instance.strip_prefix(role)?.strip_prefix('.')?.parse::<u16>().ok();
-        let at = match instance {
-            None => ANY,
-            Some(_) if request.by.is_some() => {
+        let at = match (instance, taker(p, name).map(|role| roles[role.index()])) {
+            (None, _) => ANY,
+            (Some(_), None) => {
                 return Err(format!("`{name}` goes to the instance of its key, so `at` cannot choose one"));
             }
-            Some(instance) => number(instance).map(u32::from).ok_or_else(|| {
-                format!("`{instance}` is no instance that takes `{name}`: write `at {role}.0`")
-            })?,
+            (Some(instance), Some(role)) => {
+                let number = || instance.strip_prefix(role)?.strip_prefix('.')?.parse::<u16>().ok();
+                number().map(u32::from).ok_or_else(|| {
+                    format!("`{instance}` is no instance that takes `{name}`: write `at {role}.0`")
+                })?
+            }
         };
         let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
         let mut args = args.to_string();
@@ -632,10 +688,15 @@ const ANY: u32 = u32::MAX;
 
 /// Among how many instances a client chooses for a request.
 fn choice(p: &Rules, layout: &Layout, request: &str) -> u32 {
+    taker(p, request).map_or(1, |role| layout.roles[role.index()].instances)
+}
+
+/// The role that takes a request, if the client chooses the instance.
+fn taker(p: &Rules, request: &str) -> Option<RoleId> {
     let free = |r: &&Relation| {
         r.name == request && matches!(&r.kind, RelationKind::Request(request) if request.by.is_none())
     };
-    p.relations.iter().find(free).and_then(|r| r.role).map_or(1, |role| layout.roles[role.index()].instances)
+    p.relations.iter().find(free)?.role
 }
 
 /// Whether there are the instances that requests name.

@@ -22,6 +22,7 @@ mod ends;
 pub mod keys;
 pub mod search;
 mod sleep;
+mod subject;
 
 use crate::world::{History, Move};
 use std::collections::BTreeSet;

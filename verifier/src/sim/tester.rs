@@ -20,7 +20,6 @@ use anabranch_dsl::diag::Severity;
 use anabranch_dsl::ir;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::{Arc, Once};
 
@@ -281,16 +280,9 @@ impl Tester {
         world.teller = teller;
         world.most_events = events;
         // A node that panics is a finding as well; nothing of the world is looked at again but what it tells.
-        let ran = quietly(|| catch_unwind(AssertUnwindSafe(|| world.run())));
-        if let Err(payload) = ran {
-            let text = payload.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)");
-            let violation = Violation {
-                property: "panic".into(),
-                text: text.to_string(),
-                time_us: world.now_us,
-                nodes: Vec::new(),
-            };
+        if let Err(text) = finding(|| world.run()) {
+            let violation =
+                Violation { property: "panic".into(), text, time_us: world.now_us, nodes: Vec::new() };
             world.tell_violation(&violation);
             world.outcome.violation = Some(violation);
         }
@@ -331,7 +323,7 @@ thread_local! {
 }
 
 /// Runs something whose panics are findings, to be told once and not on the way.
-fn quietly<X>(f: impl FnOnce() -> X) -> X {
+pub(crate) fn finding<X>(f: impl FnOnce() -> X) -> Result<X, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();
@@ -342,7 +334,7 @@ fn quietly<X>(f: impl FnOnce() -> X) -> X {
         }));
     });
     QUIET.set(true);
-    let result = f();
+    let result = crate::campaign::run::caught(f);
     QUIET.set(false);
     result
 }

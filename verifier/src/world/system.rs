@@ -401,6 +401,19 @@ impl System {
         System { maker, ..self }
     }
 
+    /// Fails if a `require` does not hold. Compiled protocols are asked when the system is made.
+    pub(crate) fn meets_requirements(&self) -> Result<(), String> {
+        let seat = Seat { role: 0, instance: 0, partition: 0 };
+        let env = Env { layout: self.layout.clone(), seat, params: self.params.clone() };
+        let fails = |e: &&Expr| self.leaves.eval(e.leaf.0, &[], &env) != Some(Value::Bool(true));
+        self.protocol.requires.iter().find(fails).map_or(Ok(()), |e| {
+            Err(format!(
+                "`require {}` does not hold\n  help: see `--nodes`, `--partitions` and `--param`",
+                e.tokens.0
+            ))
+        })
+    }
+
     /// Whether some rule calls `random()`.
     pub fn draws(&self) -> bool {
         (0..self.protocol.roles.len() as u32).any(|role| super::flow::draws(&self.protocol, RoleId(role)))

@@ -133,7 +133,7 @@ impl<'a> Stages<'a> {
     /// Goes through those that apply.
     pub fn run(&self, checked: &mut Checked) -> Result<(), String> {
         let Stages { wanted, base, ends, .. } = *self;
-        checked.limited = !ends;
+        checked.limited = !ends || !wanted.limits.is_empty();
         if checked.named {
             return self.named(checked);
         }

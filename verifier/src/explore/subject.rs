@@ -1,0 +1,51 @@
+//! What a search is about: compiled nodes, or a protocol as it is written.
+
+use super::command::{Told, Wanted};
+use crate::equivalence::scopes::layout;
+use crate::eval::closed::none_guessed;
+use crate::eval::{Closed, Items};
+use crate::workload::Request;
+use crate::world::System;
+use crate::world::system::{plain, rules_of};
+use anabranch_core::node::{self, Layout};
+use anabranch_dsl::ir::Protocol;
+use std::sync::Arc;
+
+impl Wanted {
+    /// Searches a compiled protocol exhaustively, and tells what came of it.
+    pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Told, String> {
+        let layout = self.layout(&rules_of(descriptor, &self.params)?);
+        let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
+        let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
+        let places = (0..system.protocol.rules.len() as u32).map_while(|rule| descriptor.rule_place(rule));
+        system.places = places.map(String::from).collect();
+        self.search_all(&system, &Request::all(descriptor), &[])
+    }
+
+    /// The same without compiling anything. `items` is the Rust around the protocol, and `file` where it stands.
+    pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
+        let p = plain(Arc::new(written.clone()))?;
+        Closed::is_exact(&p, items)?;
+        let mut system = System::with_symbols(p.clone(), items, 0, self.layout(&p), &self.params);
+        system.meets_requirements()?;
+        // With streams put into plain rules, lines are those of another text.
+        if p.rules.len() == written.rules.len() {
+            system.places =
+                p.rules.iter().map(|rule| format!("{file}:{}", rule.place.0.start().line)).collect();
+        }
+        let left = [
+            "whether it compiles, and arithmetic without a value in views and sums (a search of the compiled protocol does)",
+        ];
+        let told = self.search_all(&system, &items.requests(&p), &left)?;
+        let [guessed, panics] =
+            [&items.guessed, &items.panics].map(|seen| seen.lock().expect("nothing panics with it").clone());
+        none_guessed(&guessed)?;
+        // Those runs went on with a value that was made up.
+        Ok(panics.first().map_or(told, |expression| Told::panic(&format!("in `{expression}`"))))
+    }
+
+    fn layout(&self, p: &Protocol) -> Layout {
+        let usual = |role| if p.serves_alone(role) { 1 } else { p.several_instances(&p.role(role).name) };
+        layout(p, &p.permitted_instances(&self.instances, usual), &self.partitions)
+    }
+}
