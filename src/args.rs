@@ -378,6 +378,9 @@ pub struct Kv {
     /// The group that such a node names in its log
     #[arg(long, hide = true)]
     pub group: Option<String>,
+    /// What tells the groups of a store from those of others. It is drawn when the folder is begun, and kept there
+    #[arg(long, hide = true)]
+    pub id: Option<u32>,
 }
 
 /// The verbs of `anabranch kv`
@@ -394,7 +397,14 @@ pub enum KvVerb {
         force: bool,
     },
     /// Write all keys to a file, while the store serves
-    Backup(KvFile),
+    Backup {
+        /// Where to, and of which store
+        #[command(flatten)]
+        of: KvFile,
+        /// Replace the file if it is there
+        #[arg(long)]
+        force: bool,
+    },
     /// Put the keys of a backup back, each in the place of what is there under its name
     Restore(KvFile),
 }

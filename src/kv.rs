@@ -30,7 +30,14 @@ use std::time::{Duration, Instant};
 pub fn run(args: &Kv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
-        Some(KvVerb::Backup(of)) => return copy(of, "bytes written", Store::backup),
+        // Whoever means `restore` would lose the backup when it is needed.
+        Some(KvVerb::Backup { of, force: false }) if of.file.exists() => {
+            return Err(CommandError::usage(format!(
+                "{} is there already\n  help: `--force` replaces it",
+                of.file.display()
+            )));
+        }
+        Some(KvVerb::Backup { of, .. }) => return copy(of, "bytes written", Store::backup),
         Some(KvVerb::Replace { folder, force }) => return replace(folder, *force, args.format, &protocols),
         Some(KvVerb::Restore(of)) => return copy(of, "keys restored", Store::restore),
         None => {}
@@ -100,9 +107,10 @@ pub fn run(args: &Kv) -> Result {
     groups.iter().try_for_each(|group| runs_nowhere(protocol, group))?;
     // Last: from now on a group without its folder is missed.
     let file = dir.join(CLUSTER);
+    let id = args.id.map_or(String::new(), |id| format!(" --id {id}"));
     let mut new = groups.iter().map(|group| &group.data_dir).filter(|group| !has_nodes(group));
     new.try_for_each(|group| std::fs::create_dir(group.join(FIRST_NODE)))
-        .and_then(|()| keep(dir, &file, format!("{} --spare {}\n", options(args), args.spare)))
+        .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
         .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     let known = vec![None; groups.len()];
     let (mut crew, mut nodes) = (Crew { args, groups, known, who: Vec::new() }, Vec::new());
@@ -124,14 +132,15 @@ pub fn run(args: &Kv) -> Result {
     opened.and(ended)
 }
 
-/// Keys are dealt out by the places of the groups. Of those that `--shards` made, names and folder say which these are.
+/// Keys are dealt out by the places of the groups. Their names say which these are; in a store without an id, its folder does.
 fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
     let store =
         std::path::absolute(&files[0]).ok().and_then(|file| Some(file.parent()?.parent()?.to_owned()));
     let store = store.and_then(|dir| begun_with(&dir).ok()?).map(|store| deployments(&store));
-    let wanted = store.iter().flatten().map(|group| group.name.as_str()).collect::<Vec<_>>();
-    let why = if wanted.contains(&names[0]) && wanted != names {
+    let of_folder = || store.into_iter().flatten().map(|group| group.name).collect();
+    let wanted: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(of_folder);
+    let why = if wanted.iter().any(|name| names.contains(&name.as_str())) && wanted != names {
         format!("the store has the groups {}", wanted.join(", "))
     } else if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
         "each group needs a `name` of its own".to_string()
@@ -142,6 +151,14 @@ fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
         "{why}, and the files are of {}\n  help: say `--deployment` once for each group, in their order",
         names.join(", ")
     )))
+}
+
+/// The names of all groups of a store, if this one is like `shop-0-of-3`.
+fn all_groups(name: &str) -> Option<Vec<String>> {
+    let (first, all) = name.rsplit_once("-of-")?;
+    let (store, place) = first.rsplit_once('-')?;
+    let (place, all) = (place.parse::<u16>().ok()?, all.parse::<u16>().ok()?);
+    (place < all).then(|| (0..all).map(|place| format!("{store}-{place}-of-{all}")).collect())
 }
 
 /// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients. Nodes come and go, so the
@@ -245,7 +262,10 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
         // One alone has no number: neither its name, which its folders bear, nor its folder.
         let (name, dir) = match args.shards {
             1 => ("kv".to_string(), args.dir.clone()),
-            _ => (format!("kv-{shard}"), args.dir.as_ref().map(|dir| dir.join(shard.to_string()))),
+            all => (
+                args.id.map_or(format!("kv-{shard}"), |id| format!("kv{id}-{shard}-of-{all}")),
+                args.dir.as_ref().map(|dir| dir.join(shard.to_string())),
+            ),
         };
         anabranch_kv::deployment(protocol, &name, args.nodes, args.spare, dir.as_deref())
     };
@@ -275,7 +295,7 @@ fn keep_file(
             if has_nodes(&group.data_dir) && shape(&known) != shape(group) {
                 return Err(CommandError::failure(format!(
                     "{} is of {}, and the store has {} there\n  help: put each group's folder in its place, and the `--nodes` and `--spare` into the \
-                     file `{CLUSTER}` that the store was begun with",
+                     file `{CLUSTER}` that the store was begun with; and `--id 7` if its groups have names like `kv7-0-of-2`",
                     file.display(),
                     shape(&known),
                     shape(group)
@@ -423,8 +443,12 @@ const CLUSTER: &str = "cluster";
 /// Those options, if there are any.
 fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let file = dir.join(CLUSTER);
-    let help =
-        "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`";
+    let help = match dir.with_file_name(CLUSTER).is_file() {
+        true => "this is the folder of one group: `--dir` is the one above",
+        false => {
+            "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`"
+        }
+    };
     let failed = |why: &str| CommandError::failure(format!("{}: {why}\n  help: {help}", file.display()));
     let options = match std::fs::read_to_string(&file) {
         Err(error)
@@ -494,7 +518,7 @@ fn are_there(dir: &Path, args: &Kv) -> Result<()> {
         )
     } else if let Some(gone) = groups.iter().find(|group| !has_nodes(group) || is_emptied(group)) {
         format!(
-            "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder. If it is lost, \
+            "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder, or mend `--shards` in the file `{CLUSTER}`. If it is lost, \
              the group begins without keys once its folder has nothing but an empty one named `{FIRST_NODE}`",
             gone.display()
         )
@@ -536,8 +560,10 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
                 known.spare
             )));
         }
-        args.spare = known.spare;
+        (args.spare, args.id) = (known.spare, known.id);
         are_there(dir, &args)?;
+    } else if args.shards > 1 {
+        args.id = Some((RandomState::new().hash_one(0) % 1_000_000) as u32);
     }
     Ok(args)
 }

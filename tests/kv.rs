@@ -145,7 +145,8 @@ fn what_was_backed_up_comes_back() {
     let file = dir.join("backup");
     let output = |verb: &str| {
         let port = port.to_string();
-        let run = Command::new(BIN).args(["kv", verb, "--port", &port]).arg(&file).output();
+        let run =
+            Command::new(BIN).arg("kv").args(verb.split(' ')).args(["--port", &port]).arg(&file).output();
         run.expect("the command starts")
     };
     let run = |verb: &str| {
@@ -161,6 +162,7 @@ fn what_was_backed_up_comes_back() {
     );
     run("backup");
     ask(&mut socket, "FLUSHALL\r\nSET a 2\r\nSET b 3\r\n", "+OK\r\n+OK\r\n+OK\r\n");
+    assert!(!output("backup").status.success());
     assert_eq!(run("restore"), "3 keys restored\n");
     ask(
         &mut socket,
@@ -171,7 +173,7 @@ fn what_was_backed_up_comes_back() {
     let append = format!("*3\r\n$6\r\nAPPEND\r\n$4\r\nlong\r\n$3000000\r\n{}\r\n", "x".repeat(3_000_000));
     ask(&mut socket, &append.repeat(3), ":3000000\r\n:6000000\r\n:9000000\r\n");
     ask(&mut socket, "EXPIRE h 1000\r\n", ":1\r\n");
-    for verb in ["backup", "restore"] {
+    for verb in ["backup --force", "restore"] {
         std::thread::scope(|threads| (0..3).for_each(|_| _ = threads.spawn(|| run(verb))));
     }
     ask(
@@ -191,9 +193,13 @@ fn other_groups_than_those_of_the_store_are_refused() {
     let _ = std::fs::remove_dir_all(&dir);
     let options = ["--nodes", "1", "--shards", "2"];
     let (mut running, ..) = start_with(&dir, &options);
+    let apart = |group: &str| dir.join(format!("group{group}.toml"));
+    for group in ["0", "1"] {
+        std::fs::copy(dir.join(group).join("kv.toml"), apart(group)).expect("it was written");
+    }
     for groups in [&["1", "0"][..], &["0", "0"], &["0"]] {
-        let files = groups.iter().flat_map(|group| ["--deployment".into(), dir.join(group).join("kv.toml")]);
-        assert!(refused(kv().args(files)).contains("the store has the groups kv-0, kv-1"), "{groups:?}");
+        let files = groups.iter().flat_map(|group| ["--deployment".into(), apart(group)]);
+        assert!(refused(kv().args(files)).contains("the store has the groups kv"), "{groups:?}");
     }
     let copy = dir.with_file_name("kv-shards-copy");
     let _ = std::fs::remove_dir_all(&copy);
@@ -206,6 +212,9 @@ fn other_groups_than_those_of_the_store_are_refused() {
     let cluster = std::fs::read(dir.join("cluster")).expect("it was written");
     std::fs::write(dir.join("cluster"), "--nodes 1").expect("written");
     assert!(refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"])).contains("write the `--shards`"));
+    // To another store, these groups are foreign.
+    std::fs::write(dir.join("cluster"), "--nodes 1 --shards 2 --id 1000000").expect("written");
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("the store has `kv1000000-0-of-2`"));
     std::fs::write(dir.join("cluster"), "").expect("written");
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("it is damaged"));
     std::fs::write(dir.join("cluster"), cluster).expect("written");
