@@ -28,7 +28,7 @@ pub fn run(args: &Graph) -> Result {
         Picture::Mermaid => graph.mermaid(),
     };
     match &args.output {
-        Some(path) => source::write_beside(&args.file, path, &picture)?,
+        Some(path) => source::write_output(&args.file, path, &picture)?,
         None => stdout()
             .write_all(picture.as_bytes())
             .map_err(|e| CommandError::failure(format!("standard output: {e}")))?,

@@ -27,12 +27,12 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     if let Some(path) = &args.diagram {
         let html = path.extension().is_some_and(|e| e == "html" || e == "htm");
         let picture = if html { diagram::html(&trace) } else { diagram::svg(&trace) };
-        crate::source::write_beside(&args.file, path, &picture)?;
+        crate::source::write_output(&args.file, path, &picture)?;
         eprintln!("drawn: {}", path.display());
     }
     if let Some(path) = &args.test {
         let protocol = format!("{}::protocol()", protocol.module());
-        crate::source::write_beside(
+        crate::source::write_output(
             &args.file,
             path,
             &file.as_test(&tester, &protocol, &args.file.display().to_string()),

@@ -83,9 +83,7 @@ pub fn run(args: &Rewrite) -> Result {
         }
     };
     print!("{derivation}");
-    let planned = |role| plan.roles.get(&derivation.protocol.role(role).name).and_then(|size| size.instances);
-    let permitted =
-        derivation.protocol.permitted_instances(&Default::default(), |role| planned(role).unwrap_or(1));
+    let permitted = plan::emit::instances(&derivation, &plan);
     for (name, size) in &plan.roles {
         if let Some((wanted, n)) = size.instances.zip(permitted.get(name)).filter(|(wanted, n)| wanted != *n)
         {

@@ -67,7 +67,8 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
 /// Adds the Rust around a protocol: that of its file, of the crate's root, and of the modules beside it from which it imports.
 pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol) {
     items.add_file(text);
-    let mut modules = ["lib", "main"].map(String::from).into();
+    let root = if path.with_file_name("lib.rs").exists() { "lib" } else { "main" };
+    let mut modules = [root.to_string()].into();
     protocol.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
     let files = modules.iter().map(|module| path.with_file_name(format!("{module}.rs")));
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));
@@ -95,7 +96,7 @@ pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Opti
 }
 
 /// Writes what was made from the file `from`, unless that would replace this file or one with a protocol.
-pub fn write_beside(from: &Path, path: &Path, text: &str) -> Result<()> {
+pub fn write_output(from: &Path, path: &Path, text: &str) -> Result<()> {
     let is_input = path.canonicalize().is_ok_and(|path| from.canonicalize().is_ok_and(|from| from == path));
     let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());
     if path.is_file() && (is_input || read(path).is_ok_and(has_rules)) {

@@ -402,25 +402,35 @@ fn compiled_rules(protocol: &dyn Protocol) -> Result<Rules> {
     rules_of(protocol, &BTreeMap::new()).map_err(CommandError::usage)
 }
 
+/// Makes a `--param` the default of its param. Whether there is one of that name.
+fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
+    let (name, text) = given.split_once('=').map_or(("", ""), |(name, text)| (name.trim(), text.trim()));
+    let Some(at) = rules.params.iter().position(|param| param.name == name) else { return Ok(false) };
+    // A text needs no quotes.
+    let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
+    let value = values.find_map(|value| source::constant(rules, param, &value));
+    let wrong = || CommandError::usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
+    rules.params[at].default = Some(value.ok_or_else(wrong)?);
+    Ok(true)
+}
+
 /// A search or a comparison of files, without compiling anything.
 fn from_source(args: &Verify) -> Result {
     let (mut unknown, mut items) = (Vec::from_iter(&args.param), Items::default());
     let mut read = |given: &str| {
-        let (file, name) = given.rsplit_once(':').map_or((given, None), |(file, name)| (file, Some(name)));
+        let (file, name) = given
+            .rsplit_once(':')
+            .filter(|_| !Path::new(given).is_file())
+            .map_or((given, None), |(file, name)| (file, Some(name)));
         let (path, text) = (Path::new(file), source::read(Path::new(file))?);
         let mut rules = source::one(path, &text, name).map_err(|error| CommandError {
             message: error.message.replace("--protocol", "FILE:NAME"),
             ..error
         })?;
         for given in &args.param {
-            let (name, text) =
-                given.split_once('=').map_or(("", ""), |(name, text)| (name.trim(), text.trim()));
-            let Some(at) = rules.params.iter().position(|param| param.name == name) else { continue };
-            let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
-            let value = values.find_map(|value| source::constant(&rules, param, &value));
-            let wrong = format!("--param: `{text}` cannot be read as `{}`", param.ty.0);
-            rules.params[at].default = Some(value.ok_or(CommandError::usage(wrong))?);
-            unknown.retain(|other| *other != given);
+            if set_default(&mut rules, given)? {
+                unknown.retain(|other| *other != given);
+            }
         }
         source::add_items(&mut items, path, &text, &rules);
         Ok::<_, CommandError>((rules, file.to_string()))

@@ -836,6 +836,7 @@ fn a_file_has_no_verdict_that_rests_on_a_guess() {
     for (rust, why) in [
         ("mod m { fn f(n: u64) -> u64 { 0 } } fn f(n: u64) -> u64 { n }", "several of that name"),
         ("use other::g as f; mod m { fn f(n: u64) -> u64 { 0 } }", "another name"),
+        ("#[cfg(not(test))] use other::f; #[cfg(test)] fn f(n: u64) -> u64 { 0 }", "`f`"),
         ("fn f(n: u64) -> u64 { other::g(n) } fn g(n: u64) -> u64 { n }", "other :: g"),
         ("fn f(n: u64) -> u64 { u64::from(Reverse(n) < Reverse(1)) }", "`Reverse`: its declaration"),
         ("fn f(n: u64) -> u64 { R(n).0 } struct R(u64); impl PartialEq for R { fn eq() {} }", "by hand"),
@@ -847,6 +848,11 @@ fn a_file_has_no_verdict_that_rests_on_a_guess() {
         assert!(said.contains(why), "{said}");
     }
 
+    search(
+        &counter("uncalled", "let left = S(n).0", "struct S(u64); impl S { fn take(&mut self) {} }"),
+        &[],
+        0,
+    );
     let [one, two] = [1, 2].map(|n| {
         counter(&format!("plus{n}"), "let left = f(n)", &format!("fn f(n: u64) -> u64 {{ n + {n} }}"))
     });

@@ -490,7 +490,7 @@ pub(crate) fn folder(
             Err(StoreError::Superseded { node, by, folder })
         }
         // Without anything to lose it only has to be later than before.
-        Some(_) => Ok((disk, fresh_incarnation())),
+        Some(_) => Ok((disk, begun.later(&node))),
         None if begun_before && new => {
             // Its role may have had durable rows once: others keep what they took from those lives.
             let incarnation = begun.later(&node);

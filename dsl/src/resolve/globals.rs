@@ -354,7 +354,7 @@ fn imports(tokens: &[TokenTree], names: &mut Names) {
             syn::UseTree::Rename(r) => {
                 names.imported.insert(r.rename.to_string());
             }
-            syn::UseTree::Glob(_) => names.glob = true,
+            syn::UseTree::Glob(_) => {}
             syn::UseTree::Group(g) => g.items.iter().for_each(|t| tree(t, names)),
         }
     }

@@ -17,8 +17,6 @@ pub struct Names {
     pub params: BTreeSet<String>,
     /// Names that `use` brings in.
     pub imported: BTreeSet<String>,
-    /// Some `use` ends in `*`.
-    pub glob: bool,
     /// Messages, requests and the roles' static relations.
     pub globals: BTreeMap<String, RelId>,
     /// What each role declares.

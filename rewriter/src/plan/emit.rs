@@ -89,8 +89,7 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         false => "durability = \"off\"\n".into(),
     });
     let planned = |role: &str| plan.roles.get(role).copied().unwrap_or_default();
-    let wanted = |role| planned(&protocol.role(role).name).instances.unwrap_or(1);
-    let instances = protocol.permitted_instances(&Default::default(), wanted);
+    let instances = instances(derivation, plan);
     for role in &protocol.roles {
         let _ = match role.part_of {
             None => writeln!(out, "\n[roles.{}]\ninstances = {}", role.name, instances[&role.name]),
@@ -109,4 +108,10 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         let _ = writeln!(out, "# {} = ...    ({}; it has no default)", param.name, param.ty.0);
     }
     out
+}
+
+/// The instances of the [`deployment`]: those of the plan, as far as `require` permits.
+pub fn instances(derivation: &Derivation, plan: &Plan) -> std::collections::BTreeMap<String, u32> {
+    let planned = |role| plan.roles.get(&derivation.protocol.role(role).name)?.instances;
+    derivation.protocol.permitted_instances(&Default::default(), |role| planned(role).unwrap_or(1))
 }

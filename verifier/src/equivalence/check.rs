@@ -892,7 +892,7 @@ pub fn of_files(
         ));
     }
     for p in [base, derived] {
-        Closed::is_exact(p, items)?;
+        Closed::require_exact(p, items)?;
         let layout = layout(p, &wanted.instances, &wanted.partitions);
         System::with_symbols(plain(Arc::new(p.clone()))?, items, 0, layout, &BTreeMap::new())
             .meets_requirements()?;

@@ -108,7 +108,7 @@ impl Closed {
     ///
     /// # Errors
     /// What cannot be run, and why.
-    pub fn is_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
+    pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
         Closed::learn(protocol, items);
         let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
         let doubts = items.doubts(p);

@@ -8,7 +8,7 @@ use super::ty::Ty;
 use crate::workload::Request;
 use anabranch_core::data::Schema;
 use anabranch_dsl::check::walk::idents;
-use anabranch_dsl::ir::{Protocol, Tokens};
+use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -35,9 +35,10 @@ pub struct Items {
     /// What each of them says.
     texts: BTreeMap<String, TokenStream>,
     modules: BTreeSet<String>,
+    imports: Vec<TokenStream>,
     /// Why a name may not mean what it would be taken for here.
     doubts: BTreeMap<String, String>,
-    /// What was not understood in a function.
+    /// Why functions that were called for cannot be run.
     pub(super) failures: RefCell<BTreeMap<String, String>>,
     /// What functions return that are declared elsewhere, as learned from where their results first go. Shared by all
     /// programs that are compared, so that a function means the same in each.
@@ -118,6 +119,7 @@ impl Items {
                 }
                 syn::Item::Type(alias) => self.doubt(&alias.ident, "it is an alias outside of the protocol"),
                 syn::Item::Use(import) => {
+                    self.imports.push(import.tree.to_token_stream());
                     renamed(import.to_token_stream()).iter().for_each(|name| self.doubt(name, RENAMED));
                 }
                 syn::Item::Fn(item) => {
@@ -198,14 +200,18 @@ impl Items {
 
     /// The function or constant that a name stands for, if that is certain.
     pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&Written> {
-        let is_other = |import: &Tokens| {
-            let root = import.0.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
-            words(&import.0).contains(name) && !root.is_some_and(|root| self.has_module(&root))
-                || renamed(import.0.clone()).iter().any(|other| other == name)
+        let is_other = |import: &TokenStream| {
+            let root = import.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
+            let is_last = words(import).contains(name) && !import.to_string().contains(&format!("{name} ::"));
+            is_last && !root.is_some_and(|root| self.has_module(&root))
+                || renamed(import.clone()).iter().any(|other| other == name)
         };
-        self.functions
-            .get(name)
-            .filter(|_| !self.doubts.contains_key(name) && !protocol.uses.iter().any(is_other))
+        if let Some(why) = self.doubts.get(name) {
+            self.failures.borrow_mut().insert(name.into(), why.clone());
+            return None;
+        }
+        let mut imports = protocol.uses.iter().map(|import| &import.0).chain(&self.imports);
+        self.functions.get(name).filter(|_| !imports.any(is_other))
     }
 
     /// Whether a path through this module may lead to these items.
@@ -220,10 +226,12 @@ impl Items {
         let is_among =
             |name: &str, named: &BTreeSet<String>| name.split("::").all(|part| named.contains(part));
         let mut texts = self.texts.clone();
-        while let Some((_, text)) = texts.extract_if(.., |name, _| is_among(name, &named)).take(1).last() {
-            idents(&text, &mut named);
+        while let Some(name) = texts.keys().find(|name| is_among(name, &named)).cloned() {
+            texts.remove(&name).iter().for_each(|text| idents(text, &mut named));
         }
         let mut all = self.doubts.clone();
+        // Types count wherever they are named; functions are among the failures if they are called.
+        all.retain(|name, _| name.starts_with(char::is_uppercase) && !name.contains("::"));
         all.extend(
             self.mentioned.borrow().keys().map(|name| (name.clone(), "its declaration was not found".into())),
         );

@@ -7,7 +7,7 @@ use super::search::search;
 use super::{Bound, Options, Report};
 use crate::equivalence::check::{silent, texts_of};
 use crate::equivalence::scopes::{counted, timers};
-use crate::sim::finding;
+use crate::sim::catch_quietly;
 use crate::sim::pace::first_ms;
 use crate::workload::{self, Constants};
 use crate::world::ask::{reference, replaced};
@@ -140,7 +140,7 @@ impl Wanted {
         requests: &[workload::Request],
         left: &[&str],
     ) -> Result<Told, String> {
-        let searches = match finding(|| self.searches(requests, &system.clone().insisting())) {
+        let searches = match catch_quietly(|| self.searches(requests, &system.clone().insisting())) {
             Ok(searches) => searches?,
             Err(panic) => return Ok(Told::panic(&panic)),
         };
@@ -436,8 +436,9 @@ fn fits(schema: &Schema, value: &Value) -> bool {
 impl Arguments {
     /// For each argument that does not say how many rows there will be: the texts and numbers of the rules, and the number after each.
     fn constants(requests: &[workload::Request], constants: &Constants) -> Vec<Arguments> {
-        let numbers =
-            constants.ints.iter().flat_map(|n| [*n, n.saturating_add(1)]).filter(|n| !(0..=2).contains(n));
+        // A large one may get into a loop that the rules do not show.
+        let small = constants.ints.range(-1000..=1000);
+        let numbers = small.flat_map(|n| [*n, n + 1]).filter(|n| !(0..=2).contains(n));
         let values = BTreeSet::from_iter(
             numbers.map(Value::Int).chain(constants.strs.iter().map(|text| Value::str(text))),
         );

@@ -25,7 +25,7 @@ impl Wanted {
     /// The same without compiling anything. `items` is the Rust around the protocol, and `file` where it stands.
     pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
         let p = plain(Arc::new(written.clone()))?;
-        Closed::is_exact(&p, items)?;
+        Closed::require_exact(&p, items)?;
         let mut system = System::with_symbols(p.clone(), items, 0, self.layout(&p), &self.params);
         system.meets_requirements()?;
         // With streams put into plain rules, lines are those of another text.

@@ -60,7 +60,7 @@ pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
 pub use reach::Reach;
 pub use shapes::Shapes;
-pub(crate) use tester::finding;
+pub(crate) use tester::catch_quietly;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;
 

@@ -280,7 +280,7 @@ impl Tester {
         world.teller = teller;
         world.most_events = events;
         // A node that panics is a finding as well; nothing of the world is looked at again but what it tells.
-        if let Err(text) = finding(|| world.run()) {
+        if let Err(text) = catch_quietly(|| world.run()) {
             let violation =
                 Violation { property: "panic".into(), text, time_us: world.now_us, nodes: Vec::new() };
             world.tell_violation(&violation);
@@ -323,7 +323,7 @@ thread_local! {
 }
 
 /// Runs something whose panics are findings, to be told once and not on the way.
-pub(crate) fn finding<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();
