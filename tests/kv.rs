@@ -193,13 +193,28 @@ fn other_groups_than_those_of_the_store_are_refused() {
     let _ = std::fs::remove_dir_all(&dir);
     let options = ["--nodes", "1", "--shards", "2"];
     let (mut running, ..) = start_with(&dir, &options);
-    let apart = |group: &str| dir.join(format!("group{group}.toml"));
+    let begun = std::fs::read_to_string(dir.join("cluster")).expect("it was written");
+    let (without_id, id) = begun.trim().split_once(" --id ").expect("an id");
+    // The files outside of their store, and as they lie in one of an earlier version.
+    let (apart, earlier) = (dir.join("apart"), dir.join("earlier"));
     for group in ["0", "1"] {
-        std::fs::copy(dir.join(group).join("kv.toml"), apart(group)).expect("it was written");
+        let text = std::fs::read_to_string(dir.join(group).join("kv.toml")).expect("it was written");
+        let old = text.replace(&format!("kv{id}-{group}-of-2"), &format!("kv-{group}"));
+        for (place, text) in [(&apart, text), (&earlier, old)] {
+            std::fs::create_dir_all(place.join(group)).expect("a folder");
+            std::fs::write(place.join(group).join("kv.toml"), text).expect("written");
+        }
     }
-    for groups in [&["1", "0"][..], &["0", "0"], &["0"]] {
-        let files = groups.iter().flat_map(|group| ["--deployment".into(), apart(group)]);
-        assert!(refused(kv().args(files)).contains("the store has the groups kv"), "{groups:?}");
+    std::fs::write(earlier.join("cluster"), without_id).expect("written");
+    for (place, names) in [(apart, format!("kv{id}-0-of-2, kv{id}-1-of-2")), (earlier, "kv-0, kv-1".into())] {
+        for groups in [&["1", "0"][..], &["0", "0"], &["0"]] {
+            let files =
+                groups.iter().flat_map(|group| ["--deployment".into(), place.join(group).join("kv.toml")]);
+            assert!(
+                refused(kv().args(files)).contains(&format!("the store has the groups {names}")),
+                "{groups:?}"
+            );
+        }
     }
     let copy = dir.with_file_name("kv-shards-copy");
     let _ = std::fs::remove_dir_all(&copy);

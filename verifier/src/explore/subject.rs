@@ -14,7 +14,7 @@ use std::sync::Arc;
 impl Wanted {
     /// Searches a compiled protocol exhaustively, and tells what came of it.
     pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Told, String> {
-        let layout = self.layout(&rules_of(descriptor, &self.params)?);
+        let layout = self.layout(&rules_of(descriptor, &self.params)?)?;
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
         let places = (0..system.protocol.rules.len() as u32).map_while(|rule| descriptor.rule_place(rule));
@@ -26,7 +26,7 @@ impl Wanted {
     pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
         let p = plain(Arc::new(written.clone()))?;
         Closed::require_exact(&p, items)?;
-        let mut system = System::with_symbols(p.clone(), items, 0, self.layout(&p), &self.params);
+        let mut system = System::with_symbols(p.clone(), items, 0, self.layout(&p)?, &self.params);
         system.meets_requirements()?;
         // With streams put into plain rules, lines are those of another text.
         if p.rules.len() == written.rules.len() {
@@ -44,8 +44,12 @@ impl Wanted {
         Ok(panics.first().map_or(told, |expression| Told::panic(&format!("in `{expression}`"))))
     }
 
-    fn layout(&self, p: &Protocol) -> Layout {
+    fn layout(&self, p: &Protocol) -> Result<Layout, String> {
+        let mut named = self.instances.keys().chain(self.partitions.keys());
+        if let Some(name) = named.find(|name| p.roles.iter().all(|role| role.name != **name)) {
+            return Err(format!("there is no role `{name}`"));
+        }
         let usual = |role| if p.serves_alone(role) { 1 } else { p.several_instances(&p.role(role).name) };
-        layout(p, &p.permitted_instances(&self.instances, usual), &self.partitions)
+        Ok(layout(p, &p.permitted_instances(&self.instances, usual), &self.partitions))
     }
 }
