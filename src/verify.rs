@@ -44,7 +44,7 @@ fn slow(tester: &Tester) -> String {
 
 /// Runs the command.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
-    if protocols.iter().all(|known| known.name() != args.protocol) && args.protocol.contains(['.', '/']) {
+    if args.protocol.contains(['.', '/']) {
         return from_source(args);
     }
     let protocol = named(protocols, &args.protocol)?;

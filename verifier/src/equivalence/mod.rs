@@ -30,13 +30,13 @@ pub mod shrink;
 pub mod speculative;
 pub mod talk;
 
+use crate::explore::command::resends;
 use crate::explore::search::search;
 use crate::explore::{Bound, Options, Order, Report};
 use crate::interp::MANY;
 use crate::random::Dice;
 use crate::world::local::SEEDS;
 use crate::world::{History, Move, STEP, Scope, System, World};
-use anabranch_dsl::ir::RelationKind;
 use sample::{Runs, some_orders, whole_run};
 use shown::{Shown, Strongest};
 use shrink::shrink;
@@ -285,8 +285,7 @@ fn widen(base: &mut World, derived: &World) -> bool {
         wide.seeds = wide.seeds.max(SEEDS * MORE);
     }
     // A client repeats once all is quiet, which it is with a copy under way. The base may have a message of its own in that place.
-    if base.system.protocol.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(r) if r.resend))
-    {
+    if resends(&base.system.protocol) {
         wide.hasty = wide.hasty.max(wide.repeats);
     }
     // The crash of a part may lose the first of two answers. That of a node which has sent the client on makes it give up while a part has its answer.

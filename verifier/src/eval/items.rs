@@ -185,11 +185,12 @@ impl Items {
     }
 
     fn declare(&mut self, name: &impl ToString, text: TokenStream) {
-        let name = name.to_string();
-        if ["#[cfg(", "cfg!("].iter().any(|mark| text.to_string().replace(' ', "").contains(mark)) {
+        let (name, written) = (name.to_string(), text.to_string());
+        let dense = written.replace(' ', "");
+        if dense.contains("#[cfg(") || dense.contains("cfg!(") {
             self.doubt(name.clone(), "it depends on a `cfg`");
         }
-        if self.texts.entry(name.clone()).or_insert(text.clone()).to_string() != text.to_string() {
+        if self.texts.entry(name.clone()).or_insert(text).to_string() != written {
             self.doubt(name, "there are several of that name");
         }
     }

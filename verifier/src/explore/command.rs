@@ -595,7 +595,7 @@ fn role_names(p: &Rules) -> Vec<&str> {
 }
 
 /// Whether clients repeat some request.
-fn resends(p: &Rules) -> bool {
+pub(crate) fn resends(p: &Rules) -> bool {
     p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend))
 }
 
