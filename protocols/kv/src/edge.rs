@@ -20,7 +20,7 @@ use anabranch::deploy::Deployment;
 use bytes::{Buf, BytesMut};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -238,6 +238,8 @@ struct Store {
     reads: Option<Arc<Queue>>,
     /// What is left of [`LONG_BYTES`].
     room: Semaphore,
+    /// Backups take one lane at a time: one that looks for its copy waits for each replica that is away.
+    backups: Semaphore,
     /// How many long units have failed.
     failed: AtomicUsize,
 }
@@ -248,6 +250,7 @@ impl Store {
             reads: (!lanes.reads.is_empty()).then(Arc::default),
             log: Arc::default(),
             room: Semaphore::new(LONG_BYTES),
+            backups: Semaphore::new(1),
             failed: AtomicUsize::new(0),
         };
         for lane in lanes.log {
@@ -261,6 +264,7 @@ impl Store {
 
     async fn submit(&self, unit: Unit) -> Result<Bytes, CallError<Bytes>> {
         if let (false, Some(reads)) = (unit.writes, &self.reads) {
+            let _turn = if unit.backup { Some(self.backups.acquire().await) } else { None };
             match reads.submit(unit.clone()).await {
                 // Something is due, and goes in the order of commands.
                 Err(CallError::Refused(_)) => {}
@@ -293,6 +297,8 @@ impl Store {
 struct Queue {
     waiting: Mutex<Waiting>,
     news: Notify,
+    /// Whether the last batch got no answer.
+    fails: AtomicBool,
 }
 
 #[derive(Default)]
@@ -395,8 +401,13 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
         taken = jobs.len();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let outcome = lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await;
-        if let Err(CallError::Unknown(_) | CallError::NotSent(_)) = outcome {
+        if let Err(CallError::Unknown(why) | CallError::NotSent(why)) = &outcome {
+            if !queue.fails.swap(true, Relaxed) {
+                tracing::warn!("the store does not answer, so commands fail: {why}; see `anabranch status`");
+            }
             queue.fail_backlog();
+        } else if queue.fails.swap(false, Relaxed) {
+            tracing::info!("the store answers again");
         }
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {
@@ -466,7 +477,10 @@ async fn converse(
                     session.out.bytes.drain(..sent);
                 }
             }
-            Next::Send => send(&mut socket, &mut session, &mut input, &mut share).await?,
+            Next::Send => {
+                send(&mut socket, &mut session, &mut input, &mut share).await?;
+                tokio::task::yield_now().await;
+            }
             Next::Close => {
                 send(&mut socket, &mut session, &mut input, &mut share).await?;
                 // With input unread the connection would be reset, and a client that still sends would not learn why.

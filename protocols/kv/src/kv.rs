@@ -561,6 +561,18 @@ fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> 
     })
 }
 
+/// Takes a member at random.
+fn pop(op: Op, members: &mut Sorted<()>, dice: u64) -> Option<Bytes> {
+    let member = match op {
+        Op::SPopByHash => {
+            members.rows_from(dice & u64::from(u32::MAX)).chain(members.iter()).next()?.0.1.clone()
+        }
+        _ => shuffled(members, dice).next()?.clone(),
+    };
+    members.remove(place(&member));
+    Some(member)
+}
+
 fn natural(text: &[u8]) -> Done<u64> {
     Ok(integer(text).and_then(|n| u64::try_from(n).ok()).ok_or(NOT_POSITIVE)?)
 }
@@ -739,19 +751,30 @@ impl KvStore {
     fn set_field(&mut self, key: &[u8], field: &[u8], value: Bytes) -> Done<bool> {
         Ok(self.open_hash(key)?.insert(place(field), value).is_none())
     }
-    fn add_member(&mut self, key: &[u8], member: &[u8]) -> Done<bool> {
-        Ok(self.open_set(key)?.insert(place(member), ()).is_none())
-    }
-    fn remove_member(&mut self, key: &[u8], member: &[u8]) -> Done<bool> {
-        if self.members(key)?.get(place(member)).is_none() {
-            return Ok(false);
+    /// Counts so many changes of a key. Logs have versions in them, so each field and member has to count as one, as it always has.
+    fn count_changes(&mut self, key: &[u8], changes: usize) {
+        if changes > 0
+            && let Some(entry) = self.keys.get_mut(place(key))
+        {
+            self.changes += changes as u64;
+            entry.version = self.changes;
         }
-        let members = self.open_set(key)?;
-        members.remove(place(member));
-        if members.is_empty() {
+    }
+    /// Has members taken out of a set, and says how many. A key may be long, so it is not looked for again with each.
+    fn shrink(&mut self, key: &[u8], take: impl FnOnce(&mut Sorted<()>, &mut u64)) -> Done<usize> {
+        let members = match self.keys.get_mut(place(key)).map(|entry| &mut entry.value) {
+            Some(Value::Set(members)) => members,
+            Some(_) => return Err(WRONG_TYPE.into()),
+            None => &mut Sorted::new(),
+        };
+        let before = members.len();
+        take(members, &mut self.dice);
+        let left = members.len();
+        self.count_changes(key, before - left);
+        if left == 0 {
             self.remove(key);
         }
-        Ok(true)
+        Ok(before - left)
     }
     /// The union, intersection or difference of sets.
     fn combine(&self, op: Op, keys: &[&[u8]]) -> Done<Sorted<()>> {
@@ -775,21 +798,6 @@ impl KvStore {
         }
         Ok(found)
     }
-    fn pop(&mut self, op: Op, key: &[u8]) -> Done<Option<Bytes>> {
-        let dice = roll(&mut self.dice);
-        let members = self.members(key)?;
-        let member = match op {
-            Op::SPopByHash => {
-                let from = members.rows_from(dice & u64::from(u32::MAX));
-                from.chain(members.iter()).next().map(|((_, member), ())| member)
-            }
-            _ => shuffled(members, dice).next(),
-        };
-        let Some(member) = member.cloned() else { return Ok(None) };
-        self.remove_member(key, &member)?;
-        Ok(Some(member))
-    }
-
     /// The moment that a time means: `EX` and `PX` from now on, `EXAT` and `PXAT` since 1970.
     fn moment(&self, op: Op, unit: &[u8], time: &[u8]) -> Done<i64> {
         let now = i64::try_from(self.now).unwrap_or(i64::MAX);
@@ -1074,10 +1082,12 @@ impl KvStore {
                 out.int(goes.into());
             }
             (Op::HSet | Op::HMSet, [key, pairs @ ..]) if pairs.len() % 2 == 0 && !pairs.is_empty() => {
-                let mut added = 0;
-                for pair in pairs.chunks(2) {
-                    added += usize::from(self.set_field(key, pair[0], own(pair[1]))?);
-                }
+                let fields = self.open_hash(key)?;
+                let added = pairs
+                    .chunks(2)
+                    .filter(|pair| fields.insert(place(pair[0]), own(pair[1])).is_none())
+                    .count();
+                self.count_changes(key, pairs.len() / 2 - 1);
                 if op == Op::HSet { out.count(added) } else { out.ok() }
             }
             (Op::HSetNx, [key, field, value]) => {
@@ -1113,30 +1123,27 @@ impl KvStore {
                 out.bulk(&sum);
                 self.set_field(key, field, sum)?;
             }
-            (Op::SAdd, [key, members @ ..]) => {
-                let mut added = 0;
-                for member in members {
-                    added += usize::from(self.add_member(key, member)?);
-                }
-                out.count(added);
+            (Op::SAdd, [key, members @ ..]) if !members.is_empty() => {
+                let set = self.open_set(key)?;
+                out.count(members.iter().filter(|member| set.insert(place(member), ()).is_none()).count());
+                self.count_changes(key, members.len() - 1);
             }
             (Op::SRem, [key, members @ ..]) => {
-                let mut gone = 0;
-                for member in members {
-                    gone += usize::from(self.remove_member(key, member)?);
-                }
-                out.count(gone);
+                out.count(
+                    self.shrink(key, |set, _| {
+                        members.iter().for_each(|member| _ = set.remove(place(member)))
+                    })?,
+                );
             }
-            (Op::SPop | Op::SPopByHash, [key]) => out.maybe(self.pop(op, key)?.as_ref()),
+            (Op::SPop | Op::SPopByHash, [key]) => {
+                let dice = roll(&mut self.dice);
+                self.shrink(key, |set, _| out.maybe(pop(op, set, dice)))?;
+            }
             (Op::SPop | Op::SPopByHash, [key, count]) => {
-                let count = natural(count)? as usize;
-                self.members(key)?;
-                let mut popped = Vec::new();
-                while popped.len() < count
-                    && let Some(member) = self.pop(op, key)?
-                {
-                    popped.push(member);
-                }
+                let (count, mut popped) = (natural(count)? as usize, Vec::new());
+                self.shrink(key, |set, dice| {
+                    popped.extend(from_fn(|| pop(op, set, roll(dice))).take(count))
+                })?;
                 out.set(popped.len());
                 popped.iter().for_each(|member| out.bulk(member));
             }
@@ -1157,8 +1164,8 @@ impl KvStore {
                     self.members(to)?;
                 }
                 if there && from != to {
-                    self.remove_member(from, member)?;
-                    self.add_member(to, member)?;
+                    self.shrink(from, |set, _| _ = set.remove(place(member)))?;
+                    self.open_set(to)?.insert(place(member), ());
                 }
                 out.int(there.into());
             }

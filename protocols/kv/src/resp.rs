@@ -105,12 +105,16 @@ fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'stat
                 let end = rest.iter().position(|byte| byte == quote).ok_or("unbalanced quotes in request")?;
                 (&rest[..end], &rest[end + 1..])
             }
-            _ => line.split_at(line.iter().position(u8::is_ascii_whitespace).unwrap_or(line.len())),
+            _ => line.split_at(
+                line.iter()
+                    .position(|byte| byte.is_ascii_whitespace() || b"\"'".contains(byte))
+                    .unwrap_or(line.len()),
+            ),
         };
         if rest.first().is_some_and(|next| !next.is_ascii_whitespace()) {
             return Err("unbalanced quotes in request");
         }
-        if line[0] == b'"' && word.contains(&b'\\') {
+        if line[0] == b'"' && word.contains(&b'\\') || line[0] == b'\'' && word.ends_with(b"\\") {
             return Err("a typed request has no escapes here");
         }
         words.push(word);

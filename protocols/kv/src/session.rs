@@ -37,7 +37,7 @@ const OWN: [(&str, i8); 17] = [
 pub enum Next {
     /// Send the replies, and receive more.
     Read,
-    /// Send the replies, which are long, and go on with what was received.
+    /// Send the replies, let others have their turn, and go on with what was received.
     Send,
     /// Have the unit carried out, and say how that ended.
     Submit,
@@ -58,6 +58,8 @@ pub struct Session {
     shards: usize,
     /// The one that commands without keys are for.
     chosen: Option<usize>,
+    /// Of replies that were made for transactions since others last had their turn: they take as long to make as those that are sent.
+    aside_bytes: usize,
     /// The slot of all keys of a transaction, with those that it watches.
     slot: Option<usize>,
     parser: Parser,
@@ -151,7 +153,8 @@ impl Session {
     pub fn take(&mut self, input: &[u8]) -> (usize, Next) {
         let (mut words, mut at) = (Vec::new(), 0);
         loop {
-            if self.out.bytes.len() > REPLY_BYTES {
+            if self.out.bytes.len() + self.aside_bytes > REPLY_BYTES {
+                self.aside_bytes = 0;
                 return (at, Next::Send);
             }
             let most = if self.is_stranger() { STRANGER_BYTES } else { WHOLE_BYTES };
@@ -407,6 +410,7 @@ impl Session {
             }
             _ => return None,
         }
+        self.aside_bytes += self.out.bytes.len() - before;
         Some(self.out.bytes.split_off(before))
     }
 

@@ -280,3 +280,15 @@ fn groups_of_nodes_share_the_keys() {
     }
     assert_eq!(sum, 62);
 }
+
+#[test]
+fn backups_that_wait_leave_lanes_to_other_reads() {
+    let (hangs, hung) = std::sync::mpsc::channel();
+    let lanes = || (0..2).map(|_| Hanging(KvStore::default(), hangs.clone())).collect();
+    let lanes = Lanes { log: lanes(), reads: lanes() };
+    let address = serve(|listener| edge::serve(listener, vec![lanes], false, None));
+    let mut waiting = [Client::new(address), Client::new(address)];
+    waiting.iter_mut().for_each(|client| client.ask("BACKUPREAD hang 0\r\n", ""));
+    hung.recv().expect("a lane has one");
+    (0..2).for_each(|_| Client::new(address).ask("GET a\r\n", "$-1\r\n"));
+}

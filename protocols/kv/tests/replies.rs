@@ -146,6 +146,7 @@ fn what_is_no_request_ends_the_connection_with_a_reason() {
         ("*1\r\n+PING\r\n", "-ERR Protocol error: expected '$', got '+'\r\n"),
         ("*x\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
         ("SET a \"b\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
+        ("MSET k=\"a b\"\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
         ("*9999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
         ("*1\r\n$-1\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
         (
@@ -278,4 +279,29 @@ fn a_long_transaction_ends_its_unit() {
     let input = [request(&[b"MULTI"]), set.clone(), request(&[b"EXEC"]), set].concat();
     assert_eq!(session.take(&input).1, Next::Submit);
     assert_eq!(session.unit().count, 1);
+}
+
+#[test]
+fn others_have_their_turn_while_replies_are_made_for_a_transaction() {
+    let (replies, next) = Talk::new().say(&[&b"MULTI\n"[..], &b"COMMAND\n".repeat(10_000)].concat());
+    assert!(next == Next::Send && replies.len() < 10_000, "{next:?} after {} bytes", replies.len());
+}
+
+/// `EXEC`s in old logs have these numbers.
+#[test]
+fn each_field_and_member_counts_as_a_change() {
+    let mut talk = Talk::new();
+    for (command, changes) in [
+        ("SADD s a a b c", 4),
+        ("HSET h a 1 b 2", 6),
+        ("SADD h a b", 7),
+        ("SREM s x", 7),
+        ("SREM s a a", 8),
+        ("SPOP s 5", 11),
+        ("SPOP s", 11),
+    ] {
+        talk.say(format!("{command}\n").as_bytes());
+        let head = anabranch::Data::decode(&mut anabranch::core::wire::Reader::new(&talk.store.save()));
+        assert_eq!(head, Ok((1_700_000_000_000_u64, changes as u64)), "{command}");
+    }
 }
