@@ -74,7 +74,10 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                 match tail.next().await {
                     Ok(batch) => print(&batch, *format)?,
                     // Stores may come back.
-                    Err(error) => eprintln!("{}: {error}; trying on", name.log),
+                    Err(error) => {
+                        eprintln!("{}: {error}; trying on", name.log);
+                        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+                    }
                 }
             }
         }

@@ -115,6 +115,14 @@ impl Logs {
     }
 
     fn may_change(&self, log: &str) -> Result<(), LogError> {
+        // Stores keep it with each entry.
+        if log.len() > 1024 {
+            return Err(LogError::NotDone("a log's name takes at most 1024 bytes".into()));
+        }
+        self.may_trim(log)
+    }
+
+    fn may_trim(&self, log: &str) -> Result<(), LogError> {
         match log.starts_with(DISKS) && !self.of_disks {
             true => Err(LogError::NotDone(format!(
                 "logs below `{DISKS}` are folders of nodes, which nobody else may change"
@@ -192,7 +200,7 @@ impl Logs {
     /// Drops all below an offset, and gives the first one that is kept, once a majority of the stores knows. What the store that is asked does
     /// not have yet is kept for now.
     pub async fn trim(&self, log: &str, below: u64) -> Result<u64, LogError> {
-        self.may_change(log)?;
+        self.may_trim(log)?;
         Ok(self.client.trim(log.to_string(), below).await?)
     }
 

@@ -94,8 +94,9 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     fits.count()
 }
 
+/// Empty records take memory and time, too.
 fn size(entry: &Entry) -> usize {
-    entry.records.iter().map(|record| record.len()).sum()
+    entry.records.iter().map(|record| size_of_val(record) + record.len()).sum()
 }
 
 /// What of a reader's entries goes into one answer, and where he reads on: at `next` if it is all.
