@@ -455,3 +455,33 @@ fn a_version_with_another_routing_starts_once_rows_have_moved() {
     anabranch::rescale::rescale(after.as_ref(), &deployment, "store", 2).expect("as the message says");
     start().expect("starts");
 }
+
+mod mistaken {
+    anabranch::protocol! {
+        protocol shop;
+        role front;
+        role store;
+        at store {
+            durable table seen(key: bool);
+            seen(true) <= start(_);
+        }
+    }
+}
+
+#[test]
+fn a_version_that_was_refused_does_not_stand_in_the_way_back() {
+    let folder = Folder::new("rollback");
+    let old: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
+    let deployment = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&folder.0);
+    for key in 0..3 {
+        let cluster = LocalCluster::start(old.clone(), deployment.clone()).expect("the first version starts");
+        assert_eq!(rows(&cluster, old.as_ref(), "store.0", "seen").len() as u64, key);
+        runtime().block_on(async {
+            let client = first::shop::Client::connect(cluster.deployment()).await.expect("connect");
+            client.put(key, 0).await.expect("put");
+        });
+        drop(cluster);
+        let refused = LocalCluster::start(Arc::new(mistaken::shop::protocol()), deployment.clone());
+        assert!(matches!(refused, Err(StartError::Store { .. })));
+    }
+}

@@ -291,7 +291,7 @@ fn a_later_version_goes_on_from_what_was_logged() {
     let recovered = Recovered {
         incarnation: 2,
         replaced: false,
-        snapshot: None,
+        snapshot: Some(world.nodes[0].image().into()),
         records: Vec::new(),
         catalogs: vec![(0, Catalog::of(two_pc::protocol(), 0).encode())],
         tick: 0,

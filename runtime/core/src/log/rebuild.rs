@@ -216,7 +216,12 @@ impl Recovered {
             Some(out)
         };
         let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
-        for (from, written) in &self.catalogs {
+        for (at, (from, written)) in self.catalogs.iter().enumerate() {
+            // A version that was refused has left its catalog, and nothing that is read by it.
+            let until = self.catalogs.get(at + 1).map_or(self.records.len(), |next| next.0);
+            if *from >= until && (at > 0 || self.snapshot.is_none()) {
+                continue;
+            }
             let translation = match *written == same {
                 true => None,
                 false => Some(
