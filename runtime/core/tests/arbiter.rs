@@ -417,3 +417,27 @@ fn a_slow_disk_gets_snapshots_under_a_replaced_arbiter() {
     }
     assert!(town.host(BACK).counted().snapshots > 0, "{:?}", town.ended);
 }
+
+#[test]
+fn orderly_stops_raise_no_warning() {
+    for orderly in [false, true] {
+        let (mut town, mut ends) = (town(|_| {}), Vec::new());
+        for life in 1..3 {
+            if orderly {
+                let now = town.now;
+                town.host(BACK).stop(now);
+                serve(&mut town, 500);
+                let now = town.now;
+                assert!(town.host(BACK).drained(now));
+                town.pass(5);
+            }
+            let log = town.kill(BACK);
+            serve(&mut town, 2000);
+            ends.push((life, log.len() as u64));
+            town.speculate(BACK, life + 1, log, &ends);
+            serve(&mut town, 3000);
+        }
+        assert_eq!(town.host(ARBITER).counted().cut_off, 2);
+        assert_eq!(town.host(ARBITER).warnings().count(), usize::from(!orderly));
+    }
+}

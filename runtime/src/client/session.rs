@@ -356,6 +356,13 @@ impl Task {
     }
 
     fn expire(&mut self, now: Duration) {
+        self.barriers.retain(|number, answer| {
+            let is_given_up = answer.is_closed();
+            if is_given_up {
+                self.core.client.abandon_barrier(*number);
+            }
+            !is_given_up
+        });
         for (until, call) in std::mem::take(&mut self.held) {
             if until > now {
                 self.held.push_back((until, call));

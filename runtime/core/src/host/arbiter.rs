@@ -114,6 +114,11 @@ impl Arbiter {
         self.cuts.contains_key(&node) && !self.pending.contains(&node) && !self.recalled.contains(&node)
     }
 
+    /// A node stops in good order: that it is cut off next is no sign of a fault.
+    pub fn stops(&mut self, node: u32) {
+        self.times.remove(&node);
+    }
+
     /// Whether the last that a node has reported is that its disk hangs.
     pub fn is_stuck(&self, node: u32) -> bool {
         self.stuck.contains(&node)

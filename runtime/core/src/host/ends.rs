@@ -52,7 +52,7 @@ impl Speculation {
     /// that is down, so no client may find it alive.
     pub fn hides_a_loss(&self) -> bool {
         let own = &self.known[self.me as usize];
-        self.ends.on_trial && own.ends.iter().any(|&(upto, _)| own.is_replaced(upto))
+        self.is_unheard() && own.ends.iter().any(|&(upto, _)| own.is_replaced(upto))
     }
 
     /// Takes over what this node's log says of the ends of others, and how far it was vouched for.

@@ -1107,7 +1107,7 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                 write!(
                     f,
                     "{by} knows writes of this node that its folder lacks, or a later start of it: this process has ended. See that the node runs \
-                     once, with its last folder, whole (with `storage`: the same logs); if a folder on a disk is lost, run `anabranch replace`, also for a second time. If its clock was ahead at an earlier \
+                     once, with its last folder, whole (with `storage`: the same logs); if a folder on a disk is lost, run `anabranch replace`, also for a second time (a node with nothing to lose is only started again). If its clock was ahead at an earlier \
                      start, wait for as long, or restart the other nodes, too, without the file `met` in their folders"
                 )
             }

@@ -347,6 +347,9 @@ impl Speculation {
     }
 }
 
+/// A node keeps so many open barriers of a client. Older ones were given up, or are asked again.
+const BARRIERS: usize = 1024;
+
 /// What is said of a node's log.
 pub(super) fn about(node: u32, known: &Known) -> Vec<u8> {
     let mut said = Vec::new();
@@ -411,12 +414,13 @@ impl<O: Outside> Host<O> {
             return Ok(Some(Barrier::answer(0, Verdict::Open)));
         }
         let on = barrier.on.clone();
-        if !speculation
-            .barriers
-            .iter()
-            .any(|(other, waits, _)| (*other, waits.number) == (slot, barrier.number))
-        {
-            speculation.barriers.push((slot, barrier, self.now));
+        let all = &mut speculation.barriers;
+        let own = Vec::from_iter((0..all.len()).filter(|at| all[*at].0 == slot));
+        if own.iter().all(|at| all[*at].1.number != barrier.number) {
+            if own.len() == BARRIERS {
+                all.remove(own[0]);
+            }
+            all.push((slot, barrier, self.now));
         }
         self.wait_for(0, &on);
         Ok(None)

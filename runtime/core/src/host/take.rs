@@ -347,7 +347,12 @@ impl<O: Outside> Host<O> {
                                 self.dirty_peers.push(peer);
                             }
                         }
-                        Kind::Bye => return Err(End::Closed),
+                        Kind::Bye => {
+                            self.speculation
+                                .iter_mut()
+                                .for_each(|speculation| speculation.arbiter.stops(peer));
+                            return Err(End::Closed);
+                        }
                         kind => return Err(End::Malformed(format!("unexpected {kind:?} from a node"))),
                     }
                     let stream = &mut self.peers[peer as usize].stream;

@@ -59,6 +59,11 @@ impl<S: Sock> Client<S> {
         }
     }
 
+    /// Asks no more for a barrier, since nobody waits for it.
+    pub fn abandon_barrier(&mut self, number: u64) {
+        self.thread.iter_mut().for_each(|thread| thread.waiting.retain(|barrier| barrier.number != number));
+    }
+
     /// Rests on these from now on, too, as if it had been told. Gives all that it rests on.
     pub fn rest_on(&mut self, on: &Points) -> Points {
         let Some(thread) = &mut self.thread else { return Points::default() };
