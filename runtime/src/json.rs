@@ -49,7 +49,7 @@ pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Va
     };
     match (schema, value) {
         (_, Value::Tuple(items)) if *schema == Json::schema() => match &items[..] {
-            [Value::Str(text)] => serde_json::from_str(text).unwrap_or(serde_json::Value::Null),
+            [Value::Str(text)] => serde_json::from_str(text).unwrap_or_else(|_| json!(&**text)),
             _ => serde_json::Value::Null,
         },
         (_, Value::Unit) => serde_json::Value::Null,

@@ -373,6 +373,8 @@ reaches! {
     [] Bytes => [u8];
     [] String => str;
     [] str => str;
+    [T] std::sync::Arc<Vec<T>> => [T];
+    [] std::sync::Arc<String> => str;
 }
 
 /// The operations above for types of which nothing is known.

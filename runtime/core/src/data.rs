@@ -1,7 +1,7 @@
 //! The `Data` trait: everything that may stand in a column.
 //!
 //! Implemented for `()`, `bool`, `u8` to `u128`, `i8` to `i128`, `String`, `Bytes`, [`Id`](crate::id::Id),
-//! [`Req`](crate::id::Req), `Duration`, tuples up to eight, arrays, `Option`, `Result`, `Vec`,
+//! [`Req`](crate::id::Req), `Duration`, tuples up to twelve, arrays, `Option`, `Result`, `Vec`,
 //! `BTreeSet`, `BTreeMap`, and every [`Address`]; structs and enums derive it. Not for `usize` (its width depends on
 //! the machine), floats (no total order) and recursive types (a [`Schema`] is finite, and so is the depth
 //! of decoding).
@@ -37,6 +37,11 @@ use std::hash::Hash;
 /// - `from_value(to_value(x)) == Some(x)`; `to_value` keeps order and equality;
 /// - `stable_hash` depends only on `to_value(x)`, as [`Value::stable_hash`] does, and is the same on every
 ///   machine and version.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is no type for a column, a key, or what `let` and `for` take apart",
+    label = "this does not implement `anabranch::Data`",
+    note = "derive `Data` for a type of yours; convert others, as by `as u64`, `.cloned()`, `.to_string()` or `.ok()`"
+)]
 pub trait Data: Clone + Eq + Ord + Hash + std::fmt::Debug + Send + 'static {
     /// Appends the wire form.
     fn encode(&self, out: &mut Vec<u8>);

@@ -581,6 +581,8 @@ impl CallInfo {
         crate::wire::put_varint(tag.into(), &mut out);
         out.extend_from_slice(key);
         match result {
+            // A function that gives `()` does not know whether that is a column.
+            Ok([]) if self.reply.len() == 1 => crate::data::Data::encode(&(), &mut out),
             Ok(result) => out.extend_from_slice(result),
             Err(why) => crate::data::Data::encode(&why.to_string(), &mut out),
         }

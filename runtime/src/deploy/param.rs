@@ -72,6 +72,11 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
         };
         return parse_duration(text).map(|ms| Value::Int(ms.into())).ok_or_else(bad);
     }
+    if let (Schema::Struct(..) | Schema::Enum(..), Some(Ok(value))) =
+        (schema, found.as_str().map(|text| schema.parse(text, &[])))
+    {
+        return Ok(value);
+    }
     let items = |what: &str| found.as_array().ok_or_else(|| expected(what, found, None));
     Ok(match schema {
         Schema::Unit => Value::Unit,
@@ -118,6 +123,11 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
             let table = found
                 .as_table()
                 .ok_or_else(|| expected(&format!("a table with the fields of {name}"), found, None))?;
+            if let Some(other) =
+                table.keys().find(|key| fields.iter().all(|(field, _)| field != key.get_ref()))
+            {
+                return Err(Mismatch { message: format!("{name} has no field `{other}`"), help: None });
+            }
             let field = |(field, shape): &(String, Schema)| match table.get(field.as_str()) {
                 Some(found) => value(found.get_ref(), shape, false),
                 None => {
@@ -178,6 +188,16 @@ fn int_range(signed: bool, bits: u8) -> (i128, i128) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn structs_have_their_fields_and_no_others() {
+        let pair = Schema::Tuple(vec![Schema::Bool; 2]);
+        let schema = Schema::Struct("Two".into(), vec![("both".into(), pair)]);
+        let read =
+            |text| value(DeValue::parse(text).unwrap().get_ref(), &schema, false).map_err(|why| why.message);
+        assert_eq!(read("'Two { both: [true, false] }'"), Ok(read("{ both = [true, false] }").unwrap()));
+        assert_eq!(read("{ both = [true, false], more = 1 }"), Err("Two has no field `more`".into()));
+    }
 
     #[test]
     fn durations() {

@@ -19,6 +19,7 @@ pub trait Address: Copy + Eq + Ord + std::hash::Hash + std::fmt::Debug + Send + 
     fn to_index(self) -> u32;
 }
 
+#[diagnostic::do_not_recommend]
 impl<A: Address> Data for A {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {

@@ -99,7 +99,11 @@ impl<'a> Parser<'a> {
                 self.expect(".")?;
                 Ok(Value::Req(Req { session, number: self.number(10, "a number")? }))
             }
-            Schema::Tuple(items) => Ok(Value::Tuple(self.items(items.iter(), "(", ")")?.into())),
+            Schema::Tuple(items) => {
+                // Arrays have the shape of tuples.
+                let (open, close) = if self.rest().starts_with('[') { ("[", "]") } else { ("(", ")") };
+                Ok(Value::Tuple(self.items(items.iter(), open, close)?.into()))
+            }
             Schema::Option(item) => match self.word() {
                 "None" => Ok(Value::Option(None)),
                 "Some" => {
