@@ -222,3 +222,27 @@ fn a_rule_of_a_module_stands_in_the_module() {
     let place = p.rules[0].place.0;
     assert_eq!((place.start().line, place.end().line), (3, 3));
 }
+
+#[test]
+fn arguments_fit_wherever_their_parameters_stand() {
+    let module = "module m(T: type, key: columns, need: value, full: relation) {
+        require need <= b.len();
+        type Own = T;
+        var cell(v: Own) = T::default();
+        use module quorum(got, b, (key), full, enough = (key).min(need));
+    }";
+    for ty in ["Vec<u64>", "(u64, u64)"] {
+        parse(&votes("slot", module, &format!("use module m({ty}, (slot: u64), 1 + 1, full) as _2pc;")));
+    }
+}
+
+#[test]
+fn a_name_is_not_taken_for_another_of_the_protocol() {
+    let inner = "param n: u64 = 1;
+        module m(need: value, full: relation) { use module quorum(got, b, (n), full, need); }";
+    let omitted = "module m(need: value, full: relation, got: relation = _) { view full(s) <= got(s, _); }";
+    for (module, why) in [(inner, "`n` may mean"), (omitted, "`m_got`")] {
+        let errors = parse_str(&votes("slot", module, "use module m(n + 1, full);")).diagnostics;
+        assert!(errors.iter().any(|d| d.message.contains(why)), "{errors:?}");
+    }
+}

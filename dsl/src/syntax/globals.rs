@@ -107,7 +107,8 @@ pub(super) fn param(c: &mut Cursor, inside: bool) -> Result<Item, Diagnostic> {
 
 /// `Type = value`, where the value may be missing.
 pub(super) fn typed(tokens: &[TokenTree]) -> Result<(&[TokenTree], Option<Constant>), Diagnostic> {
-    let Some(at) = super::cursor::find_assign(tokens) else { return Ok((tokens, None)) };
+    let is_assign = |token| super::cursor::is_punct(Some(token), '=');
+    let Some(at) = tokens.iter().position(is_assign) else { return Ok((tokens, None)) };
     let value = match &tokens[at + 1..] {
         [] => return Err(Diagnostic::error("syntax", tokens[at].span(), "expected a value after `=`")),
         [TokenTree::Literal(literal)] => match millis(literal)? {

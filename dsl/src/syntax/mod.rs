@@ -103,8 +103,13 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
 
 /// Reads and checks text: the inside of the macro. Spans are relative to the text.
 pub fn parse_str(text: &str) -> Outcome {
+    parse_str_with(text, &no_files)
+}
+
+/// The same where files can be read.
+pub fn parse_str_with(text: &str, files: Files) -> Outcome {
     match text.parse::<TokenStream>() {
-        Ok(tokens) => parse_protocol(tokens),
+        Ok(tokens) => parse_protocol_with(tokens, files),
         Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
     }
 }

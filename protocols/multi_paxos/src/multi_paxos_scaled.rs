@@ -132,7 +132,7 @@ anabranch::protocol! {
     at proposer {
         table pre_vote_vacancies(since: Beat, by: acceptor);
         table backoff_recent(cause: Ballot);
-        timer backoff_forgiven(cause: Ballot) after 1min while backoff_recent(cause);
+        timer backoff_forgiven(cause: Ballot) every 1min while backoff_recent(cause);
         view timeout(=> delay: Duration);
         durable var top(ballot: Max<Ballot>);
         var mine(ballot: Ballot) = Ballot::default();

@@ -76,7 +76,10 @@ impl Filling {
         for (param, given) in module.params.iter().zip(given) {
             let given = match (given, &param.default) {
                 (Some(given), _) => given,
-                (None, Some(default)) if is_word(default.first(), "_") => continue,
+                (None, Some(default)) if is_word(default.first(), "_") => {
+                    filling.own.insert(param.name.to_string(), hidden(called, &param.name));
+                    continue;
+                }
                 // The user has not written it, so it does not speak of his columns by their names.
                 (None, Some(default)) if matches!(param.kind, Kind::Value | Kind::Type) => {
                     filling.params.insert(param.name.to_string(), Bound::Tokens(Vec::new()));
@@ -186,6 +189,18 @@ impl Filling {
         let names = Filling { variables: renamed, ..Filling::default() };
         for param in module.params.iter().filter(|p| p.kind == Kind::Value) {
             if let Some(Bound::Tokens(tokens)) = self.params.get_mut(&param.name.to_string()) {
+                let mut spoken = BTreeSet::new();
+                self::variables(tokens, Part::Rule, &mut spoken);
+                for name in spoken.intersection(globals).filter(|name| names.variables.contains_key(*name)) {
+                    let text = format!(
+                        "`{name}` may mean the protocol's own, or the column that `module {}` is given",
+                        module.name
+                    );
+                    errors.push(
+                        Diagnostic::error("module", tokens[0].span(), text)
+                            .help("give the column another name"),
+                    );
+                }
                 *tokens = names.tokens(tokens, Part::Rule, false, errors);
             }
         }
@@ -327,9 +342,11 @@ impl Filling {
                 TokenTree::Group(g) => {
                     let answer = at > 1 && is_pair(tokens, at - 2, ['-', '>']);
                     let parenthesis = g.delimiter() == Delimiter::Parenthesis;
+                    let is_argument = !matches!(before, Some(TokenTree::Ident(_)))
+                        && (next.is_none() || is_punct(next, ','));
                     let inner = match part {
                         Part::Use => Part::Given,
-                        Part::Given if !matches!(before, Some(TokenTree::Ident(_))) => Part::Given,
+                        Part::Given if is_argument => Part::Given,
                         Part::Declaration if parenthesis && (brackets == 0 || answer) => Part::Columns,
                         _ => Part::Rule,
                     };
@@ -364,6 +381,13 @@ impl Filling {
         }
         let text = name.to_string();
         match self.params.get(&text) {
+            // Only a name can begin a path.
+            Some(Bound::Tokens(ty))
+                if is_pair(tokens, at + 1, [':', ':'])
+                    && syn::Path::parse_mod_style.parse2(ty.iter().cloned().collect()).is_err() =>
+            {
+                return Some(quote::quote!(<#(#ty)*>).into_iter().collect());
+            }
             Some(Bound::Tokens(tokens)) => return Some(tokens.clone()),
             Some(Bound::Columns(columns)) => return Some(list(name, columns, part, errors)),
             None => {}
@@ -423,7 +447,8 @@ fn hidden(called: &Ident, name: &Ident) -> String {
         let mut letters = word.chars();
         letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
     });
-    format!("{}{name}", words.collect::<String>())
+    let front = String::from_iter(words);
+    format!("{}{front}{name}", if front.starts_with(char::is_alphabetic) { "" } else { "Of" })
 }
 
 /// Columns that were given, between commas.

@@ -536,9 +536,7 @@ fn is_global(statement: &[TokenTree]) -> bool {
         [TokenTree::Ident(word), TokenTree::Ident(_), TokenTree::Group(block)] => {
             word == "at" && block.delimiter() == Delimiter::Brace
         }
-        [TokenTree::Ident(word), ..] => {
-            word == "use" || (word == "require" && !matches!(statement.get(1), Some(TokenTree::Group(_))))
-        }
+        [TokenTree::Ident(word), ..] => word == "use" || word == "require",
         _ => false,
     }
 }
