@@ -2,7 +2,7 @@
 
 use anabranch::Data;
 use anabranch::core::id::Req;
-use anabranch::core::node::{Layout, Node, NodeIndex, Outbox, Reply, Setup, TickArgs};
+use anabranch::core::node::{Layout, Node, NodeIndex, Outbox, Protocol, Reply, Setup, TickArgs};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
 use std::collections::BTreeSet;
@@ -66,6 +66,7 @@ anabranch::protocol! {
 }
 
 struct World {
+    protocol: &'static dyn Protocol,
     node: Box<dyn Node>,
     now_ms: u64,
     asked: u64,
@@ -76,13 +77,21 @@ type Done = (Vec<Reply>, Option<(u64, &'static str)>);
 
 impl World {
     fn new() -> World {
+        World::of(values::protocol(), &[])
+    }
+    fn of(protocol: &'static dyn Protocol, params: &[(&str, i128)]) -> World {
         let layout = Arc::new(Layout::of(&[1]));
         let seat = layout.seat(NodeIndex(0)).expect("the only node");
-        let setup = Setup::first(layout, seat);
-        World { node: values::protocol().node(setup), now_ms: 0, asked: 0 }
+        let params = params.iter().map(|(name, n)| (name.to_string(), Value::Int(*n))).collect();
+        World {
+            protocol,
+            node: protocol.node(Setup { params, ..Setup::first(layout, seat) }),
+            now_ms: 0,
+            asked: 0,
+        }
     }
     fn ask(&mut self, name: &str, args: &[u8]) -> Done {
-        let requests = values::protocol().requests();
+        let requests = self.protocol.requests();
         let tag = requests.iter().find(|r| r.name == name).expect("a request").tag;
         self.asked += 1;
         let req = Req { session: 7, number: self.asked };
@@ -241,4 +250,79 @@ fn a_group_that_is_deleted_is_gone_through_once() {
     assert!(told.ends_with("reply r3 (0)\n"), "{told}");
     let copies = COPIES.load(Ordering::Relaxed);
     assert!(copies < 50 * ROWS, "{copies}");
+}
+
+anabranch::protocol! {
+    protocol texts;
+    use crate::values::node;
+    role node;
+    param word: String = "hi";
+    param sizes: Vec<u64>=vec![1, 2];
+    require sizes.into_iter().all(|n| n > 0);
+    require sizes.len() == 2;
+    request say(x: u64) -> (all: Vec<(String, Option<String>)>) at node;
+
+    at node {
+        var first(n: u64, text: String) = (0, "first");
+        event said(req: Req, text: String, more: Option<String>);
+        on say(req, x), if match x { 0 => false, _ => true } && me == crate::values::node::new(0) {
+            said(req, word, Some(if n == 1 { "one" } else { "two" })) <= for n in sizes;
+            said(req, word + &text, None) <= first(_, text);
+        }
+        event all(req => collect((text, more))) <= said(req, text, more);
+        reply say(req, all[req].unwrap_or_default()) <~ say(req, _);
+    }
+}
+
+#[test]
+fn params_texts_and_the_addresses_of_another_protocol() {
+    let told = anabranch::transcript::run(texts::protocol(), "> deploy node=1\n> request say(1) at node.0\n")
+        .expect("it runs");
+    assert!(told.contains(r#"[("hi", Some("one")), ("hi", Some("two")), ("hifirst", None)]"#), "{told}");
+}
+
+anabranch::protocol! {
+    protocol limits;
+    role node;
+    param first: u64 = 10;
+    request set(k: u64, n: u64) -> () at node;
+    request nth(all: std::sync::Arc<Vec<u64>>, at: u64) -> (n: u64) at node;
+
+    at node {
+        durable var limit(n: u64) = first;
+        table used(k: u64 => n: u64);
+        used(k, max(n)) <+ set(_, k, n);
+        view over(n: u64);
+        over(sum(n) - 10) <= used(_, n);
+        limit(n) <+ set(_, 0, _), over(n);
+        reply set(req) <~ set(req, ..);
+        reply nth(req, all[i as usize]) <~ nth(req, all, i);
+    }
+}
+
+#[test]
+fn a_durable_variable_outlives_the_param_that_it_began_with() {
+    let mut out = Outbox::default();
+    World::of(limits::protocol(), &[])
+        .node
+        .tick(&TickArgs { now_ms: 0, seed: 0 }, &mut out)
+        .expect("it starts");
+    let mut later = World::of(limits::protocol(), &[("first", 20)]);
+    later.node.replay(&mut Reader::new(&out.log)).expect("its own log");
+    later.tick();
+    assert_eq!(later.rows("limit"), [Value::tuple([Value::Int(10)])]);
+}
+
+#[test]
+fn an_aggregate_is_blamed_only_for_what_a_tick_shows() {
+    let mut world = World::of(limits::protocol(), &[]);
+    let lost = [[1, 20], [2, 1], [1, 30], [1, 2]].map(|args| world.ask("set", &numbers(&args)).1.is_some());
+    assert_eq!(lost, [false, false, false, true]);
+}
+
+#[test]
+fn an_index_beyond_a_shared_list_has_no_value() {
+    let mut args = Vec::new();
+    (vec![1u64], 5u64).encode(&mut args);
+    assert!(World::of(limits::protocol(), &[]).ask("nth", &args).1.is_some());
 }

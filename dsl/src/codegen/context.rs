@@ -133,6 +133,13 @@ impl<'a> Cx<'a> {
         let Exit { label, used } = self.exits.borrow_mut().pop().expect("it was pushed");
         if used { quote!(#label: { #code }) } else { code }
     }
+    /// The same for a row of a view that comes or goes.
+    pub fn attempt_row(&self, weight: i64, code: impl FnOnce() -> TokenStream) -> TokenStream {
+        let before = self.weighted.replace(true);
+        let code = self.attempt(code);
+        self.weighted.set(before);
+        quote!(let __w = #weight; #code)
+    }
     /// Gives the match up, and says so if it is `counted`. Nothing where there is none.
     pub fn give_up(&self, counted: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());

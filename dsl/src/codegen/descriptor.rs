@@ -3,6 +3,7 @@
 use super::context::ident;
 use super::node::struct_name;
 use crate::ir::{self, Constant, Head, Protocol, RelId, RelationKind};
+use crate::plan::lower::translate::with_strings;
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
@@ -30,6 +31,16 @@ pub fn types(protocol: &Protocol) -> TokenStream {
             let whole = ident(&protocol.role(whole).name);
             return quote!(#[doc = #first] #(#[doc = #docs])* pub type #name = #whole;);
         }
+        if let Some(ir::Tokens(import)) =
+            protocol.uses.iter().find(|u| crate::resolve::addressed(protocol, u) == Some(i))
+        {
+            let wrong =
+                format!("`{text}` is imported from a protocol where it has another place among the roles");
+            return quote! {
+                pub #import;
+                const _: () = assert!(<#name as __core::data::Address>::ROLE == #number, #wrong);
+            };
+        }
         quote!(__core::address!(#[doc = #first] #(#[doc = #docs])* #name, #text, #number);)
     });
     let aliases = protocol.aliases.iter().map(|alias| {
@@ -45,7 +56,7 @@ pub fn params(protocol: &Protocol) -> TokenStream {
     let names: Vec<_> = protocol.params.iter().map(|p| ident(&p.name)).collect();
     let texts: Vec<_> = protocol.params.iter().map(|p| &p.name).collect();
     let types: Vec<_> = protocol.params.iter().map(|p| &p.ty.0).collect();
-    let defaults: Vec<_> = protocol.params.iter().map(default).collect();
+    let defaults: Vec<_> = protocol.params.iter().map(|p| default(protocol, p)).collect();
     quote! {
         #[derive(Clone, Debug)]
         pub struct __Params { #(pub #names: #types,)* }
@@ -58,16 +69,16 @@ pub fn params(protocol: &Protocol) -> TokenStream {
     }
 }
 
-fn default(param: &ir::Param) -> TokenStream {
-    constant(param.default.as_ref())
+fn default(protocol: &Protocol, param: &ir::Param) -> TokenStream {
+    constant(protocol, param.default.as_ref(), &param.ty)
 }
 
-fn constant(value: Option<&Constant>) -> TokenStream {
+fn constant(protocol: &Protocol, value: Option<&Constant>, ty: &ir::Tokens) -> TokenStream {
     match value {
         None => quote!(None),
         Some(Constant::Millis(n)) => quote!(Some(::core::time::Duration::from_millis(#n))),
         Some(Constant::Rust(tokens)) => {
-            let tokens = &tokens.0;
+            let tokens = with_strings(protocol, tokens, ty).unwrap_or_else(|| tokens.clone()).0;
             quote!(Some(#tokens))
         }
     }
@@ -187,7 +198,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let key = if r.is_table() { r.key.unwrap_or(r.columns.len()) } else { 0 };
         let (name, tag, role, columns) = (&r.name, i as u16, r.role?.0 as u16, columns(r.columns.iter()));
         let firsts = r.columns.iter().map(|c| {
-            let (ty, value) = (&c.ty.0, constant(c.first.as_ref()));
+            let (ty, value) = (&c.ty.0, constant(protocol, c.first.as_ref(), &c.ty));
             quote! {{
                 let __first: Option<#ty> = #value;
                 __first.map(|__first| __core::data::Data::to_value(&__first))
@@ -198,7 +209,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         }))
     });
     let params = protocol.params.iter().map(|p| {
-        let (name, ty, text, default) = (&p.name, &p.ty.0, p.ty.0.to_string(), default(p));
+        let (name, ty, text, default) = (&p.name, &p.ty.0, p.ty.0.to_string(), default(protocol, p));
         quote! {{
             let __default: Option<#ty> = #default;
             __core::node::ParamInfo {
@@ -211,7 +222,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     });
     let checks = protocol.params.iter().map(|p| {
         let (name, text, ty, shown, default) =
-            (ident(&p.name), &p.name, &p.ty.0, p.ty.0.to_string(), default(p));
+            (ident(&p.name), &p.name, &p.ty.0, p.ty.0.to_string(), default(protocol, p));
         quote! {
             let #name: Option<#ty> =
                 __core::code::check_param::<#ty>(__params, #text, #shown, #default, &mut __problems);
@@ -235,11 +246,13 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     let requires = protocol.requires.iter().map(|e| {
         let (tokens, text) = (&e.tokens.0, e.tokens.0.to_string());
         let holes = (0..e.holes.len()).map(|i| format_ident!("__hole{i}"));
-        quote! {
+        let params = super::expr::copies(protocol, tokens);
+        quote! {{
             #(let #holes = ();)*
+            #params
             let __holds: bool = #tokens;
             if !__holds { __problems.push(::std::format!("the protocol requires `{}`", #text)); }
-        }
+        }}
     });
     // A first value belongs to no match that could be given up.
     let firsts = protocol.relations.iter().filter_map(|r| {

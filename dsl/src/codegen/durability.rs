@@ -6,7 +6,7 @@
 use super::context::{Cx, blamed, name_of};
 use super::storage::{Kind, Place, Shape, tuple};
 use crate::ir;
-use crate::plan::{Class, RelIx};
+use crate::plan::{Class, PExpr, RelIx};
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
@@ -40,6 +40,21 @@ impl Cx<'_> {
         });
         let operation = if put { quote!(PUT) } else { quote!(DELETE) };
         quote!(__core::code::log(&mut self.__log, #tag, __core::code::#operation); #(#fields)*)
+    }
+
+    /// Logs the variables whose first values come from the deployment: else one that has not changed would change with that. Not on a
+    /// node that was replaced, which is told so until its rules have written something.
+    pub fn log_firsts(&self) -> TokenStream {
+        let all = self.durable().into_iter().filter_map(|rel| {
+            let Class::Var(Some(PExpr::Rust(first))) = &self.rel(rel).class else { return None };
+            if self.locals(&first.expr.tokens.0).is_empty() {
+                return None;
+            }
+            let (row_ty, entry) = (self.row_ty(rel), self.log_entry(rel, true));
+            let logged = self.scan_row(rel, |row| quote!(let __r: #row_ty = #row; #entry))?;
+            Some(quote!(if self.__logging && !self.__replaced { #logged }))
+        });
+        quote!(#(#all)*)
     }
 
     fn decode_columns(&self, rel: RelIx, columns: usize) -> TokenStream {

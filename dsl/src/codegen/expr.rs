@@ -7,8 +7,10 @@ use super::context::{Cx, begin, block, ident, slot, slot_span};
 use super::storage::tuple;
 use crate::ir;
 use crate::plan::{Hole, IndexIx, PExpr, RelIx, RustExpr, Slot, Variable, Version};
+use crate::resolve::types::INTEGERS;
 use crate::resolve::vars::may_fail;
-use proc_macro2::{Group, Span, TokenStream, TokenTree};
+use crate::syntax::cursor::{is_member, is_pair, is_punct, is_word};
+use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote, quote_spanned};
 
 impl Cx<'_> {
@@ -86,8 +88,9 @@ impl Cx<'_> {
 
     fn rust(&self, vars: &[Variable], rust: &RustExpr, collect: bool) -> TokenStream {
         let RustExpr { expr, vars: slots, holes, early } = rust;
-        let mut tokens = expr.tokens.0.clone();
-        if slots.is_empty() && holes.is_empty() && !may_fail(&tokens) {
+        let mut tokens = whole(&expr.tokens.0);
+        let params = copies(self.protocol, &tokens);
+        if slots.is_empty() && holes.is_empty() && params.is_empty() && !may_fail(&tokens) {
             return tokens;
         }
         let binds = expr.vars.iter().zip(slots).map(|(name, s)| {
@@ -114,7 +117,7 @@ impl Cx<'_> {
         // The holes first: their own look-ups may use names which the tokens shadow.
         let value = |tokens: TokenStream| {
             let tokens = if collect { arith::collected(tokens) } else { tokens };
-            block(quote!(#(#holes)* #(#binds)* #tokens), place)
+            block(quote!(#(#holes)* #params #(#binds)* #tokens), place)
         };
         match guarded {
             None => value(tokens),
@@ -205,6 +208,41 @@ impl Cx<'_> {
     }
 }
 
+/// An expression that may end a block. There Rust would take `match x { … } && y` for a statement, and what follows it.
+pub fn whole(tokens: &TokenStream) -> TokenStream {
+    let begins_so = match tokens.clone().into_iter().next() {
+        Some(TokenTree::Ident(word)) => word == "if" || word == "match",
+        first => matches!(first, Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace),
+    };
+    if begins_so { quote_spanned!(begin(tokens)=> (#tokens)) } else { tokens.clone() }
+}
+
+/// Statements that clone the params which an expression consumes: it runs for many rows, and others after it.
+pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
+    fn consumes(tokens: &TokenStream, name: &str) -> bool {
+        // Of other methods nothing is known, and a copy for each row may be dear.
+        const TAKE: [&str; 5] = ["into", "unwrap", "map", "and_then", "is_some_and"];
+        let all = Vec::from_iter(tokens.clone());
+        let compares = |at: usize| is_pair(&all, at, ['=', '=']) || is_pair(&all, at, ['!', '=']);
+        all.iter().enumerate().any(|(at, token)| match (token, &all[at + 1..]) {
+            (TokenTree::Group(group), _) => consumes(&group.stream(), name),
+            _ if !is_word(Some(token), name) || is_member(&all, at) => false,
+            (_, [dot, TokenTree::Ident(method), TokenTree::Group(_), ..]) if is_punct(Some(dot), '.') => {
+                TAKE.iter().any(|first| method.to_string().starts_with(first))
+            }
+            (_, [TokenTree::Group(index), ..]) if index.delimiter() == Delimiter::Bracket => false,
+            (_, behind) => {
+                let is_borrowed = is_punct(all[..at].last(), '&') || is_punct(behind.first(), '.');
+                !(is_borrowed || compares(at + 1) || at > 1 && compares(at - 2))
+            }
+        })
+    }
+    let is_copy = |ty: &str| INTEGERS.contains(&ty) || ty == "bool" || ty == "Duration";
+    let all = protocol.params.iter().filter(|p| !is_copy(&p.ty.0.to_string()) && consumes(tokens, &p.name));
+    let names = all.map(|param| ident(&param.name));
+    quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
+}
+
 /// The tokens without the `&` before a variable, if each use of it is an argument `&x`, or `x.as_ref()`: then a reference to the value
 /// serves as well as a copy. `None` if some use is another one.
 fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
@@ -253,6 +291,18 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_param_is_cloned_only_where_it_is_consumed() {
+        let protocol = crate::reparse("protocol p; role a; param w: Vec<u64>;").unwrap();
+        let is_cloned = |text: &str| !copies(&protocol, &text.parse().unwrap()).is_empty();
+        assert!(["w", "f(w, 1)", "w.into_iter()", "match w { _ => 1 }"].into_iter().all(is_cloned));
+        assert!(
+            !["w[i]", "f(&w.all)", "f(&w)", "w.binary_search(&x)", "x == w", "x.w"]
+                .into_iter()
+                .any(is_cloned)
+        );
+    }
 
     #[test]
     fn arguments_by_reference_are_not_copied() {

@@ -5,6 +5,7 @@
 
 use super::arith;
 use super::context::{begin, blamed, block, ident, name_of};
+use super::expr::whole;
 use crate::check::walk::idents;
 use crate::ir::{
     AggregateFn as F, Atom, Expr, Head, Hole, LeafId, Literal, NestedPattern, Pattern, Protocol, RelId,
@@ -181,7 +182,7 @@ impl Walk<'_> {
         if let Some(bound) = e.var.as_ref().and_then(|v| self.scope.get(v)) {
             return bound.clone();
         }
-        let tokens = &e.tokens.0;
+        let tokens = &whole(&e.tokens.0);
         let environment = self.environment(tokens);
         let vars = e.vars.iter().map(|v| {
             let (name, witness) = (ident(v), self.scope.get(v).cloned().unwrap_or_else(|| quote!(None)));
@@ -266,7 +267,7 @@ impl Walk<'_> {
         }
         let wanted = expected.clone().map(crate::ir::Tokens);
         let owned = wanted.and_then(|ty| owned_text(self.protocol, e, &ty));
-        let (leaf, tokens) = (e.leaf.0, &owned.as_ref().unwrap_or(e).tokens.0);
+        let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.0));
         let lost = quote!(return ::core::option::Option::None;);
         let lazy = items && arith::is_lazy(tokens);
         let guarded = arith::guarded(tokens, &lost).map(|tokens| {
@@ -301,7 +302,8 @@ impl Walk<'_> {
                 quote!({ let __value: #ty = { #tokens }; Some(__core::data::Data::to_value(&__value)) })
             }
             (None, _) => {
-                quote!({ let __value = { #tokens }; #fits Some(__core::data::Data::to_value(&__value)) })
+                let erased = quote_spanned!(begin(&e.tokens.0)=> __core::data::Data::to_value(&__value));
+                quote!({ let __value = { #tokens }; #fits Some(#erased) })
             }
         };
         let body = quote!({ #environment #(#holes)* #(#vars)* #value });

@@ -74,7 +74,8 @@ pub fn expand(
     }
     let name = ident(&protocol.name);
     let docs = &protocol.docs;
-    let uses = protocol.uses.iter().map(|u| &u.0);
+    let uses =
+        protocol.uses.iter().filter(|u| crate::resolve::addressed(protocol, u).is_none()).map(|u| &u.0);
     let (types, params, rules) =
         (descriptor::types(protocol), descriptor::params(protocol), descriptor::rule_texts(protocol));
     let (descriptor, leaves) = (descriptor::descriptor(protocol, text), leaves::leaves(protocol));

@@ -65,6 +65,7 @@ impl Cx<'_> {
             let inbox = inbox_field(*rel);
             quote!(self.#inbox.push((self.__incarnation,));)
         });
+        let firsts = self.log_firsts();
         let replaced = self.protocol.role(self.plan.role).replaced.and_then(|rel| self.plan.of.get(&rel));
         let replaced = replaced.map(|rel| {
             let inbox = inbox_field(*rel);
@@ -184,6 +185,7 @@ impl Cx<'_> {
                     #replaced
                     self.__input += 1;
                     self.__logging = self.__keep_log;
+                    #firsts
                 }
                 fn without_log(&mut self) {
                     self.__keep_log = false;

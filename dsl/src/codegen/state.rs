@@ -655,13 +655,14 @@ impl Cx<'_> {
                         let spec = self.aggregate(rel);
                         let results = tuple(spec.functions.iter().map(|_| quote!(__size)));
                         let row_ty = self.row_ty(rel);
-                        let one = |then: TokenStream| {
-                            self.attempt(|| {
+                        let one = |weight, then: TokenStream| {
+                            self.attempt_row(weight, || {
                                 let row = self.group_row(rel, spec, "__results");
                                 quote!(let __results = #results; let __r: #row_ty = #row; #then)
                             })
                         };
-                        let (lose, gain) = (one(quote!(self.#del(&__r);)), one(quote!(self.#add(&__r);)));
+                        let (lose, gain) =
+                            (one(-1, quote!(self.#del(&__r);)), one(1, quote!(self.#add(&__r);)));
                         // Change by change: each retracts the row before.
                         let change = quote! {
                             if __from > 0 { let __size = __from; #lose }
@@ -701,13 +702,13 @@ impl Cx<'_> {
                             Accumulator::Groups => (quote!(self.#del(&__r);), quote!(self.#add(&__r);)),
                             _ => (quote!(self.#counts.add(__r, -1);), quote!(self.#counts.add(__r, 1);)),
                         };
-                        let one = |results: &str, then: TokenStream| {
-                            self.attempt(|| {
+                        let one = |results: &str, weight, then: TokenStream| {
+                            self.attempt_row(weight, || {
                                 let row = self.group_row(rel, spec, results);
                                 quote!(let __r: #row_ty = #row; #then)
                             })
                         };
-                        let (lose, gain) = (one("__old", lose), one("__new", gain));
+                        let (lose, gain) = (one("__old", -1, lose), one("__new", 1, gain));
                         let then = if acc == Accumulator::Groups { quote!() } else { counted };
                         quote! {
                             if self.#groups.is_dirty() {

@@ -1,10 +1,10 @@
 //! What is known everywhere: `use`, types, roles and parameters.
 
-use super::names::{self, Names};
+use super::names;
 use super::types::Ty;
 use super::{Local, Resolver, leaf};
 use crate::diag::Diagnostic;
-use crate::ir::{Alias, Constant, Param, Place, RelId, Role, RoleId, Tokens};
+use crate::ir::{Alias, Constant, Param, Place, Protocol, RelId, Role, RoleId, Tokens};
 use crate::syntax::ast::{self, Item};
 use crate::syntax::cursor::Raw;
 use proc_macro2::{Ident, TokenTree};
@@ -23,10 +23,7 @@ impl Resolver {
                     Item::Broken(name) => Some(name.to_string()),
                     _ => None,
                 })),
-                Item::Use(raw) => {
-                    imports(&raw.tokens, &mut self.names);
-                    self.protocol.uses.push(Tokens(raw.stream()));
-                }
+                Item::Use(raw) => self.protocol.uses.push(Tokens(raw.stream())),
                 Item::Role(ast::Role { name, docs, partitioned, shares_fate, held, sequencer, .. }) => {
                     let first = self.names.declare(name, errors);
                     if first {
@@ -56,6 +53,7 @@ impl Resolver {
             }
         }
         self.families(ast, errors);
+        self.names.imported = foreign(&self.protocol);
         self.types.imported = self.names.imported.clone();
         errors.extend(names::forbidden(&ast.name));
         for item in &ast.items {
@@ -338,29 +336,30 @@ pub(super) fn unportable(ty: &syn::Type) -> Option<Ident> {
 }
 
 /// The names that a `use` brings in.
-pub(crate) fn imported(tokens: &proc_macro2::TokenStream) -> BTreeSet<String> {
-    let mut names = Names::default();
-    imports(&tokens.clone().into_iter().collect::<Vec<_>>(), &mut names);
-    names.imported
-}
-
-fn imports(tokens: &[TokenTree], names: &mut Names) {
-    fn tree(t: &syn::UseTree, names: &mut Names) {
-        match t {
-            syn::UseTree::Path(p) => tree(&p.tree, names),
-            syn::UseTree::Name(n) => {
-                names.imported.insert(n.ident.to_string());
-            }
-            syn::UseTree::Rename(r) => {
-                names.imported.insert(r.rename.to_string());
-            }
-            syn::UseTree::Glob(_) => {}
-            syn::UseTree::Group(g) => g.items.iter().for_each(|t| tree(t, names)),
+pub fn imported(tokens: &proc_macro2::TokenStream) -> BTreeSet<String> {
+    fn names(tree: &syn::UseTree) -> BTreeSet<String> {
+        match tree {
+            syn::UseTree::Path(p) => names(&p.tree),
+            syn::UseTree::Name(n) => [n.ident.to_string()].into(),
+            syn::UseTree::Rename(r) => [r.rename.to_string()].into(),
+            syn::UseTree::Glob(_) => BTreeSet::new(),
+            syn::UseTree::Group(g) => g.items.iter().flat_map(names).collect(),
         }
     }
-    let mut stream: proc_macro2::TokenStream = tokens.iter().cloned().collect();
-    stream.extend(quote::quote!(;));
-    if let Ok(item) = syn::parse2::<syn::ItemUse>(stream) {
-        tree(&item.tree, names);
-    }
+    syn::parse2(quote::quote!(#tokens;)).map(|item: syn::ItemUse| names(&item.tree)).unwrap_or_default()
+}
+
+/// The role whose addresses a `use` takes from another protocol: `use crate::bank::branch`.
+pub fn addressed(p: &Protocol, import: &Tokens) -> Option<usize> {
+    let name = import.0.clone().into_iter().last()?.to_string();
+    p.roles.iter().position(|role| role.name == name && role.part_of.is_none())
+}
+
+/// The names that all other imports bring in.
+pub(super) fn foreign(p: &Protocol) -> BTreeSet<String> {
+    p.uses
+        .iter()
+        .filter(|import| addressed(p, import).is_none())
+        .flat_map(|import| imported(&import.0))
+        .collect()
 }

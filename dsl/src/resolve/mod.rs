@@ -30,7 +30,7 @@ pub mod typed;
 pub mod types;
 pub mod vars;
 
-pub(crate) use globals::imported;
+pub use globals::{addressed, imported};
 pub(crate) use names::{WORDS, distance};
 pub use number::number_leaves;
 pub use operators::describe;

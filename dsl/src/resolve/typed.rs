@@ -60,7 +60,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
             types.wholes.insert(role.name.clone(), whole.name.clone());
         }
     }
-    types.imported = protocol.uses.iter().flat_map(|u| super::globals::imported(&u.0)).collect();
+    types.imported = super::globals::foreign(protocol);
     for alias in &protocol.aliases {
         let ty = parse(&types, &alias.ty);
         types.aliases.insert(alias.name.clone(), ty);

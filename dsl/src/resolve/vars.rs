@@ -1,6 +1,7 @@
 //! The free names of Rust expressions and the variables of Rust patterns.
 
 use crate::syntax::cursor::is_member;
+use crate::syntax::cursor::is_punct;
 use proc_macro2::{Delimiter, Ident, Spacing, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
@@ -326,8 +327,11 @@ pub fn calculates(tokens: &TokenStream) -> bool {
             let called = match i.checked_sub(1).map(|before| &all[before]) {
                 None => false,
                 Some(TokenTree::Punct(p)) => {
+                    let has_types = all[..i]
+                        .windows(2)
+                        .any(|two| is_punct(two.first(), ':') && is_punct(two.get(1), '<'));
                     let named = i > 1 && matches!(all[i - 2], TokenTree::Ident(_));
-                    p.as_char() == '>' || p.as_char() == '!' && named
+                    p.as_char() == '>' && has_types || p.as_char() == '!' && named
                 }
                 Some(_) => true,
             };
@@ -341,6 +345,12 @@ pub fn calculates(tokens: &TokenStream) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_comparison_is_no_call() {
+        let only = |text: &str| calculates(&text.parse().unwrap());
+        assert!(only("x > (x - 2)") && only("x >> (y - 1)") && !only("f::<u8>(x - 1)"));
+    }
 
     #[test]
     fn what_may_have_no_value() {

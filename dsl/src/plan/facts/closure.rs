@@ -124,6 +124,9 @@ impl<'r> Body<'r> {
     }
 
     fn keys_of(&self, head: Vec<Term>) -> Vec<Dependency> {
+        if head.len() >= Columns::WIDEST {
+            return vec![];
+        }
         let all = Columns::all(head.len());
         let keys = crate::keys::smallest(head.len(), |columns| {
             let given = (0..head.len()).filter(|c| columns.contains(*c)).map(|c| head[c]);

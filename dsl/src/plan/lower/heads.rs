@@ -92,7 +92,7 @@ impl Builder<'_> {
         }
         let calculated = all.into_iter().map(|(conditions, e, ty)| Calculated {
             conditions: conditions.into_iter().map(|e| self.expr(scope, e)).collect(),
-            value: self.expr(scope, e),
+            value: self.expr_for(scope, e, Some(ty.clone())),
             ty,
         });
         let calculated: Vec<Calculated> = calculated.collect();

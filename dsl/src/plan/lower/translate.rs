@@ -290,15 +290,66 @@ fn option(ty: &ir::Tokens) -> proc_macro2::TokenStream {
 
 /// `"text"` in the place of a `String`: a constant of that type, as whoever writes the pattern means it.
 pub fn owned_text(protocol: &ir::Protocol, e: &ir::Expr, ty: &ir::Tokens) -> Option<ir::Expr> {
-    let text = syn::parse2::<syn::LitStr>(e.tokens.0.clone()).ok()?;
-    let mut ty = ty.0.to_string();
-    for _ in 0..8 {
-        if let Some(alias) = protocol.aliases.iter().find(|a| a.name == ty) {
-            ty = alias.ty.0.to_string();
+    Some(ir::Expr { tokens: with_strings(protocol, &e.tokens, ty)?, ..e.clone() })
+}
+
+/// The same for any tokens. Such places are also in tuples, in `Some`, and at the ends of branches. `None` if nothing changes.
+pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Tokens) -> Option<ir::Tokens> {
+    fn own(protocol: &ir::Protocol, e: &mut syn::Expr, ty: &syn::Type) -> bool {
+        use syn::{Expr, Type};
+        let mut ty = ty.clone();
+        for _ in &protocol.aliases {
+            let alias = protocol.aliases.iter().find(|alias| alias.name == quote!(#ty).to_string());
+            ty = alias.and_then(|alias| syn::parse2(alias.ty.0.clone()).ok()).unwrap_or(ty);
+        }
+        let end = |block: &mut syn::Block| match block.stmts.last_mut() {
+            Some(syn::Stmt::Expr(e, None)) => own(protocol, e, &ty),
+            _ => false,
+        };
+        match (&mut *e, &ty) {
+            (Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. }), _)
+                if quote!(#ty).to_string() == "String" =>
+            {
+                *e = syn::parse_quote!(::std::string::String::from(#text));
+                true
+            }
+            (_, Type::Paren(ty)) => own(protocol, e, &ty.elem),
+            (Expr::Paren(syn::ExprParen { expr, .. }) | Expr::Group(syn::ExprGroup { expr, .. }), _) => {
+                own(protocol, expr, &ty)
+            }
+            (Expr::Block(e), _) => end(&mut e.block),
+            (Expr::If(e), _) => {
+                end(&mut e.then_branch)
+                    | e.else_branch.as_mut().is_some_and(|other| own(protocol, &mut other.1, &ty))
+            }
+            (Expr::Match(e), _) => {
+                e.arms.iter_mut().fold(false, |any, arm| any | own(protocol, &mut arm.body, &ty))
+            }
+            (Expr::Tuple(e), Type::Tuple(ty)) => {
+                e.elems.iter_mut().zip(&ty.elems).fold(false, |any, (e, ty)| any | own(protocol, e, ty))
+            }
+            (Expr::Call(syn::ExprCall { func, args, .. }), Type::Path(ty))
+                if quote!(#func).to_string() == "Some" =>
+            {
+                let Some(syn::PathArguments::AngleBracketed(of)) =
+                    ty.path.segments.last().map(|last| &last.arguments)
+                else {
+                    return false;
+                };
+                let (Some(e), Some(syn::GenericArgument::Type(ty))) = (args.first_mut(), of.args.first())
+                else {
+                    return false;
+                };
+                own(protocol, e, ty)
+            }
+            _ => false,
         }
     }
-    let tokens = ir::Tokens(quote!(::std::string::String::from(#text)));
-    (ty == "String").then(|| ir::Expr { tokens, ..e.clone() })
+    if !tokens.0.to_string().contains('"') {
+        return None;
+    }
+    let mut e = syn::parse2(tokens.0.clone()).ok()?;
+    own(protocol, &mut e, &syn::parse2(ty.0.clone()).ok()?).then(|| ir::Tokens(quote!(#e)))
 }
 
 /// The type of an expression that is nothing but a draw.
