@@ -430,9 +430,17 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         // All rules of a module from the library have the place of its name, and nobody can change them.
         let name = diagnostic.primary.0.source_text().unwrap_or_default();
         if LIBRARY.iter().any(|(module, _)| *module == name) && p.relations.iter().all(|r| r.name != name) {
-            diagnostic.help = Some(format!(
-                "this is in the rules of the library's `{name}`: use that module in a role of its own, or write what you need of it with your key"
-            ));
+            // The cause may be a rule of the user's.
+            let is_own =
+                diagnostic.labels.iter().any(|(at, _)| at.start().line != diagnostic.primary.0.start().line);
+            let first =
+                diagnostic.help.take().filter(|_| is_own).map_or(String::new(), |help| help + "; or, as ");
+            diagnostic.help = Some(
+                first
+                    + &format!(
+                        "this is in the rules of the library's `{name}`: use that module in a role of its own, or write what you need of it with your key"
+                    ),
+            );
         }
     }
     let by_id = |way: &Way| match &way.rewrite {

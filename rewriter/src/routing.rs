@@ -6,6 +6,7 @@ use anabranch_dsl::ir::{
 };
 use anabranch_dsl::resolve::vars;
 use proc_macro2::{Span, TokenStream, TokenTree};
+use quote::ToTokens;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -53,12 +54,30 @@ pub fn text(routing: &Routing) -> String {
 
 /// An expression without the spaces that tokens print with.
 pub fn plain(e: &Expr) -> String {
-    spaced(&e.tokens.0.to_string())
+    spaced(&e.tokens.0)
 }
 
-pub(crate) fn spaced(text: &str) -> String {
-    let text = text.replace(" . ", ".").replace(" :: ", "::").replace(" (", "(").replace("( ", "(");
-    text.replace(" )", ")").replace(" ,", ",").replace("& ", "&")
+/// The same for any tokens. Literals stay as they are, since these texts are compared.
+pub(crate) fn spaced(tokens: &impl ToTokens) -> String {
+    fn literals(tree: TokenTree) -> Vec<String> {
+        match tree {
+            TokenTree::Group(group) => group.stream().into_iter().flat_map(literals).collect(),
+            TokenTree::Literal(literal) => vec![literal.to_string()],
+            _ => Vec::new(),
+        }
+    }
+    let dense = |text: &str| {
+        let text = text.replace(" . ", ".").replace(" :: ", "::").replace(" (", "(").replace("( ", "(");
+        text.replace(" )", ")").replace(" ,", ",").replace("& ", "&")
+    };
+    let tokens = tokens.to_token_stream();
+    let text = tokens.to_string();
+    let (mut done, mut rest) = (String::new(), text.as_str());
+    for literal in tokens.into_iter().flat_map(literals) {
+        let (before, behind) = rest.split_once(&literal).expect("literals are printed in their order");
+        (done, rest) = (done + &dense(before) + &literal, behind);
+    }
+    done + &dense(rest)
 }
 
 /// Whether it comes from outside of the node.

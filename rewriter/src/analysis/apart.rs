@@ -154,7 +154,10 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
     // An answer and a redirection of one request do not commute.
     let redirects = p.rules.iter().any(|rule| matches!(rule.head, Head::Redirect { .. }));
     let leaves = match &rule.head {
-        Head::Send { rel, .. } => keys.get(rel).map(|c| (scope.closure.head[*c], p.relation(*rel))),
+        // Co-hashing lets a `forget` delete rows of any key.
+        Head::Send { rel, .. } | Head::Delete { rel, forget: true, .. } => {
+            keys.get(rel).map(|c| (scope.closure.head[*c], p.relation(*rel)))
+        }
         Head::Reply { .. } | Head::Refuse { .. } if met.is_some() && !redirects => return Ok(()),
         Head::Reply { rel, .. } | Head::Refuse { rel, .. } | Head::Redirect { rel, .. } => {
             Some((scope.closure.head[0], p.relation(*rel)))

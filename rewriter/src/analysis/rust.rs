@@ -7,7 +7,6 @@ use anabranch_dsl::ir::{Expr, Hole};
 use anabranch_dsl::resolve::types::INTEGERS;
 use anabranch_dsl::syntax::cursor::{is_member, is_punct};
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
-use quote::ToTokens;
 use std::collections::BTreeSet;
 
 /// Methods that have a value for all arguments.
@@ -192,7 +191,7 @@ pub(crate) fn fails(e: &Expr) -> Option<String> {
         syn::Expr::MethodCall(m) => is_among(&m.method, &[ARITHMETIC, PARTIAL]),
         _ => false,
     };
-    find(e, |e| fails(e).then(|| spaced(&e.to_token_stream().to_string()))).into_iter().next()
+    find(e, |e| fails(e).then(|| spaced(e))).into_iter().next()
 }
 
 /// Whether an expression calls a function of the user, or [may panic by itself](may_panic_itself).

@@ -90,6 +90,9 @@ impl Read {
     }
 }
 
+/// The arguments of an operation, and what stood before and behind each.
+type Shape = (Vec<Term>, Vec<(String, String)>);
+
 /// The terms of one rule, closed under congruence.
 pub struct Closure<'p> {
     p: &'p Protocol,
@@ -109,7 +112,8 @@ pub struct Closure<'p> {
     /// What can be taken apart: what the language knows, and what stands in a pattern. Any other function may give two
     /// values one result, however its name begins.
     constructors: BTreeSet<String>,
-    shapes: BTreeMap<String, Vec<(String, String)>>,
+    /// By operation, each use of it.
+    shapes: BTreeMap<String, Vec<Shape>>,
     fresh: u32,
     /// What an id drawn here is routed like.
     driver: Option<Term>,

@@ -163,6 +163,8 @@ impl Closure<'_> {
             }
         }
         let mut ids: Vec<egg::Id> = self.graph.classes().map(|c| c.id).collect();
+        // A name has a type, which an equal literal may lack.
+        ids.retain(|id| !best.contains_key(id));
         ids.sort();
         let argument = format!("field {ARGUMENT}");
         let usable =
@@ -198,11 +200,16 @@ impl Closure<'_> {
         if !matches!(kind, "tuple" | "field" | "call" | "method" | "as" | "binary") {
             return None;
         }
-        let shapes = self.shapes.get(node.op.as_str());
+        let is_this = |args: &[Term]| {
+            args.iter()
+                .map(|arg| self.graph.find(arg.0))
+                .eq(node.children.iter().map(|id| self.graph.find(*id)))
+        };
+        let shapes = self.shapes.get(node.op.as_str()).into_iter().flatten().find(|(args, _)| is_this(args));
         let mut args = Vec::new();
         for (i, child) in node.children.iter().enumerate() {
             let text = known.get(&self.graph.find(*child))?;
-            let shape = shapes.and_then(|s| s.get(i));
+            let shape = shapes.and_then(|(_, around)| around.get(i));
             args.push(
                 shape.map_or_else(|| text.clone(), |(before, behind)| format!("{before}{text}{behind}")),
             );
@@ -215,7 +222,9 @@ impl Closure<'_> {
             ("tuple", [_, ..]) => format!("({})", args.join(", ")),
             ("field", [of]) => format!("{of}.{rest}"),
             ("call", [_, ..]) => format!("{rest}({})", args.join(", ")),
-            ("method", [of, more @ ..]) => format!("{of}.{rest}({})", more.join(", ")),
+            ("method", [of, more @ ..]) if of.contains(char::is_alphabetic) => {
+                format!("{of}.{rest}({})", more.join(", "))
+            }
             ("as", [of]) => format!("({of} as {rest})"),
             ("binary", [a, b]) => format!("({a} {rest} {b})"),
             _ => return None,

@@ -4,7 +4,7 @@
 //! an argument is remembered, to be written again. What has no structure that matters (closures, macros, blocks) is
 //! an opaque function, named by its text, of the variables in it.
 
-use super::{Closure, Mode, Read, Term};
+use super::{ARGUMENT, Closure, Mode, Read, Term};
 use crate::analysis::rust;
 use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
 use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
@@ -17,9 +17,10 @@ use syn::parse::Parser;
 /// What names in an expression stand for.
 type Names = BTreeMap<String, Term>;
 
-/// Rust's spelling without spaces between tokens that need none: names nodes.
+/// Rust's spelling without spaces between tokens that need none, unless they might be within a literal: names nodes.
 fn text(tokens: &impl ToTokens) -> String {
-    tokens.to_token_stream().to_string().replace(" :: ", "::")
+    let text = tokens.to_token_stream().to_string();
+    if text.contains('"') { text } else { text.replace(" :: ", "::") }
 }
 
 /// A type without aliases and paths, and with one word for all addresses.
@@ -282,13 +283,15 @@ impl Closure<'_> {
             })
     }
 
-    /// Whether a value is calculated from one that two variables have only since both equal a literal: their types may differ.
+    /// Whether a value is calculated from one that two terms have only since both equal a literal: their types may differ.
     fn rests_on_a_literal(&self, term: Term) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![(self.graph.find(term.0), false)]);
         while let Some((class, calculated)) = open.pop() {
             let nodes = &self.graph[class].nodes;
             let count = |word: &str| nodes.iter().filter(|node| node.op.as_str().starts_with(word)).count();
-            if calculated && count("const ") > 0 && count("var ") > 1 {
+            // Rules cannot calculate with these.
+            let unnamed = count("column ") + count(&format!("field {ARGUMENT}"));
+            if calculated && count("const ") > 0 && nodes.len() > count("const ") + unnamed + 1 {
                 return true;
             }
             for node in nodes {
@@ -426,8 +429,9 @@ impl Closure<'_> {
             let (_, before, behind) = bare(arg);
             around.push((before, behind));
         }
-        self.shapes.entry(op.clone()).or_insert(around);
-        self.node(&op, &children)
+        let term = self.node(&op, &children);
+        self.shapes.entry(op).or_default().push((children, around));
+        term
     }
 
     /// A function of the variables in its text.

@@ -401,7 +401,7 @@ impl Search<'_> {
         let sent = p.relation(rel).kind == RelationKind::Message;
         // The first answer to another request is a trace of when it came.
         let mut columns = p.relation(rel).columns.iter().enumerate();
-        let alone = columns.all(|(i, other)| i == column || holds(p, other.ty.0.clone()) != Holds::Req);
+        let alone = columns.all(|(i, other)| i == column || holds(p, other.ty.0.clone()) == Holds::None);
         let event = sent && alone && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
             || p.relation(rel).kind == RelationKind::Event;
         if !event || !self.seen.insert((rel, column)) {

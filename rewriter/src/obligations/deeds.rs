@@ -240,7 +240,7 @@ fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
     if own && is_used("partition") {
         return Some("partition".into());
     }
-    let text = crate::routing::spaced(&tokens.to_string());
+    let text = crate::routing::spaced(&tokens);
     let asked = ["partitions", "partition_of"].map(|method| format!("{role}.{method}"));
     is_used(role).then(|| asked.into_iter().find(|call| text.contains(call)).unwrap_or_else(|| role.into()))
 }

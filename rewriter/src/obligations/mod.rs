@@ -757,11 +757,12 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
     for (rule, alone) in before.rules.iter().zip(typed(&apart).rules) {
         let untold = |literal: &Literal| {
             let (Literal::Let(pattern, e) | Literal::For(pattern, e)) = literal else { return None };
-            let is_open = |name: &String| {
-                alone
-                    .get(name)
-                    .map_or_else(|| has_bare_number(&e.tokens.0), |told| told.known == Known::Guessed)
+            let is_inferred = || {
+                has_bare_number(&e.tokens.0)
+                    || syn::parse2(e.tokens.0.clone()).is_ok_and(|e| crate::keys::takes_its_type(&e))
             };
+            let is_open =
+                |name: &String| alone.get(name).map_or_else(is_inferred, |told| told.known == Known::Guessed);
             anabranch_dsl::check::walk::vars(pattern).into_iter().find(is_open)
         };
         let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(untold) else { continue };
@@ -780,7 +781,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
                 format!("the type of `{name}` may depend on another rule of this `on` block"),
             )
             .here("the block would not stay whole")
-            .help("write the type of the number where it is bound: `1u64`"));
+            .help("write the type where it is bound: `1u64`, `parse::<u64>()`"));
         }
     }
     Ok(())

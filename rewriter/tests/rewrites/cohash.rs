@@ -858,3 +858,36 @@ fn a_property_over_what_every_partition_misses_is_left_out() {
     assert!(done.protocol.invariants.is_empty());
     assert!(matches!(done.justification.assumptions[..], [Assumption::Unchecked { .. }]));
 }
+
+#[test]
+fn what_only_looks_equal_is_not_routed_alike() {
+    for (ty, args, rule) in [
+        ("String", "", r#"reply get(r, t["a::b"]) <~ get(r, "a :: b")"#),
+        (
+            "u64",
+            ", a: u8, b: u16",
+            "reply get(r, t[!(b % 2) as u64]) <~ get(r, k, a, b), if a % 2 == 1 && b % 2 == 1 && k == !(a % 2) as u64",
+        ),
+    ] {
+        let p = parse(&format!(
+            "protocol p; role s; request put(k: {ty}) -> () at s; request get(k: {ty}{args}) -> (v: Option<u64>) at s;
+             at s {{ table t(k: {ty} => v: u64); t(k, 1) <= put(_, k); reply put(r) <~ put(r, _); {rule}; }}"
+        ));
+        assert!(cohash_by(&p, role(&p, "s"), "k").is_err(), "{rule}");
+    }
+}
+
+#[test]
+fn a_routing_is_written_with_the_types_of_its_rule() {
+    for (ty, body, expect) in [
+        ("String", "let _ = f(b, a), let h = f(&a, &b)", Holds(&["put by f(&a, &b)"])),
+        // `2.wrapping_mul(b)` would not compile.
+        ("u64", "if a == 2, let h = a.wrapping_mul(b)", Refused("head", "t(h")),
+    ] {
+        let text = format!(
+            "protocol p; use crate::f; role s; request put(a: {ty}, b: {ty}) -> () at s;
+             at s {{ table t(h: {ty} => n: u64); t(h, 1) <= put(_, a, b), {body}; reply put(r) <~ put(r, ..); }}"
+        );
+        check(&text, "s", "t.h", expect);
+    }
+}

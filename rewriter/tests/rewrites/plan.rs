@@ -155,6 +155,7 @@ fn a_block_whose_rules_share_the_type_of_a_number_stays_whole() {
     for (binding, more, refused) in [
         ("let z = match k { 0 => 1, _ => 200 }", "", true),
         ("for z in vec![200]", "", true),
+        ("let Some(z) = k.to_string().parse().ok()", "", true),
         ("let z = 200", larger, true),
         ("for z in vec![200u8]", "", false),
         ("let z = f(k, 200)", "", false),
