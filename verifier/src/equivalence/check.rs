@@ -26,7 +26,7 @@ mod stages;
 
 use super::late::late;
 use super::long::Trouble;
-use super::scopes::{layout, timers};
+use super::scopes::layout;
 use super::script::{Plan, script};
 use super::{Compared, Difference, Verdict, Worlds, long};
 use crate::eval::closed::none_guessed;
@@ -181,7 +181,7 @@ pub struct Checked {
     pub compiled: bool,
     /// Its messages that were never sent. That is known also where rules are compiled.
     pub unsent: BTreeSet<String>,
-    /// Its durable events. No client sees them, so they are not compared.
+    /// Its durable events and calls. No client sees them, so they are not compared.
     pub events: Vec<String>,
     /// By role of the base: the numbers of instances that were tried.
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
@@ -629,7 +629,7 @@ impl fmt::Display for Checked {
             if !self.events.is_empty() {
                 writeln!(
                     f,
-                    "  not compared, since no client sees durable events: {}",
+                    "  not compared, since no client sees durable events or calls: {}",
                     self.events.join(", ")
                 )?;
             }
@@ -722,7 +722,10 @@ pub fn check(
     checked.events = derived
         .relations
         .iter()
-        .filter(|r| r.is_event() && r.durable && r.kind.machine().is_none())
+        .filter(|r| {
+            r.is_event() && r.durable && r.kind.machine().is_none()
+                || r.call == Some(anabranch_dsl::ir::Call::Made)
+        })
         .map(|r| r.name.clone())
         .collect();
     if !checked.named {
@@ -773,11 +776,7 @@ fn fits(base: &Protocol, derived: &Protocol, wanted: &Wanted) -> Result<(), Stri
     if let Some(name) = wanted.instances.keys().chain(wanted.partitions.keys()).find(|name| !role(name)) {
         return Err(format!("there is no role `{name}`"));
     }
-    let known = |name: &String| timers(base).contains(name) || timers(derived).contains(name);
-    match wanted.limits.keys().find(|name| !known(name)) {
-        Some(name) => Err(format!("there is no timer `{name}`")),
-        None => Ok(()),
-    }
+    super::scopes::have_timers(&[base, derived], &wanted.limits)
 }
 
 /// Whether a rule runs in a role, or writes a relation, that the base does not have.
@@ -921,8 +920,8 @@ pub fn of_sources(
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
     let all = items.requests(&base);
     let sizes = layout(&base, &wanted.instances, &wanted.partitions);
-    let mut constants = Constants::of(&base);
-    items.used_by(&base).into_iter().for_each(|body| constants.tokens(body));
+    let mut constants = Constants::of(&base).and(&derived);
+    [&base, &derived].into_iter().flat_map(|p| items.used_by(p)).for_each(|body| constants.tokens(body));
     let requests = Requests::new(all, &constants, places(&base, &derived, wanted));
     let closed = Closed::with_symbols(&base, items, 0);
     if let Some(what) = &closed.unsupported {
@@ -930,7 +929,9 @@ pub fn of_sources(
             "{what} cannot be run from the source; `verify --against` compares compiled protocols"
         ));
     }
-    let mut few = few(&[&base, &derived], closed.defaults());
+    let mut defaults = Closed::with_symbols(&derived, items, 0).defaults();
+    defaults.extend(closed.defaults());
+    let mut few = few(&[&base, &derived], defaults);
     few.retain(|name, _| !wanted.fixed.contains(name));
     let late = late(&base).map(Arc::new);
     late.iter().for_each(|p| Closed::learn(p, items));

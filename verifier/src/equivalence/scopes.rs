@@ -64,8 +64,8 @@ fn takes(p: &Protocol, whole: usize) -> bool {
     requests.any(|r| r.role.is_some_and(|role| p.family(role).index() == whole))
 }
 
-/// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, and two of those that take requests alone. What is
-/// asked for stays.
+/// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, two of those that take requests alone, and, unless
+/// a named list has to be gone through, two of each. What is asked for stays.
 pub fn sizes(
     wanted: &Wanted,
     base: &Protocol,
@@ -73,7 +73,9 @@ pub fn sizes(
 ) -> Result<Vec<BTreeMap<String, u32>>, String> {
     let each = |size: &dyn Fn(bool) -> u32| each_role(wanted, base, derived, size);
     let mut all = vec![each(&|takes| if takes { 1 } else { 2 })?];
-    for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })].into_iter().flatten() {
+    let largest = wanted.asks.is_empty().then(|| each(&|_| 2));
+    for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })].into_iter().chain(largest).flatten()
+    {
         if !all.contains(&other) {
             all.push(other);
         }
@@ -109,6 +111,14 @@ pub fn each_role(
 /// The names of a protocol's timers.
 pub fn timers(p: &Protocol) -> BTreeSet<String> {
     p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Timer(_))).map(|r| r.name.clone()).collect()
+}
+
+/// Fails if a timer is limited that none of the protocols has.
+pub(crate) fn have_timers(protocols: &[&Protocol], limits: &BTreeMap<String, u32>) -> Result<(), String> {
+    let all = BTreeSet::from_iter(protocols.iter().flat_map(|p| timers(p)));
+    let Some(name) = limits.keys().find(|name| !all.contains(*name)) else { return Ok(()) };
+    let all = if all.is_empty() { "none".into() } else { Vec::from_iter(all).join(", ") };
+    Err(format!("there is no timer `{name}`\n  help: timers: {all}"))
 }
 
 /// What comes of a base under one client with one request, without crashes.

@@ -3,6 +3,7 @@
 use super::check::Wanted;
 use crate::random::Dice;
 use crate::workload::{After, Asked, Requests};
+use crate::world::ask::replaced;
 use crate::world::{Call, told};
 use anabranch_core::data::Schema;
 use anabranch_core::node::Layout;
@@ -181,7 +182,15 @@ impl Script {
             Some(request) => requests.one(request, dice, number as u32),
             None => requests.draw(dice, number as u32),
         };
-        let mut args = asked.args.clone();
+        // The pool is for one size, and the script may be for another.
+        let mut seated = |part: &Value| {
+            let Value::Addr(role, _) = *part else { return None };
+            Some(Value::Addr(
+                role,
+                dice.below(layout.roles[usize::from(role)].instances.max(1) as usize) as u32,
+            ))
+        };
+        let mut args = Vec::from_iter(asked.args.iter().map(|arg| replaced(arg, &mut seated)));
         // What the program mentions it treats in a way of its own.
         for (arg, (_, schema)) in args.iter_mut().zip(&requests.all[asked.request].args) {
             if dice.percent(30)

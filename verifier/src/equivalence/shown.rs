@@ -169,7 +169,7 @@ pub fn named(world: &World, value: &Value, ids: &mut BTreeMap<Id, i128>) -> Valu
         Value::Addr(role, instance) => {
             let protocol = &world.system.protocol;
             let family = protocol.family(RoleId(u32::from(*role)));
-            Value::tuple([Value::str(&protocol.role(family).name), Value::Int(i128::from(*instance))])
+            Value::Variant(*instance, format!("{}.{instance}", protocol.role(family).name).into(), [].into())
         }
         Value::Tuple(items) => Value::Tuple(all(items).into()),
         Value::List(items) => Value::List(all(items).into()),

@@ -10,6 +10,7 @@ use anabranch_core::data::Schema;
 use anabranch_dsl::check::walk::idents;
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
+use anabranch_dsl::resolve::imported;
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use std::cell::RefCell;
@@ -34,6 +35,8 @@ pub struct Items {
     pub(super) functions: BTreeMap<String, Written>,
     /// What each of them says.
     texts: BTreeMap<String, TokenStream>,
+    /// Functions (`f`) and methods (`.f`) whose results have a type that their caller chooses.
+    pub generic: BTreeSet<String>,
     modules: BTreeSet<String>,
     imports: Vec<TokenStream>,
     /// Why a name may not mean what it would be taken for here.
@@ -117,9 +120,13 @@ impl Items {
                     let variants = variants.iter().map(|v| (v.ident.to_string(), fields(&v.fields)));
                     self.types.entry(ident.to_string()).or_insert(Fields::Enum(variants.collect()));
                 }
-                syn::Item::Type(alias) => self.doubt(&alias.ident, "it is an alias outside of the protocol"),
+                syn::Item::Type(alias) => {
+                    self.doubt(&alias.ident, "it is an alias outside of the protocol");
+                    self.declare(&alias.ident, alias.ty.to_token_stream());
+                }
                 syn::Item::Use(import) => {
-                    self.imports.push(import.tree.to_token_stream());
+                    let tree = &import.tree;
+                    self.imports.push(quote!(use #tree));
                     renamed(import.to_token_stream()).iter().for_each(|name| self.doubt(name, RENAMED));
                 }
                 syn::Item::Fn(item) => {
@@ -167,11 +174,18 @@ impl Items {
         own: Option<&syn::Type>,
     ) {
         self.declare(&name, quote!(#signature #body));
+        if signature.generics.type_params().any(|ty| words(&signature.output).contains(&ty.ident.to_string()))
+        {
+            let dot = if signature.receiver().is_some() { "." } else { "" };
+            self.generic.insert(format!("{dot}{}", signature.ident));
+        }
         let mut params = Vec::new();
         for input in &signature.inputs {
             match (input, own) {
                 (syn::FnArg::Typed(param), _) => params.push(((*param.pat).clone(), (*param.ty).clone())),
-                (_, Some(own)) if !words(input).contains("mut") => {
+                (_, Some(own))
+                    if !words(input).contains("mut") || quote!(#input).to_string() == "mut self" =>
+                {
                     params.push((syn::parse_quote!(this), own.clone()))
                 }
                 _ => return self.doubt(name, "it changes its receiver"),
@@ -203,8 +217,7 @@ impl Items {
     pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&Written> {
         let is_other = |import: &TokenStream| {
             let root = import.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
-            let is_last = words(import).contains(name) && !import.to_string().contains(&format!("{name} ::"));
-            is_last && !root.is_some_and(|root| self.has_module(&root))
+            imported(import).contains(name) && !root.is_some_and(|root| self.has_module(&root))
                 || renamed(import.clone()).iter().any(|other| other == name)
         };
         if let Some(why) = self.doubts.get(name) {
@@ -220,22 +233,46 @@ impl Items {
         ["crate", "super", "self"].contains(&name) || self.modules.contains(name)
     }
 
-    /// What a protocol may use that cannot be run, or only by a guess, and why. It has to be [taken in](super::Closed::with_symbols) before.
-    pub(super) fn doubts(&self, protocol: &Protocol) -> BTreeMap<String, String> {
+    /// The words of a protocol, and of all items that it may use.
+    fn reached(&self, protocol: &Protocol) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
         idents(&print(protocol).parse().unwrap_or_default(), &mut named);
-        let is_among =
-            |name: &str, named: &BTreeSet<String>| name.split("::").all(|part| named.contains(part));
         let mut texts = self.texts.clone();
         while let Some(name) = texts.keys().find(|name| is_among(name, &named)).cloned() {
             texts.remove(&name).iter().for_each(|text| idents(text, &mut named));
         }
+        named
+    }
+
+    /// The words of those items alone, if these files name the protocol's module.
+    pub fn named_in_rust(&self, protocol: &Protocol) -> BTreeSet<String> {
+        let reached = self.reached(protocol);
+        let used = self.texts.iter().filter(|(name, _)| is_among(name, &reached)).map(|(_, text)| text);
+        let has_path = |text: &TokenStream| {
+            words(text).contains(&protocol.name)
+                && text.to_string().contains(&format!("{} ::", protocol.name))
+        };
+        let is_named = used.clone().chain(&self.imports).any(has_path);
+        used.filter(|_| is_named).flat_map(words).collect()
+    }
+
+    /// What a protocol may use that cannot be run, or only by a guess, and why. It has to be [taken in](super::Closed::with_symbols) before.
+    pub(super) fn doubts(&self, protocol: &Protocol) -> BTreeMap<String, String> {
+        let named = self.reached(protocol);
         let mut all = self.doubts.clone();
         // Types count wherever they are named; functions are among the failures if they are called.
         all.retain(|name, _| name.starts_with(char::is_uppercase) && !name.contains("::"));
-        all.extend(
-            self.mentioned.borrow().keys().map(|name| (name.clone(), "its declaration was not found".into())),
-        );
+        for (name, shape) in self.mentioned.borrow().iter() {
+            let why = match shape {
+                _ if !self.types.contains_key(name) => {
+                    "its declaration was not found; `--rust FILE` names a further file".into()
+                }
+                _ if !self.shapes(protocol).contains_key(name) => "it holds itself".into(),
+                Fields::Enum(variants) => format!("`{}` does not fit its declaration", variants[0].0),
+                Fields::Struct(_) => "a field does not fit its declaration".into(),
+            };
+            all.insert(name.clone(), why);
+        }
         all.extend(
             protocol
                 .uses
@@ -283,6 +320,10 @@ impl Items {
 const IMPLICIT: [&str; 7] = ["eq", "cmp", "partial_cmp", "hash", "clone", "deref", "encode"];
 
 const RENAMED: &str = "it is imported under another name";
+
+fn is_among(path: &str, words: &BTreeSet<String>) -> bool {
+    path.split("::").all(|part| words.contains(part))
+}
 
 fn words(of: &impl ToTokens) -> BTreeSet<String> {
     let mut words = BTreeSet::new();

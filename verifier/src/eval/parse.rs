@@ -2,7 +2,7 @@
 
 use super::items::{Fields, Items, Shape, Written};
 use super::pattern::{Constructor, Pat};
-use super::tree::{Arm, Function, Method, Op, RoleMethod, Tree};
+use super::tree::{Arm, Function, Method, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
@@ -368,22 +368,26 @@ impl Parser<'_> {
                 Ok((tree, Ty::Unit))
             }
             Assign(e) => {
-                let slot = self.slot(&e.left, frame)?;
-                let (value, _) = self.expr(&e.right, &frame.0[slot].1, frame)?;
-                Ok((Tree::Set(slot, Box::new(value)), Ty::Unit))
+                let (target, ty) = self.target(&e.left, frame)?;
+                let (value, _) = self.expr(&e.right, &ty, frame)?;
+                Ok((Tree::Set(target, Box::new(value)), Ty::Unit))
             }
             _ => Err(format!("`{}`", text(e))),
         }
     }
 
-    /// The variable that an expression is.
-    fn slot(&self, e: &syn::Expr, frame: &Frame) -> Result<usize, String> {
-        let name = match e {
-            syn::Expr::Path(e) => e.path.get_ident().map(|i| i.to_string()),
-            _ => None,
-        };
-        let found = name.and_then(|name| frame.0.iter().rposition(|(n, _)| *n == name));
-        found.filter(|slot| *slot >= self.outer).ok_or_else(|| format!("a change of `{}`", text(e)))
+    /// The variable that an expression is, or the field of one.
+    fn target(&self, e: &syn::Expr, frame: &Frame) -> Result<(Target, Ty), String> {
+        let (tree, ty) = self.expr(e, &Ty::Unknown, frame)?;
+        match (e, tree) {
+            (syn::Expr::Path(_), Tree::Slot(slot)) if slot >= self.outer => Ok(((slot, Vec::new()), ty)),
+            (syn::Expr::Field(e), Tree::Field(_, field)) => {
+                let (mut target, _) = self.target(&e.base, frame)?;
+                target.1.push(field);
+                Ok((target, ty))
+            }
+            _ => Err(format!("a change of `{}`", text(e))),
+        }
     }
 
     /// Statements, the last of which gives the value.
@@ -558,6 +562,8 @@ impl Parser<'_> {
             Ge(_) => (Op::Ge, false),
             AddAssign(_) => (Op::Add, true),
             SubAssign(_) => (Op::Sub, true),
+            MulAssign(_) => (Op::Mul, true),
+            DivAssign(_) => (Op::Div, true),
             _ => return Err(format!("the operator in `{}`", text(e))),
         };
         let boolean = matches!(op, Op::And | Op::Or | Op::Eq | Op::Ne | Op::Lt | Op::Le | Op::Gt | Op::Ge);
@@ -582,7 +588,7 @@ impl Parser<'_> {
         let ty = if boolean { Ty::Bool } else { operands };
         let tree = Tree::Binary(op, Box::new(left), Box::new(right), width);
         Ok(if assigns {
-            (Tree::Set(self.slot(&e.left, frame)?, Box::new(tree)), Ty::Unit)
+            (Tree::Set(self.target(&e.left, frame)?.0, Box::new(tree)), Ty::Unit)
         } else {
             (tree, ty)
         })
@@ -785,11 +791,10 @@ impl Parser<'_> {
         // Changes of a variable, and open ranges, are no values.
         match (name.as_str(), e.args.first()) {
             ("push" | "extend", Some(item)) => {
-                let slot = self.slot(&e.receiver, frame)?;
+                let (target, ty) = self.target(&e.receiver, frame)?;
                 let many = name == "extend";
-                let ty = frame.0[slot].1.clone();
                 let (item, _) = self.expr(item, &if many { ty } else { ty.item() }, frame)?;
-                return Ok((Tree::Grow(slot, Box::new(item), many), Ty::Unit));
+                return Ok((Tree::Grow(target, Box::new(item), many), Ty::Unit));
             }
             // They would move an iterator on.
             ("any" | "all" | "find" | "position", _) if matches!(*e.receiver, syn::Expr::Path(_)) => {
@@ -852,6 +857,11 @@ impl Parser<'_> {
         let option = |ty: Ty| Ty::Option(Box::new(ty));
         let number = Ty::Int(Width::U64);
         match method {
+            _ if name.ends_with("_signed") => {
+                let signed = Ty::Int(Width { signed: true, ..ty.width().ok_or_else(unknown)? });
+                let tree = Tree::Method(method, receiver, vec![argument(0, &signed)?.0], width);
+                Ok((tree, if method == CheckedAdd { option(own) } else { own }))
+            }
             Min | Max if e.args.is_empty() => unary(receiver, option(ty.item())),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | SaturatingMul
             | RemEuclid | AbsDiff | DivCeil | Min | Max => {

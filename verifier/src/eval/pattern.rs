@@ -54,7 +54,7 @@ impl Pat {
             syn::Pat::Type(p) => {
                 Pat::parse(&p.pat, &ty.clone().or(Ty::of(&p.ty, about.protocol)), known, names, about)
             }
-            syn::Pat::Ident(p) => {
+            syn::Pat::Ident(p) if p.by_ref.is_none() || p.mutability.is_none() => {
                 let name = p.ident.to_string();
                 if name == "None" {
                     return Ok(Pat::Const(Value::Option(None)));
@@ -104,6 +104,7 @@ impl Pat {
                 let to = end(&p.end)?.map_or(width.max(), |to| if closed { to } else { to - 1 });
                 Ok(Pat::Within(end(&p.start)?.unwrap_or(width.min()), to))
             }
+            syn::Pat::Tuple(p) if p.elems.is_empty() => Ok(Pat::Const(Value::Unit)),
             syn::Pat::Tuple(p) => {
                 let types = match ty {
                     Ty::Tuple(types) => types.clone(),

@@ -1,7 +1,7 @@
 //! Evaluates trees.
 
 use super::symbol::{Reading, is_symbol};
-use super::tree::{Method, Op, RoleMethod, Tree};
+use super::tree::{Method, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
 use anabranch_core::node::{Env, instance_of, partition_of};
 use anabranch_core::value::Value;
@@ -127,19 +127,19 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             }
             last
         }
-        Tree::Set(slot, t) => {
-            frame[*slot] = eval(t, frame, scene)?;
+        Tree::Set(target, t) => {
+            *changed(target, frame)? = eval(t, frame, scene)?;
             Value::Unit
         }
-        Tree::Grow(slot, t, many) => {
+        Tree::Grow(target, t, many) => {
             let more = eval(t, frame, scene)?;
-            let mut items = list(&frame[*slot], scene)?;
+            let mut items = list(changed(target, frame)?, scene)?;
             if *many {
                 items.extend(list(&more, scene)?)
             } else {
                 items.push(more)
             }
-            frame[*slot] = Value::List(items.into());
+            *changed(target, frame)? = Value::List(items.into());
             Value::Unit
         }
         Tree::For(pattern, first, over, body) => {
@@ -221,6 +221,13 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             scene.reading.draw(ty, &scene.reading.symbol(name, all(arguments, frame)?))
         }
         Tree::Settle(ty, t) => scene.reading.settle(ty, eval(t, frame, scene)?),
+    })
+}
+
+fn changed<'a>((slot, fields): &Target, frame: &'a mut [Value]) -> Done<&'a mut Value> {
+    fields.iter().try_fold(&mut frame[*slot], |value, field| match value {
+        Value::Tuple(items) => std::sync::Arc::make_mut(items).get_mut(*field).ok_or(Stop::Fault),
+        _ => Err(Stop::Fault),
     })
 }
 

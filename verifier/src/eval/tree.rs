@@ -46,9 +46,9 @@ pub enum Tree {
     /// One after the other; the value of the last.
     Seq(Vec<Tree>),
     /// `x = e`.
-    Set(usize, Box<Tree>),
+    Set(Target, Box<Tree>),
     /// `x.push(e)`, or with several at once `x.extend(e)`.
-    Grow(usize, Box<Tree>, bool),
+    Grow(Target, Box<Tree>, bool),
     /// `for p in e { … }`.
     For(Box<Pat>, usize, Box<Tree>, Box<Tree>),
     /// `return e`.
@@ -115,6 +115,9 @@ impl Tree {
         }
     }
 }
+
+/// What is changed: a slot, and the fields that lead into it.
+pub type Target = (usize, Vec<usize>);
 
 /// An arm of a `match`.
 #[derive(Clone, Debug)]
@@ -192,9 +195,9 @@ macro_rules! methods {
     };
 }
 methods! {
-    WrappingAdd "wrapping_add"; WrappingSub "wrapping_sub"; WrappingMul "wrapping_mul";
-    SaturatingAdd "saturating_add"; SaturatingSub "saturating_sub"; SaturatingMul "saturating_mul";
-    CheckedAdd "checked_add"; CheckedSub "checked_sub"; CheckedMul "checked_mul"; CheckedDiv "checked_div"; Fits "try_from";
+    WrappingAdd "wrapping_add" "wrapping_add_signed"; WrappingSub "wrapping_sub"; WrappingMul "wrapping_mul";
+    SaturatingAdd "saturating_add" "saturating_add_signed"; SaturatingSub "saturating_sub"; SaturatingMul "saturating_mul";
+    CheckedAdd "checked_add" "checked_add_signed"; CheckedSub "checked_sub"; CheckedMul "checked_mul"; CheckedDiv "checked_div"; Fits "try_from";
     AbsDiff "abs_diff"; DivCeil "div_ceil"; RemEuclid "rem_euclid"; Pow "pow"; Min "min"; Max "max"; Clamp "clamp";
     IsZero "is_zero"; Millis "as_millis"; Secs "as_secs";
     UnwrapOr "unwrap_or"; UnwrapOrDefault "unwrap_or_default"; UnwrapOrElse "unwrap_or_else"; Unwrap "unwrap" "expect";

@@ -66,6 +66,8 @@ pub struct Exec {
     scheduled: BTreeMap<RelIx, BTreeSet<Row>>,
     /// Notes which rules gave something; shared with all copies.
     fired: Option<Fired>,
+    /// Whether `random()` is one of two numbers, so that two protocols can draw the same.
+    pub(crate) draws_alike: bool,
     /// Whether outcomes have no facts.
     lean: bool,
     /// See [`Engine::insist`]; and the last expression that had no value.
@@ -126,6 +128,7 @@ impl Exec {
             bound: usize::MAX,
             scheduled: BTreeMap::new(),
             fired: None,
+            draws_alike: false,
             lean: false,
             insists: false,
             no_value: Cell::new(None),

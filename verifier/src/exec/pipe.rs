@@ -187,7 +187,7 @@ impl Exec {
                     let key = route.map(slot);
                     Value::Id(draw::unique(minter, e.expr.leaf, i, &all(binding), key.as_ref()))
                 }
-                Hole::Random { .. } if self.fired.is_some() => drawn(self.args.seed),
+                Hole::Random { .. } if self.draws_alike => drawn(self.args.seed),
                 Hole::Random { binding } => {
                     let drawn = draw::random(self.args.seed, e.expr.leaf, i, &all(binding));
                     Value::Int(i128::from(drawn))

@@ -155,6 +155,13 @@ impl Wanted {
         let mut text =
             format!("{}\n{told}", counted(role_names(&system.protocol).into_iter(), &system.layout));
         let code = code(&report);
+        let free = Vec::from_iter(
+            timers(&system.protocol).into_iter().filter(|name| !self.limits.contains_key(name)),
+        );
+        if report.stopped == Some(Bound::States) && !free.is_empty() {
+            text += &format!("timers without `--firings`: {}\n", free.join(", "));
+        }
+        let mut roles = (0..system.protocol.roles.len() as u32).map(RoleId);
         let spared = [
             (self.crashes == 0, "crashes (--crashes 1)"),
             (
@@ -168,6 +175,11 @@ impl Wanted {
             (
                 self.repeats < 2 && resends(&system.protocol),
                 "a repeat that comes beside its request, or after the answer (--repeats 2)",
+            ),
+            (
+                roles.any(|role| !flow::minting(&system.protocol, role).is_empty())
+                    && !flow::ids_are_opaque(&system.protocol),
+                "other orders and places of ids (random runs have them)",
             ),
             (self.together < 2, "two inputs in one tick (--together 2)"),
             (
@@ -228,6 +240,7 @@ impl Wanted {
         let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
         for (number, (choice, arguments)) in with(&[Two, Equal])
             .chain(with(&[Heard]))
+            .chain(with(&Arguments::cases(kinds, &system.layout)))
             .chain(with(&[
                 OneKey,
                 Zero,
@@ -240,6 +253,7 @@ impl Wanted {
             .chain(with(&[OneKeyFalling, Falling]))
             .chain(with(&[Apart, Swapped]))
             .chain(with(&Arguments::constants(kinds, &constants)))
+            .chain(with(&Arguments::pairs(kinds, &system.layout)))
             .enumerate()
         {
             let mut scripts = self.scripts(kinds, &choice, &arguments, system)?;
@@ -425,34 +439,112 @@ enum Arguments {
     /// Those of one type differ within a request, as the two accounts of a transfer do; and the same, swapped in every second request.
     Apart,
     Swapped,
-    /// As `OneKey`, but those of this name are a constant of the rules.
-    Constant(String, Value),
+    /// As `OneKey`, but this argument has these two values in turn.
+    Given(Argument, [Value; 2]),
 }
 
-fn fits(schema: &Schema, value: &Value) -> bool {
-    matches!(schema, Schema::Int { .. } | Schema::Str) && schema.encode(value, &mut Vec::new()).is_ok()
+type Argument = (String, Schema);
+
+/// Each argument once, with the [values](variations) that it takes.
+fn varied(
+    requests: &[workload::Request],
+    leaves: &dyn Fn(&Schema) -> Vec<Value>,
+) -> Vec<(Argument, Vec<Value>)> {
+    let mut all: Vec<(Argument, Vec<Value>)> = Vec::new();
+    for argument in requests.iter().flat_map(|request| &request.args) {
+        if all.iter().all(|(known, _)| known != argument) {
+            all.push((argument.clone(), variations(&argument.1, leaves)));
+        }
+    }
+    all
+}
+
+/// The first sample of a type, changed in one place: to each variant of an enum, and to each of the `leaves` for a type without parts.
+fn variations(schema: &Schema, leaves: &dyn Fn(&Schema) -> Vec<Value>) -> Vec<Value> {
+    let rows = |parts: Vec<&Schema>| {
+        let first = Vec::from_iter(parts.iter().map(|part| sample(part, 0)));
+        let mut all = vec![first.clone()];
+        for (place, part) in parts.iter().enumerate() {
+            for value in variations(part, leaves).into_iter().filter(|value| *value != first[place]) {
+                all.push_mut(first.clone())[place] = value;
+            }
+        }
+        all.into_iter()
+    };
+    match schema {
+        Schema::Tuple(items) => rows(items.iter().collect()).map(Value::tuple).collect(),
+        Schema::Struct(_, fields) => {
+            rows(fields.iter().map(|field| &field.1).collect()).map(Value::tuple).collect()
+        }
+        Schema::Option(item) => {
+            rows(vec![item]).map(|mut one| Value::Option(one.pop().map(Box::new))).collect()
+        }
+        Schema::List(item) => rows(vec![item]).map(|one| Value::List(one.into())).collect(),
+        Schema::Enum(_, variants) => {
+            Vec::from_iter((0..).zip(variants).flat_map(|(place, (name, fields))| {
+                let all = rows(fields.iter().map(|field| &field.1).collect());
+                all.map(move |fields| Value::Variant(place, name.as_str().into(), fields.into()))
+            }))
+        }
+        _ => leaves(schema),
+    }
+}
+
+/// All values of a type that has few.
+fn finite(schema: &Schema, layout: &Layout) -> Vec<Value> {
+    match schema {
+        Schema::Bool => vec![Value::Bool(true), Value::Bool(false)],
+        Schema::Addr(role) => (0..layout.roles[usize::from(*role)].instances)
+            .map(|instance| Value::Addr(*role, instance))
+            .collect(),
+        _ => Vec::new(),
+    }
 }
 
 impl Arguments {
+    fn each((argument, values): (Argument, Vec<Value>)) -> impl Iterator<Item = Arguments> {
+        values.into_iter().map(move |value| Arguments::Given(argument.clone(), [value.clone(), value]))
+    }
+
+    /// For each argument: every variant, address and `bool` in it.
+    fn cases(requests: &[workload::Request], layout: &Layout) -> Vec<Arguments> {
+        varied(requests, &|leaf| finite(leaf, layout)).into_iter().flat_map(Arguments::each).collect()
+    }
+
+    /// Any two of those in turn; the second may have other numbers and texts, too.
+    fn pairs(requests: &[workload::Request], layout: &Layout) -> Vec<Arguments> {
+        let mut all = Vec::new();
+        for (argument, cases) in varied(requests, &|leaf| finite(leaf, layout)) {
+            for second in
+                variations(&argument.1, &|leaf| [finite(leaf, layout), vec![sample(leaf, 1)]].concat())
+            {
+                all.extend(
+                    cases
+                        .iter()
+                        .map(|first| Arguments::Given(argument.clone(), [first.clone(), second.clone()])),
+                );
+            }
+        }
+        all
+    }
+
     /// For each argument that does not say how many rows there will be: the texts and numbers of the rules, and the number after each.
     fn constants(requests: &[workload::Request], constants: &Constants) -> Vec<Arguments> {
         // A large one may get into a loop that the rules do not show.
         let small = constants.ints.range(-1000..=1000);
-        let numbers = small.flat_map(|n| [*n, n + 1]).filter(|n| !(0..=2).contains(n));
+        let numbers = small.flat_map(|n| [*n, n + 1]);
         let values = BTreeSet::from_iter(
             numbers.map(Value::Int).chain(constants.strs.iter().map(|text| Value::str(text))),
         );
-        let columns = requests
-            .iter()
-            .flat_map(|request| &request.args)
-            .filter(|(name, _)| !constants.lengths.contains(name));
-        let pairs = columns.flat_map(|(name, schema)| {
-            values.iter().filter(|value| fits(schema, value)).map(move |value| (name, value))
-        });
-        BTreeSet::from_iter(pairs)
-            .into_iter()
-            .map(|(name, value)| Arguments::Constant(name.clone(), value.clone()))
-            .collect()
+        let fitting = |leaf: &Schema| {
+            let fits = |value: &&Value| {
+                matches!(leaf, Schema::Int { .. } | Schema::Str)
+                    && leaf.encode(value, &mut Vec::new()).is_ok()
+            };
+            values.iter().filter(fits).cloned().collect()
+        };
+        let all = varied(requests, &fitting).into_iter();
+        all.filter(|((name, _), _)| !constants.lengths.contains(name)).flat_map(Arguments::each).collect()
     }
 
     /// The argument at a place among `all` of the request with a number.
@@ -460,10 +552,8 @@ impl Arguments {
         let (schema, of) = (&all[place].1, all.len());
         let rank = all[..place].iter().filter(|(_, other)| other == schema).count();
         match (self, schema, place) {
-            (Arguments::Constant(name, value), ..) if *name == all[place].0 && fits(schema, value) => {
-                value.clone()
-            }
-            (Arguments::Constant(..), ..) => Arguments::OneKey.value(all, number, place),
+            (Arguments::Given(argument, values), ..) if *argument == all[place] => values[number % 2].clone(),
+            (Arguments::Given(..), ..) => Arguments::OneKey.value(all, number, place),
             (Arguments::Apart, ..) => sample(schema, rank),
             (Arguments::Swapped, ..) => sample(schema, (rank + number) % 2),
             (Arguments::Absent(which), ..) => {
@@ -749,7 +839,7 @@ fn sample(schema: &Schema, number: usize) -> Value {
         Schema::Bytes => Value::Bytes(
             (["yes", "no!"][number % 2].to_owned() + &"!".repeat(number / 2)).into_bytes().into(),
         ),
-        Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: 0, serial: number as u64 }),
+        Schema::Id => workload::made_up_id(number),
         Schema::Req => Value::Req(anabranch_core::id::Req { session: 0, number: number as u64 }),
         Schema::Addr(role) => Value::Addr(*role, 0),
         Schema::Tuple(items) => Value::tuple(items.iter().map(|s| sample(s, number))),

@@ -17,8 +17,15 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     // A node that must take what breaks a rule stops there, sooner or later: such a run has no end that could be compared.
     sets.retain(|set| !set.iter().any(|state| search.breaks.contains(state)));
     // Those first that are ends also where timers fire freely.
-    let cut_short = |set: &Vec<u32>| set.iter().any(|state| search.spent.contains(state));
-    sets.sort_by_key(cut_short);
+    let cut_short = |set: &Vec<u32>| {
+        if set.iter().any(|state| search.spent.contains(state)) {
+            return Some("a timer waits that this scope lets fire no more (`--firings`)");
+        }
+        let starves = set.iter().all(|state| search.starved[*state as usize]);
+        starves.then_some("a timer waits, and messages never rest (random runs let it fire)")
+    };
+    let mut sets = Vec::from_iter(sets.iter().map(|set| (cut_short(set), set)));
+    sets.sort_by_key(|(why, _)| *why);
     let wanted = (1u64 << search.liveness.len()) - 1;
     let always = (0..search.liveness.len()).filter(|i| {
         let kind = search.properties.of(search.liveness[*i]).1;
@@ -27,14 +34,14 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     let always = always.fold(0u64, |bits, i| bits | 1 << i);
     let mut failed = 0u64;
     let mut fails = Vec::new();
-    for set in &sets {
+    for (cut_short, set) in sets {
         // A run goes through all states of the set again and again.
         let somewhere = set.iter().fold(0, |bits, s| bits | search.live[*s as usize]);
         let everywhere = set.iter().fold(u64::MAX, |bits, s| bits & search.live[*s as usize]);
         let holds = somewhere & !always | everywhere & always;
         let missing = wanted & !holds & !failed;
         for i in (0..search.liveness.len()).filter(|i| missing >> i & 1 == 1) {
-            fails.push((i, set[0], set.iter().any(|state| search.spent.contains(state))));
+            fails.push((i, set[0], cut_short));
         }
         failed |= missing;
         if search.world.scope.histories {
@@ -50,8 +57,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         let moves = search.way(state);
         let clock = rests_on_clock(&search.world.system.protocol, &name)
             .then_some("`now_ms()` stands still at the end");
-        let spent = cut_short.then_some("a timer waits that this scope lets fire no more (`--firings`)");
-        let why: Vec<&str> = spent.into_iter().chain(clock).collect();
+        let why: Vec<&str> = cut_short.into_iter().chain(clock).collect();
         if !why.is_empty() {
             let message = format!(
                 "INCOMPLETE: `{name}` has not come about in this run, in which {}. It is told up to where it only goes round",

@@ -39,6 +39,8 @@ pub(super) struct Search<'w> {
     pub breaks: BTreeSet<u32>,
     /// States in which a timer waits that may fire no more in this scope.
     pub spent: BTreeSet<u32>,
+    /// By state, if there is an `eventually`: whether a timer waits for quiet.
+    pub starved: Vec<bool>,
     pub histories: Vec<u32>,
     began: Instant,
     /// Macro-steps that had been run before.
@@ -85,6 +87,7 @@ pub fn search(world: &mut World, options: &Options) -> Report {
         edges: Vec::new(),
         breaks: BTreeSet::new(),
         spent: BTreeSet::new(),
+        starved: Vec::new(),
         histories: Vec::new(),
         began: Instant::now(),
         steps,
@@ -170,6 +173,7 @@ impl Search<'_> {
             let holds = |i: &usize| self.world.holds(state, &self.properties, self.liveness[*i]);
             let bits = (0..self.liveness.len()).filter(holds).fold(0, |bits, i| bits | 1 << i);
             self.live.push(bits);
+            self.starved.push(!self.liveness.is_empty() && self.world.starves(state));
             if !self.liveness.is_empty() && self.world.holds_back(state) {
                 self.spent.insert(number);
             }

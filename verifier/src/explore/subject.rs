@@ -3,12 +3,14 @@
 use super::command::{Told, Wanted};
 use crate::equivalence::scopes::layout;
 use crate::eval::closed::none_guessed;
+use crate::eval::items::schema;
+use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
 use crate::workload::Request;
 use crate::world::System;
 use crate::world::system::{plain, rules_of};
 use anabranch_core::node::{self, Layout};
-use anabranch_dsl::ir::Protocol;
+use anabranch_dsl::ir::{Protocol, Relation, RoleId};
 use std::sync::Arc;
 
 impl Wanted {
@@ -19,6 +21,15 @@ impl Wanted {
         let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
         let places = (0..system.protocol.rules.len() as u32).map_while(|rule| descriptor.rule_place(rule));
         system.places = places.map(String::from).collect();
+        let tables = descriptor.tables().into_iter().map(|table| (table.role, table.name, table.columns));
+        let messages =
+            descriptor.messages().into_iter().map(|message| (message.role, message.name, message.columns));
+        for (role, name, columns) in tables.chain(messages) {
+            let is_it = |r: &&Relation| r.name == name && r.role == Some(RoleId(role.into()));
+            let written = system.protocol.relations.iter().filter(is_it).flat_map(|r| &r.columns);
+            Arc::make_mut(&mut system.schemas)
+                .extend(written.zip(columns).map(|(c, (_, schema))| (c.ty.0.to_string(), schema)));
+        }
         self.search_all(&system, &Request::all(descriptor), &[])
     }
 
@@ -26,8 +37,12 @@ impl Wanted {
     pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
         let p = plain(Arc::new(written.clone()))?;
         Closed::require_exact(&p, items)?;
-        let mut system = System::with_symbols(p.clone(), items, 0, self.layout(&p)?, &self.params);
+        let mut system =
+            System::with_symbols(p.clone(), items, 0, self.layout(&p)?, &self.params).executed(false);
         system.meets_requirements()?;
+        let (shapes, columns) = (items.shapes(&p), p.relations.iter().flat_map(|r| &r.columns));
+        system.schemas =
+            Arc::new(columns.map(|c| (c.ty.0.to_string(), schema(&Ty::parse(&c.ty, &p), &shapes))).collect());
         // With streams put into plain rules, lines are those of another text.
         if p.rules.len() == written.rules.len() {
             system.places =

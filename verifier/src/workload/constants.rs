@@ -4,7 +4,7 @@ use crate::sim::pace::unit_ms;
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Constant, Head, Literal, NestedPattern, Pattern, Protocol, RelationKind};
+use anabranch_dsl::ir::{Constant, Head, Literal, NestedPattern, Pattern, Protocol, RelationKind, Rule};
 use anabranch_dsl::syntax::cursor::is_member;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +90,42 @@ impl Constants {
             };
             out.params.extend(number.map(|n| (param.name.clone(), n)));
         }
+        protocol.rules.iter().for_each(|rule| out.texts(protocol, rule));
         out
+    }
+
+    /// Where a rule looks into a text: those that have its literals as parts, and those that are as long as its numbers.
+    fn texts(&mut self, protocol: &Protocol, rule: &Rule) {
+        const LONGEST: i128 = 1024;
+        let atoms = walk::atoms(&rule.body);
+        for (arg, column) in
+            atoms.iter().flat_map(|(a, _)| a.args.iter().zip(&protocol.relation(a.rel).columns))
+        {
+            let ty = column.ty.0.to_string();
+            let (Pattern::Var(var), "String" | "Bytes") = (arg, ty.as_str()) else { continue };
+            for e in walk::exprs(rule).into_iter().filter(|e| e.vars.contains(&var.name)) {
+                let (text, mut own, mut words) =
+                    (e.tokens.0.to_string(), Constants::default(), BTreeSet::new());
+                own.expr(e);
+                walk::idents(&e.tokens.0, &mut words);
+                let calls = |method: &str| text.contains(&format!("{} . {method}", var.name));
+                let numbers = own.ints.iter().chain(words.iter().filter_map(|word| self.params.get(word)));
+                let lengths =
+                    numbers.filter(|n| calls("len") && (0..=LONGEST).contains(*n)).flat_map(|n| [*n, n + 1]);
+                let long = lengths.map(|n| "a".repeat(n as usize));
+                if ty == "Bytes" {
+                    self.bytes.extend(long.map(Bytes::from));
+                    continue;
+                }
+                self.strs.extend(long);
+                if ["starts_with", "ends_with", "contains", "strip_", "split", "find"].into_iter().any(calls)
+                {
+                    self.strs
+                        .extend(own.strs.iter().flat_map(|part| [format!("{part}a"), format!("a{part}")]));
+                    self.strs.insert("ab".into());
+                }
+            }
+        }
     }
 
     /// The times in milliseconds that rules may compare with, the longest last; none if they do not read the clock.
@@ -195,6 +230,11 @@ impl Constants {
                         if let Ok(n) = n.base10_parse::<i128>() {
                             product = n.checked_mul(factor.unwrap_or(1));
                             self.ints.extend([n].into_iter().chain(product));
+                            if i > 2 && is(i - 1, '<') && is(i - 2, '<') && n < 64 {
+                                self.ints.extend(
+                                    self::product(&all[i - 3..i - 2]).1.and_then(|by| by.checked_mul(1 << n)),
+                                );
+                            }
                             // `-5` and `x - 5` look alike here; both numbers may matter.
                             if i > 0 && is(i - 1, '-') {
                                 self.ints.insert(-n);
@@ -202,6 +242,7 @@ impl Constants {
                         }
                     }
                     syn::Lit::Str(s) => drop(self.strs.insert(s.value())),
+                    syn::Lit::Char(c) => drop(self.strs.insert(c.value().into())),
                     syn::Lit::ByteStr(s) => drop(self.bytes.insert(Bytes::from(s.value()))),
                     syn::Lit::Byte(b) => drop(self.ints.insert(i128::from(b.value()))),
                     _ => {}

@@ -11,5 +11,6 @@ pub mod requests;
 pub mod shape;
 
 pub use constants::Constants;
+pub(crate) use pool::made_up_id;
 pub use pool::{BEGIN_MS, Pool};
 pub use requests::{After, Asked, Part, Request, Requests};

@@ -45,7 +45,9 @@ impl Pool {
         let bytes = constants.bytes.iter().cloned().collect();
         // None, less than a millisecond, and what the program's timers know.
         let mut durations: Vec<Duration> = [0, 500, 1_000, 250_000].map(Duration::from_micros).into();
-        durations.extend(&constants.durations);
+        durations.extend(
+            constants.durations.iter().flat_map(|d| [*d, d.saturating_add(Duration::from_millis(1))]),
+        );
         Pool { ints: once(ints), strs: once(strs), bytes, shares_bytes: false, durations, layout }
     }
 
@@ -98,7 +100,7 @@ impl Pool {
                 _ => Bytes::from(format!("v{number}")),
             }),
             Schema::Addr(role) => Value::Addr(*role, dice.below(self.instances(*role) as usize) as u32),
-            Schema::Id => Value::Id(Id { route: 0, node: 0, serial: dice.below(4) as u64 }),
+            Schema::Id => made_up_id(dice.below(4)),
             Schema::Req => Value::Req(Req { session: 1, number: dice.below(4) as u64 }),
             Schema::Option(_) if dice.percent(30) => Value::Option(None),
             Schema::Option(inner) => Value::Option(Some(Box::new(self.draw(inner, dice, number)))),
@@ -137,6 +139,15 @@ impl Pool {
     fn instances(&self, role: u16) -> u32 {
         self.layout.roles.get(usize::from(role)).map_or(1, |r| r.instances.max(1))
     }
+}
+
+/// An id that a client has made up. Neighbours differ in all bits of their routes, and so lie apart.
+pub(crate) fn made_up_id(number: usize) -> Value {
+    Value::Id(Id {
+        route: [0, u32::MAX, 0x5555_5555, 0xaaaa_aaaa][number % 4],
+        node: 0,
+        serial: number as u64,
+    })
 }
 
 /// Whether an integer type has a number.

@@ -93,9 +93,13 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
             let looked_up = |e: &&Expr| {
                 e.holes.iter().any(|h| matches!(h, Hole::Lookup { rel, .. } if changed.contains(rel)))
             };
-            let hit =
-                atoms(&rule.body).iter().any(triggers) || !event_driven && exprs(rule).iter().any(looked_up);
-            if hit {
+            let follows =
+                !event_driven || rule.body.iter().any(|literal| matches!(literal, Literal::NewJoin(..)));
+            let stands = !event_driven && rule.head.relation().is_some_and(|rel| p.relation(rel).is_table());
+            if stands && from == p.role(role).start
+                || atoms(&rule.body).iter().any(triggers)
+                || follows && exprs(rule).iter().any(looked_up)
+            {
                 rules.insert(id);
                 if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Delete { rel, .. } = &rule.head
                 {
@@ -245,45 +249,52 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
     let others = p.invariants.iter().map(|i| (&i.body, &i.args[..])).chain(timers).map(|(body, args)| {
         let mut all: Vec<&Expr> = args.iter().collect();
         body_exprs(body, &mut all);
-        (body, all)
+        (body, all, None)
     });
-    let bodies = p.rules.iter().map(|r| (&r.body, exprs(r))).chain(others);
+    let bodies = p.rules.iter().map(|r| (&r.body, exprs(r), Some(&r.head))).chain(others);
+    // Only ids that were drawn are renamed, but all addresses.
+    let of_addresses = p.roles.iter().any(|role| own(&role.name));
+    let is_answer = |r: &&Relation| of_addresses && r.call == Some(Call::Done);
+    if p.relations.iter().filter(is_answer).any(|r| r.columns.iter().any(|c| holds(&c.ty))) {
+        return false;
+    }
     let finds = |hole: &Hole| matches!(hole, Hole::Lookup { rel, args, .. } if p.relation(*rel).columns[args.len()..].iter().any(|c| holds(&c.ty)));
-    for (body, exprs) in bodies {
+    for (body, exprs, head) in bodies {
         let mut named = BTreeSet::new();
         for (atom, _) in atoms(body) {
             let columns = &p.relation(atom.rel).columns;
             for (arg, column) in atom.args.iter().zip(columns) {
-                match arg {
-                    Pattern::Var(v) if holds(&column.ty) => drop(named.insert(v.name.as_str())),
-                    Pattern::Nested(n) if holds(&column.ty) => {
-                        named.extend(n.vars.iter().map(|v| v.name.as_str()));
-                    }
-                    _ => {}
+                if holds(&column.ty) {
+                    named.extend(bound(arg));
                 }
             }
             if let Some(Pattern::Var(v)) = &atom.at {
                 named.insert(v.name.as_str());
             }
         }
+        let made = made_up(body);
+        let is_made = |e: &Expr| of_addresses && makes_up(e, &made);
+        if of_addresses && !named.is_disjoint(&made)
+            || places(p, body, head, &exprs).into_iter().any(|(ty, e)| holds(&ty) && is_made(e))
+        {
+            return false;
+        }
         // What is bound by an expression over an address may be one.
         for literal in literals(body) {
             if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal {
                 let from = e.vars.iter().any(|v| named.contains(v.as_str()));
                 if from || words(&e.tokens.0).contains("me") || !e.holes.is_empty() {
-                    match pattern {
-                        Pattern::Var(v) => drop(named.insert(v.name.as_str())),
-                        Pattern::Nested(n) => named.extend(n.vars.iter().map(|v| v.name.as_str())),
-                        _ => {}
-                    }
+                    named.extend(bound(pattern));
                 }
             }
         }
+        let has_one = |e: &Expr| {
+            e.vars.iter().any(|v| named.contains(v.as_str()))
+                || words(&e.tokens.0).contains("me")
+                || e.holes.iter().any(finds)
+        };
         for e in exprs {
-            let words = words(&e.tokens.0);
-            let looks = e.vars.iter().any(|v| named.contains(v.as_str()))
-                || words.contains("me")
-                || e.holes.iter().any(finds);
+            let (words, looks) = (words(&e.tokens.0), has_one(e));
             if ["at", "of", "after", "index"].iter().any(|m| words.contains(*m))
                 && (looks || words.iter().any(|w| own(w)))
             {
@@ -291,7 +302,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
             }
             for hole in &e.holes {
                 if let Hole::Aggregate(a) = hole {
-                    let over = a.args.iter().any(|e| e.vars.iter().any(|v| named.contains(v.as_str())));
+                    let over = a.args.iter().any(has_one);
                     let counts = matches!(a.function, AggregateFn::Count | AggregateFn::CountDistinct);
                     let numbers = matches!(a.function, AggregateFn::Index);
                     if over && !counts || numbers && !named.is_empty() {
@@ -306,13 +317,93 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
             let text = e.tokens.0.to_string().replace(' ', "");
             let is_passed =
                 |role: &String| [',', ')'].iter().any(|end| text.contains(&format!("{role}{end}")));
-            if words.iter().any(|word| own(word) && is_passed(word)) || looks && !innocent(&e.tokens.0) {
+            if words.iter().any(|word| own(word) && is_passed(word))
+                || looks && (is_made(e) || !innocent(&e.tokens.0))
+            {
                 return false;
             }
         }
     }
     true
 }
+
+/// Whether an expression may have an address that it was not given: from a function, a constant, or a variable that is `made` so.
+fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
+    let is_given = |word: &String| {
+        let is_variant = word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
+        is_variant || word.starts_with("__hole") || e.vars.contains(word) && !made.contains(word.as_str())
+    };
+    let text = e.tokens.0.to_string();
+    // What else begins with a small letter is a param, a role, a field or a word of Rust.
+    let is_unknown = |word: &String| {
+        word.starts_with(char::is_uppercase)
+            || made.contains(word.as_str())
+            || !HARMLESS.contains(&word.as_str())
+                && ["(", "!", "::"]
+                    .iter()
+                    .any(|next| text.replace(' ', "").replace("!=", "").contains(&format!("{word}{next}")))
+    };
+    let aggregated =
+        |hole: &Hole| matches!(hole, Hole::Aggregate(a) if a.args.iter().any(|e| makes_up(e, made)));
+    words(&e.tokens.0).iter().any(|word| !is_given(word) && is_unknown(word))
+        || e.holes.iter().any(aggregated)
+}
+
+/// The variables that such expressions bind.
+fn made_up(body: &[Literal]) -> BTreeSet<&str> {
+    let mut made = BTreeSet::new();
+    for literal in literals(body) {
+        if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal
+            && makes_up(e, &made)
+        {
+            made.extend(bound(pattern));
+        }
+    }
+    made
+}
+
+fn bound(pattern: &Pattern) -> Vec<&str> {
+    match pattern {
+        Pattern::Var(v) => vec![&v.name],
+        Pattern::Nested(n) => n.vars.iter().map(|v| v.name.as_str()).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The expressions that stand in a column, or name a receiver, each with the type of its place.
+fn places<'r>(
+    p: &Protocol,
+    body: &'r [Literal],
+    head: Option<&'r Head>,
+    exprs: &[&'r Expr],
+) -> Vec<(Tokens, &'r Expr)> {
+    let given = |args: &'r [Expr]| Vec::from_iter(args.iter().map(Some));
+    let value = |arg: &'r Pattern| if let Pattern::Value(e) = arg { Some(e) } else { None };
+    let mut rows =
+        Vec::from_iter(atoms(body).into_iter().map(|(a, _)| (a.rel, a.args.iter().map(value).collect())));
+    for hole in exprs.iter().flat_map(|e| &e.holes) {
+        if let Hole::Lookup { rel, args, .. } = hole {
+            rows.push((*rel, given(args)));
+        }
+    }
+    match head {
+        Some(Head::Now { rel, args } | Head::Next { rel, args } | Head::Send { rel, args, .. }) => {
+            rows.push((*rel, given(args)))
+        }
+        Some(Head::Delete { rel, args, .. }) => rows.push((*rel, args.iter().map(Option::as_ref).collect())),
+        _ => {}
+    }
+    let columns = rows.into_iter().flat_map(|(rel, args)| p.relation(rel).columns.iter().zip(args));
+    let mut all = Vec::from_iter(columns.filter_map(|(column, arg)| Some((column.ty.clone(), arg?))));
+    let nodes = atoms(body).into_iter().filter_map(|(a, _)| Some((a.rel, value(a.at.as_ref()?)?)));
+    let receiver = if let Some(Head::Send { rel, to, .. }) = head { Some((*rel, to)) } else { None };
+    let address = |rel| p.role(p.relation(rel).role?).name.parse().ok().map(Tokens);
+    all.extend(nodes.chain(receiver).filter_map(|(rel, e)| Some((address(rel)?, e))));
+    all
+}
+
+/// Methods that neither order addresses nor make one.
+const HARMLESS: [&str; 6] = ["len", "majority", "is_some", "is_none", "clone", "unwrap_or"];
 
 /// Whether a type may hold something else than what is plain or `harmless`. The protocol's own names for types are looked
 /// into, others are not.
@@ -365,8 +456,7 @@ fn plain(e: &syn::Expr) -> bool {
         syn::Expr::MethodCall(m) => {
             plain(&m.receiver)
                 && m.args.iter().all(plain)
-                && ["len", "majority", "is_some", "is_none", "clone", "unwrap_or"]
-                    .contains(&m.method.to_string().as_str())
+                && HARMLESS.contains(&m.method.to_string().as_str())
         }
         syn::Expr::Call(c) => {
             matches!(&*c.func, syn::Expr::Path(p) if p.path.is_ident("Some")) && c.args.iter().all(plain)
@@ -393,5 +483,11 @@ mod tests {
         assert!(!swaps("never bad() <= b(_), if count(<= first(_, x) at _, if x.index() == 1) > 0;"));
         assert!(!swaps("at b { timer t(k: u64) after 1s while first(k, x), if x.index() == 1; }"));
         assert!(!swaps("at b { view less(k) <= first(k, _), if first[1] < first[2]; }"));
+        assert!(!swaps("at b { view low(min(first[k])) <= first(k, _); }"));
+        assert!(!swaps("never bad() <= first(_, x) at _, let y = w::default(), if x != y;"));
+        assert!(!swaps("never bad() <= first(_, x) at _, if x != crate::BOSS;"));
+        assert!(!swaps("at b { first(k + 1, Default::default()) <= hi(k, _); }"));
+        assert!(!swaps("message go() to w; at b { go() @ crate::home(k) <~ hi(k, _); }"));
+        assert!(swaps("at b { first(crate::next(k), x) <= hi(k, x); }"));
     }
 }

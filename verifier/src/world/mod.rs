@@ -122,13 +122,7 @@ impl World {
         if let Some(what) = system.unsupported() {
             return Err(format!("the explorer does not know {what} yet"));
         }
-        let timer = |name: &String| {
-            let mut all = system.protocol.relations.iter();
-            all.any(|r| r.name == *name && matches!(r.kind, anabranch_dsl::ir::RelationKind::Timer(_)))
-        };
-        if let Some(name) = scope.limits.keys().find(|name| !timer(name)) {
-            return Err(format!("there is no timer `{name}`"));
-        }
+        crate::equivalence::scopes::have_timers(&[&system.protocol], &scope.limits)?;
         let layout = system.layout.clone();
         let seats: Vec<Seat> = (0..layout.nodes()).map_while(|i| layout.seat(NodeIndex(i))).collect();
         let (facts, locals) = (Facts::new(&system), Locals::new(&system, &seats));

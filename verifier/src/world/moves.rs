@@ -364,6 +364,8 @@ impl World {
                     return None;
                 }
                 let mut must = crash.is_none() && flights.iter().all(|f| !f.risk);
+                // No property may rely on two inputs that meet in a tick.
+                must &= self.scope.histories || flights.chunk_by(|a, b| a == b).count() + fired.len() <= 1;
                 if !self.spend(&mut next.spent, next.crashes, fired) {
                     return None;
                 }
@@ -501,6 +503,11 @@ impl World {
     pub(crate) fn holds_back(&self, state: &State) -> bool {
         let mut waiting = state.locals.iter().flat_map(|local| &self.locals.key(*local).waiting);
         waiting.any(|row| !self.spend(&mut state.spent.clone(), state.crashes, &[*row]))
+    }
+
+    /// Whether a row of a timer waits that need not fire, since something is under way.
+    pub(crate) fn starves(&mut self, state: &State) -> bool {
+        state.locals.iter().any(|local| !self.locals.key(*local).waiting.is_empty()) && !self.quiet(state)
     }
 
     /// Counts rows of limited timers that fire; false if they are too many.

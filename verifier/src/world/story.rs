@@ -13,8 +13,15 @@ impl World {
     }
 
     pub(crate) fn show_row(&self, rel: RelId, row: &Row) -> String {
-        let values: Vec<String> = row.iter().map(|v| self.show(v)).collect();
-        format!("{}({})", self.system.protocol.relation(rel).name, values.join(", "))
+        let p = &self.system.protocol;
+        let (relation, roles) = (p.relation(rel), Vec::from_iter(p.roles.iter().map(|role| &*role.name)));
+        let show = |(at, value): (usize, &Value)| {
+            let schema =
+                relation.columns.get(at).and_then(|column| self.system.schemas.get(&column.ty.0.to_string()));
+            let fitting = schema.filter(|schema| schema.encode(value, &mut Vec::new()).is_ok());
+            fitting.map_or_else(|| value.named(&roles), |schema| schema.print(value, &roles))
+        };
+        format!("{}({})", relation.name, Vec::from_iter(row.iter().enumerate().map(show)).join(", "))
     }
 
     fn show_fact(&self, fact: u32) -> String {
@@ -22,9 +29,9 @@ impl World {
         self.show_row(fact.rel, &fact.row)
     }
 
-    /// The rows that nodes have after some moves, a few of each; nothing if a rule breaks on the way.
+    /// The rows that nodes have after some moves, a few of each relation; nothing if a rule breaks on the way.
     pub fn rows_after(&mut self, moves: &[Move]) -> String {
-        const SHOWN: usize = 20;
+        const SHOWN: usize = 8;
         let first = self.first();
         let Some(state) = moves.iter().try_fold(first, |state, chosen| self.make(&state, chosen)?.state.ok())
         else {
@@ -33,8 +40,15 @@ impl World {
         let mut out = String::new();
         for key in state.locals.iter().map(|local| self.locals.key(*local)).filter(|key| !key.rows.is_empty())
         {
-            let mut rows: Vec<String> = key.rows.iter().take(SHOWN).map(|row| self.show_fact(*row)).collect();
-            rows.extend((key.rows.len() > SHOWN).then(|| format!("and {} more", key.rows.len() - SHOWN)));
+            let mut seen = vec![0; self.system.protocol.relations.len()];
+            let shown = key.rows.iter().filter(|row| {
+                let seen = &mut seen[self.facts.get(**row).rel.index()];
+                *seen += 1;
+                *seen <= SHOWN
+            });
+            let mut rows: Vec<String> = shown.map(|row| self.show_fact(*row)).collect();
+            let more = key.rows.len() - rows.len();
+            rows.extend((more > 0).then(|| format!("and {more} more")));
             let _ = writeln!(out, "then {} has {}", self.system.node_name(key.node), rows.join(", "));
         }
         out

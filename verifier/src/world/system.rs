@@ -43,6 +43,8 @@ pub struct System {
     maker: Maker,
     /// Where the rules stand in the user's file, if they were compiled.
     pub places: Vec<String>,
+    /// Of columns, by the text of their type: with these, stories name structs and fields.
+    pub(crate) schemas: Arc<BTreeMap<String, Schema>>,
     /// What functions outside give.
     pub(super) results: Results,
     /// Which rules gave something so far, where that is noted.
@@ -263,6 +265,11 @@ impl System {
 
     /// The same on the plan executor, which tells of all rules that give something, and lets two protocols draw the same.
     pub fn on_executor(self) -> System {
+        self.executed(true)
+    }
+
+    /// The same; unless it `draws_alike`, `random()` gives what it does in compiled nodes.
+    pub(crate) fn executed(self, draws_alike: bool) -> System {
         let protocol = self.protocol.clone();
         // Only who counts the ways of messages, or answers calls, looks at the facts of each tick.
         let looked_at = |role| self.repeats(role) || self.calls(role);
@@ -274,7 +281,8 @@ impl System {
         let (leaves, params, noted) = (self.leaves.clone(), self.params.clone(), fired.clone());
         let maker: Maker = Arc::new(move |setup| {
             let plan = plans[usize::from(setup.seat.role)].clone();
-            let exec = Exec::with_plan(protocol.clone(), plan, leaves.clone(), setup, &params);
+            let mut exec = Exec::with_plan(protocol.clone(), plan, leaves.clone(), setup, &params);
+            exec.draws_alike = draws_alike;
             Box::new(exec.note(noted.clone(), lean[usize::from(setup.seat.role)]))
         });
         System { maker, fired: Some(fired), ..self }
@@ -311,6 +319,7 @@ impl System {
             maker,
             results,
             places: Vec::new(),
+            schemas: Arc::default(),
             fired: None,
             breaks: Arc::default(),
             repeated,
@@ -372,6 +381,7 @@ impl System {
             maker,
             results,
             places: Vec::new(),
+            schemas: Arc::default(),
             fired: Some(fired),
             breaks: Arc::default(),
             repeated,

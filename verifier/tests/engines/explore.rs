@@ -241,7 +241,10 @@ fn firings_may_be_limited() {
     assert!(limited.passed() && limited.states >= 4 && limited.states < 8, "{limited}");
     let system = System::planned(text, &[1]).expect("a program");
     let unknown = Scope { limits: [("tock".to_string(), 3)].into(), ..scope };
-    assert_eq!(World::new(system, unknown).err().as_deref(), Some("there is no timer `tock`"));
+    assert_eq!(
+        World::new(system, unknown).err().as_deref(),
+        Some("there is no timer `tock`\n  help: timers: tick")
+    );
 }
 
 /// A receiver that counts. One reading gives the alarm in two ways; with `once` it arrives as one.

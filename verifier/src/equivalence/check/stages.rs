@@ -145,7 +145,8 @@ impl<'a> Stages<'a> {
         // Of one or two instances a majority is all.
         let mut words = BTreeSet::new();
         base.rules.iter().flat_map(walk::exprs).for_each(|e| walk::idents(&e.tokens.0, &mut words));
-        if free && (!ends || peers || words.contains("majority")) {
+        let needs_three = !ends || peers || words.contains("majority");
+        if free && needs_three {
             self.long_runs(checked, wanted.budget / if ends { 48 } else { 24 })?;
         }
         self.short_lists(checked, if free && !ends { wanted.budget / 3 } else { wanted.budget })?;
@@ -167,7 +168,7 @@ impl<'a> Stages<'a> {
             self.races(checked, &grown)?;
             self.unmet_pairs(checked)?;
         }
-        if !ends {
+        if needs_three {
             self.single_requests(checked, &mut dice)?;
         }
         // Single requests never meet. Where two were too much to go through, long runs have to do.
