@@ -697,8 +697,8 @@ pub enum LogVerb {
         /// Which log.
         #[command(flatten)]
         name: LogName,
-        /// The records
-        #[arg(value_name = "RECORD", allow_hyphen_values = true)]
+        /// The records; behind `--` they may begin with a hyphen
+        #[arg(value_name = "RECORD", allow_negative_numbers = true)]
         records: Vec<String>,
         /// The log's epoch, once it was sealed
         #[arg(long, value_name = "N", default_value_t = 0)]
@@ -891,6 +891,9 @@ pub struct Verify {
     /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show
     #[arg(long, value_name = "BASE", group = "search")]
     pub against: Option<String>,
+    /// From the source: a further file with types and functions that the rules use
+    #[arg(long, value_name = "FILE", requires = "search")]
+    pub rust: Vec<PathBuf>,
     /// Exhaustive: at most so many crashes; none if absent. With --against: without it, none in some cases and one in others
     #[arg(long, value_name = "N", requires = "search")]
     pub crashes: Option<u32>,
@@ -907,6 +910,7 @@ pub struct Verify {
     pub repeats: u32,
     /// Exhaustive, or with --against: a tick takes at most so many messages, requests and timer rows
     #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
+    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub together: usize,
     /// Exhaustive: stop after so many states, ten million if absent, which makes the search incomplete. With --against: look
     /// at about so many in all; three million if absent, which takes less than a minute

@@ -5,8 +5,9 @@ use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role};
+use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role, Routing, Tokens};
 use anabranch_dsl::print::reread;
+use anabranch_dsl::resolve::imported;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
@@ -35,6 +36,8 @@ pub fn run(args: &Rewrite) -> Result {
     };
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let base = source::one(&args.file, &text, wanted)?;
+    let mut items = Items::default();
+    source::add_items(&mut items, &args.file, &text, &base);
     let mut plan = plan.unwrap_or_else(|| plan::auto::choose(&base));
     let deployment = deployment_of(&args.file, &base)?;
     if let Some(deployment) = &deployment {
@@ -64,7 +67,7 @@ pub fn run(args: &Rewrite) -> Result {
     if chosen {
         println!("# The plan that was chosen; keep it with --plan.\n{}", plan::file::write(&plan));
     }
-    let derivation = match plan::apply(&base, &plan) {
+    let mut derivation = match plan::apply(&base, &plan) {
         Ok(derivation) => derivation,
         Err(stuck) => {
             let refusal = &stuck.refusal;
@@ -83,6 +86,8 @@ pub fn run(args: &Rewrite) -> Result {
         }
     };
     print!("{derivation}");
+    routings_have_types(&base, &derivation.protocol, &items)?;
+    import_from_base(&args.file, &base, &items, &mut derivation.protocol);
     let permitted = plan::emit::instances(&derivation, &plan);
     for (name, size) in &plan.roles {
         if let Some((wanted, n)) = size.instances.zip(permitted.get(name)).filter(|(wanted, n)| wanted != *n)
@@ -99,7 +104,7 @@ pub fn run(args: &Rewrite) -> Result {
         return Err(CommandError::usage(format!("`[roles.{name}]` of the plan: {wrong}")));
     }
     let params: Option<toml::Table> = deployment.and_then(|mut file| file.remove("params")?.try_into().ok());
-    let checked = check(args, &text, &base, &derivation, params.as_ref())?;
+    let checked = check(args, &items, &base, &derivation, params.as_ref())?;
     if let Some(out) = &args.out {
         write(out, &derivation, &plan, params, &checked, args.steps)?;
     }
@@ -120,6 +125,50 @@ pub fn run(args: &Rewrite) -> Result {
         );
     }
     Ok(Exit::Ok)
+}
+
+/// In a rule a generic function takes its type from a column; behind `routed by` there is none. The rewriter sees no declarations of Rust.
+fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Result<()> {
+    let is_new =
+        |r: &&Relation| !base.relations.iter().any(|old| old.name == r.name && old.routing.is_some());
+    for relation in derived.relations.iter().filter(is_new) {
+        let Some(Routing::By(e)) = &relation.routing else { continue };
+        let text = format!(" {}", e.tokens.0).replace('(', "( ").replace(". ", ".");
+        if let Some(function) = items.generic.iter().find(|name| text.contains(&format!(" {name} ("))) {
+            let message = format!(
+                "`{}` would be routed by `{function}`, which may give another type there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",
+                relation.name
+            );
+            return Err(CommandError { exit: Exit::Violation, message });
+        }
+    }
+    Ok(())
+}
+
+/// The result stands in a module of its own, where `super` is another one. And types and functions that name addresses mean those of
+/// the base, so it must not have its own.
+fn import_from_base(file: &Path, base: &Protocol, items: &Items, derived: &mut Protocol) {
+    // One of the same name takes the place of the base.
+    if derived.name == base.name {
+        return;
+    }
+    let module = source::module_path(file);
+    for import in &mut derived.uses {
+        if let Some(rest) =
+            import.0.to_string().strip_prefix("use super ::").filter(|rest| !rest.starts_with(" super "))
+            && let Ok(absolute) = format!("use {module}::{rest}").parse()
+        {
+            import.0 = absolute;
+        }
+    }
+    let named = items.named_in_rust(base);
+    for role in base.roles.iter().filter(|role| named.contains(&role.name)) {
+        let whole = role.part_of.map_or(role, |whole| base.role(whole));
+        if !derived.uses.iter().any(|import| imported(&import.0).contains(&whole.name)) {
+            let import = format!("use {module}::{}::{}", base.name, whole.name);
+            derived.uses.extend(import.parse().map(Tokens));
+        }
+    }
 }
 
 /// The `deployment.toml` of a file's crate, if it is one of this protocol: what is replicated shall stay so when it is scaled.
@@ -151,7 +200,7 @@ fn deployed(base: &Protocol, name: &str, value: &toml::Value) -> Option<(String,
 /// compared: then nothing is written.
 fn check(
     args: &Rewrite,
-    text: &str,
+    items: &Items,
     base: &Protocol,
     derivation: &Derivation,
     params: Option<&toml::Table>,
@@ -169,11 +218,9 @@ fn check(
         params.into_iter().flatten().filter_map(|(name, value)| deployed(base, name, value)).collect();
     let wanted =
         Wanted { defaults, budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
-    let mut items = Items::default();
-    source::add_items(&mut items, &args.file, text, base);
     let _comparing = crate::verify::after_a_while(format!("still comparing the result with `{}`", base.name));
-    keys(derivation, &items, &wanted)?;
-    let checked = of_sources(base, derived, &items, &wanted).map_err(|what| CommandError {
+    keys(derivation, items, &wanted)?;
+    let checked = of_sources(base, derived, items, &wanted).map_err(|what| CommandError {
         exit: Exit::Vacuous,
         message: format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name),
     })?;

@@ -27,10 +27,10 @@ fn begins(text: &str, word: &str) -> bool {
 
 /// All protocols in a file, checked; spans count from the beginning of the file. Files that they name are found from there.
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
-    if is_bare(text) {
-        return vec![anabranch_dsl::parse_str(text)];
-    }
     let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| error.message);
+    if is_bare(text) {
+        return vec![anabranch_dsl::syntax::parse_str_with(text, &files)];
+    }
     anabranch_dsl::parse_file_with(text, &files).into_iter().map(|found| found.outcome).collect()
 }
 
@@ -73,6 +73,16 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
     let files =
         modules.iter().map(|module| path.with_file_name(format!("{module}.rs"))).filter(|file| file != path);
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));
+}
+
+/// The module that a file is by its place below `src/`. One elsewhere is taken for the root of its crate.
+pub fn module_path(file: &Path) -> String {
+    let file = std::path::absolute(file).unwrap_or_default().with_extension("");
+    let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
+    let within = file.ancestors().find(is_sources).and_then(|src| file.strip_prefix(src).ok());
+    let names = within.into_iter().filter(|path| !path.starts_with("bin")).flatten();
+    let modules = names.filter(|name| !["lib", "main", "mod"].iter().any(|root| name == root));
+    modules.fold("crate".into(), |path, name| format!("{path}::{}", name.display()))
 }
 
 /// A value of a param as its default would be written, if it has a simple type, or is a list of such.

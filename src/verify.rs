@@ -437,6 +437,9 @@ fn from_source(args: &Verify) -> Result {
     };
     let (rules, file) = read(&args.protocol)?;
     let base = args.against.as_deref().map(read).transpose()?;
+    for path in &args.rust {
+        source::add_items(&mut items, path, &source::read(path)?, &rules);
+    }
     if let Some(given) = unknown.first() {
         let all = String::from_iter(rules.params.iter().map(|param| format!(" {}=VALUE", param.name)));
         let help = if all.is_empty() { " none".into() } else { all };

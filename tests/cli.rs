@@ -274,3 +274,45 @@ fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
         anabranch(&["rewrite", &file(&dir, "p.anabranch", rules), "--plan", &file(&dir, "plan.toml", plan)]);
     assert!(out.status.success(), "{}", text(&out.stdout));
 }
+
+#[test]
+fn a_scaled_form_finds_the_types_and_addresses_of_its_base() {
+    let dir = folder("addresses");
+    std::fs::create_dir(dir.join("src")).unwrap();
+    file(&dir, "Cargo.toml", "");
+    let rules = "pub struct Owner(pub p::s);
+        anabranch::protocol! { protocol p; use super::Owner; role s; request take(k: u64) -> (was: Option<Owner>) at s;
+            at s { table t(k: u64 => by: Owner); on take(r, k) { t(k, Owner(me)) <+; reply take(r, t[k]) <~; } } }";
+    let (base, scaled) = (file(&dir, "src/locks.rs", rules), dir.join("p_scaled.rs"));
+    let out = anabranch(&["rewrite", &base, "--auto", "--check", "none", "--out", dir.to_str().unwrap()]);
+    assert!(out.status.success(), "{}", text(&out.stderr));
+    let written = std::fs::read_to_string(&scaled).unwrap();
+    assert!(
+        written.contains("use crate::locks::Owner;") && written.contains("use crate::locks::p::s;"),
+        "{written}"
+    );
+    let search = ["verify", scaled.to_str().unwrap(), "--exhaustive", "--rust", &base];
+    assert!(text(&anabranch(&search[..3]).stderr).contains("--rust FILE"));
+    assert!(anabranch(&search).status.success());
+}
+
+#[test]
+fn a_generic_function_routes_only_with_its_type() {
+    for (call, accepted) in [("number(&s, 0)", false), ("number::<u64>(&s, 0)", true)] {
+        let rules = format!(
+            "fn number<T: FromStr>(s: &str, or: T) -> T {{ s.parse().unwrap_or(or) }}
+            anabranch::protocol! {{ protocol p; use crate::number; role a; request put(s: String) -> (n: Option<u64>) at a;
+                at a {{ table t(k: u64 => n: u64); on put(r, s), let k = {call} {{ t(k, 1) <+; reply put(r, t[k]) <~; }} }} }}"
+        );
+        let out =
+            anabranch(&["rewrite", &file(&folder("generic"), "lib.rs", &rules), "--auto", "--check", "none"]);
+        assert_eq!(out.status.success(), accepted, "{}", text(&out.stderr));
+        assert!(accepted || text(&out.stderr).contains("`number::<u64>(..)`"));
+    }
+}
+
+#[test]
+fn an_option_behind_records_is_no_record() {
+    let out = anabranch(&["log", "append", "log.toml", "orders", "3 pears", "--epoc", "1"]);
+    assert!(text(&out.stderr).contains("unexpected argument '--epoc'"), "{}", text(&out.stderr));
+}

@@ -843,6 +843,8 @@ fn a_file_has_no_verdict_that_rests_on_a_guess() {
         ("fn f(n: u64) -> u64 { #[cfg(unix)] let n = 0; n }", "`cfg`"),
         ("fn f(mut n: u64) -> u64 { [1].iter().map(|_| n += 1); n }", "a change of `n`"),
         ("fn f(n: u64) -> u64 { assert!(n > 1); n }", "it panics"),
+        ("fn f(n: u64) -> u64 { let mut p = (n,); let ref mut q = p; q.0 = 0; p.0 }", "ref mut"),
+        ("enum E { One } fn f(n: u64) -> u64 { u64::from(E::One == E::Once) }", "`Once` does not fit"),
     ] {
         let said = search(&counter("unsure", "let left = f(n)", rust), &[], 2);
         assert!(said.contains(why), "{said}");
@@ -935,4 +937,152 @@ fn no_option_is_ignored() {
     }
     let said = check(&["verify", "sound", "--seeds", "2", "--faults", "none", "--speculative"], 0);
     assert!(said.contains("(0 compared with the interpreter)"), "{said}");
+}
+
+/// Searches a file whose role `a` has these rules, and answers `go(x)` with an `x` of this type.
+fn searched(name: &str, ty: &str, [rules, outside, rust]: [&str; 3], more: &str, code: i32) -> String {
+    let path = folder(name).join("rules.rs");
+    let text = format!(
+        "anabranch::protocol! {{ protocol p; use crate::*; role a; request go(x: {ty}) -> () at a;
+            at a {{ reply go(r) <~ go(r, _); {rules} }} {outside} }} {rust}"
+    );
+    std::fs::write(&path, text).unwrap();
+    check(
+        &[vec!["verify", path.to_str().unwrap(), "--exhaustive"], more.split_whitespace().collect()].concat(),
+        code,
+    )
+}
+
+#[test]
+fn searches_ask_with_every_variant_and_address() {
+    let rust = "enum Op { One, Two, Three(u64), Four(Order) } struct Order { to: p::a }";
+    let rules = "table seen(x: Op); seen(x) <= go(_, x); table large(n: u64); large(n) <= go(_, Op::Three(n)), if n > 40;";
+    for (seen, asked) in [
+        ("seen(Op::Four(o)) at _, if o.to.index() == 1", "seen(Four(Order { to: a.1 }))"),
+        ("large(_) at _", "go(Three(41))"),
+        ("seen(Op::Two) at _, seen(Op::Three(_)) at _", "go(Three(1))"),
+    ] {
+        let texts = [rules, &format!("never bad() <= {seen};"), rust];
+        let said = searched("variants", "Op", texts, "--nodes a=2", 1);
+        assert!(said.contains(asked), "{said}");
+    }
+}
+
+#[test]
+fn a_search_runs_changes_of_fields() {
+    let rust = "struct S { n: u64, all: Vec<u64> }
+        impl S { fn less(mut self) -> S { self.all.push(self.n); self.n *= 3; self.n = self.n.saturating_add_signed(-1); self } }";
+    let rules = "table t(is: S, was: S); t(x.clone().less(), x) <= go(_, x);";
+    let said = searched("fields", "S", [rules, "never bad() <= t(..) at _;", rust], "", 1);
+    assert!(said.contains("t(S { n: 2, all: [1, 1] }, S { n: 1, all: [1] })"), "{said}");
+}
+
+#[test]
+fn a_forget_of_other_keys_is_tried_in_all_orders() {
+    let rules = "m(k) @ me <~ go(_, k); n(k) @ me <~ m(k); table done(k: u64); done(k) <= n(k);
+        table s(k: u64); s(k) <= m(k); forget s(_) <- n(_); table l(k: u64); l(k) <= n(k), !s(k);";
+    let outside = "message m(k: u64) to a; message n(k: u64) to a; never bad(k) <= l(k) at _;";
+    let said =
+        searched("forget", "u64", [rules, outside, ""], "--nodes a=1 --ask go(1) --ask go(2) --clients 2", 1);
+    assert!(said.contains("VIOLATION: `bad("), "{said}");
+}
+
+#[test]
+fn a_search_blames_no_protocol_for_its_own_limits() {
+    let rules = "m(k) @ me <~ go(_, k); m(k) @ me <~ m(k); table s(k: u64); s(k) <= m(k);
+        timer t(k: u64) after 1s while s(k); table d(k: u64); d(k) <= t(k);";
+    let outside = "message m(k: u64) to a, once; eventually fired() within 10s <= d(_) at _;";
+    assert!(
+        searched("starved", "u64", [rules, outside, ""], "--ask go(1)", 5).contains("messages never rest")
+    );
+    for edge in ["if f[k] == Some(1)", "f(k, 1)"] {
+        let rules = format!(
+            "m(k) @ me <~ go(_, k); table one(k: u64); one(0) <= go(..); table f(k: u64 => v: u64); f(0, k) <+ m(k);
+             event e(i: Id); e(unique()) <= new (one(k), {edge}); table ids(i: Id); ids(i) <= e(i); table two(i: Id); two(i) <= e(i), old ids(i);"
+        );
+        let outside = "message m(k: u64) to a; never bad(i) <= two(i) at _;";
+        searched(
+            "ids",
+            "u64",
+            [&rules, outside, ""],
+            "--nodes a=1 --ask go(2) --ask go(1) --ask go(2) --ask go(1)",
+            0,
+        );
+    }
+}
+
+#[test]
+fn a_setback_in_the_tick_of_its_timer_is_forgiven_later() {
+    let outside = "param d: Duration = 1s; use module backoff(a, u64, b, t, d, memory = 1s);
+        eventually always calm() within 100s <= t(x) at _, if x == d;";
+    let scope = "--nodes a=1 --ask go(1) --ask go(1) --ask go(2) --ask go(2) --timers 2 --together 2";
+    searched("backoff", "u64", ["event b(x) <= go(_, x);", outside, ""], scope, 0);
+}
+
+#[test]
+fn a_session_has_one_result() {
+    let rules = "use module sessions(get, (k: u64), (), first, (y: u64), done); done(r, k, y) <= first(r, k), for y in 7u64..9;
+        table asked(r: Req); asked(r) <= get(r, _);";
+    let outside = "request get(k: u64) -> (y: u64) at a by k, resend; never shown() <= asked(_) at _;";
+    let said = searched("session", "u64", [rules, outside, ""], "--ask get(1)", 1);
+    assert!(said.contains("client.0: 7") && !said.contains("client.0: 8"), "{said}");
+    let rules = "use module sessions(get, (k: u64), (), first, (), done); done(r, k) <= first(r, k);";
+    searched(
+        "session",
+        "u64",
+        [rules, "request get(k: u64) -> () at a by k, resend;", ""],
+        "--ask get(1)",
+        0,
+    );
+}
+
+#[test]
+fn comparisons_ask_with_what_tells_two_files_apart() {
+    for (ty, base, derived) in [
+        ("u64", "true", "x < 50"),
+        ("u64", "x <= 1 << 10", "true"),
+        ("Duration", "x <= Duration::from_secs(60)", "true"),
+        ("String", "x.len() <= 8", "x.len() < 8"),
+        ("String", "x.starts_with('/')", "x == \"/\""),
+        ("a", "true", "x.index() == 0"),
+        ("Id", "true", "b.of(x).index() == 0"),
+        ("bool", "true", "a.len() + b.len() < 4"),
+    ] {
+        let [base, derived] = [("base", base), ("derived", derived)].map(|(name, answer)| {
+            let path = folder(name).join("rules.anabranch");
+            let rules = format!(
+                "request go(x: {ty}) -> (is: bool) at a; at a {{ reply go(r, {answer}) <~ go(r, x); }}"
+            );
+            std::fs::write(&path, format!("protocol {name}; role a; role b; {rules}")).unwrap();
+            path.display().to_string()
+        });
+        assert!(check(&["verify", &derived, "--against", &base], 1).contains("DIFFERENT"), "{ty}");
+    }
+}
+
+#[test]
+fn a_search_has_the_freedoms_of_the_language() {
+    let two = "never two() <= t(x) at n, t(y) at n, if x != y;";
+    for (rules, property, scope) in [
+        ("table t(x: u64); t(random()) <= go(..);", two, "--ask go(2)"),
+        (
+            "table up(x: u64); up(1) <= a(_); durable table t(x: Id); t(unique()) <= new up(_); on start(_) {}",
+            two,
+            "--crashes 1",
+        ),
+        (
+            "timer x every 1s; timer y every 1s; table t(x: u64); t(1) <= x(), y();",
+            "eventually met() within 9s <= t(_) at _;",
+            "--together 2",
+        ),
+    ] {
+        let said = searched(
+            "freedoms",
+            "u64",
+            [rules, property, ""],
+            &format!("--nodes a=1 --ask go(1) {scope}"),
+            1,
+        );
+        assert!(said.contains("VIOLATION"), "{said}");
+    }
 }
