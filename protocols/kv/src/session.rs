@@ -299,10 +299,10 @@ impl Session {
                 return Some(Next::Close);
             }
             (b"RESET", []) => {
-                let bytes = std::mem::take(&mut self.out.bytes);
+                let turn = (std::mem::take(&mut self.out.bytes), self.aside_bytes);
                 let anew = Session::new(self.id, self.durable).with_shards(self.shards);
                 *self = anew.with_password(self.password.take());
-                self.out.bytes = bytes;
+                (self.out.bytes, self.aside_bytes) = turn;
                 self.out.simple("RESET");
             }
             (b"EXEC", []) => self.exec(),

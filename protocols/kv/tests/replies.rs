@@ -283,8 +283,11 @@ fn a_long_transaction_ends_its_unit() {
 
 #[test]
 fn others_have_their_turn_while_replies_are_made_for_a_transaction() {
-    let (replies, next) = Talk::new().say(&[&b"MULTI\n"[..], &b"COMMAND\n".repeat(10_000)].concat());
-    assert!(next == Next::Send && replies.len() < 10_000, "{next:?} after {} bytes", replies.len());
+    let one = [&b"MULTI\n"[..], &b"COMMAND\n".repeat(10_000)].concat();
+    for input in [one, b"MULTI\nCOMMAND\nRESET\n".repeat(10_000)] {
+        let (replies, next) = Talk::new().say(&input);
+        assert!(next == Next::Send && replies.len() < 10_000, "{next:?} after {} bytes", replies.len());
+    }
 }
 
 /// `EXEC`s in old logs have these numbers.
