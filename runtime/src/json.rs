@@ -62,7 +62,10 @@ pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Va
         (Schema::Tuple(parts), Value::Tuple(items)) => all(&mut parts.iter(), items),
         (Schema::List(inner), Value::List(items)) => all(&mut std::iter::repeat(&**inner), items),
         (Schema::Option(_), Value::Option(None)) => serde_json::Value::Null,
-        (Schema::Option(inner), Value::Option(Some(value))) => to_json(inner, value, roles),
+        (Schema::Option(inner), Value::Option(Some(value))) => match to_json(inner, value, roles) {
+            json if is_none(&json) => json!({ "Some": json }),
+            json => json,
+        },
         (Schema::Struct(_, fields), Value::Tuple(items)) => inside(fields, items, roles),
         (Schema::Enum(_, variants), Value::Variant(index, name, items)) => {
             let fields = variants.get(*index as usize).map_or(&[][..], |v| &v.1[..]);
@@ -73,6 +76,16 @@ pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Va
         }
         _ => json!(schema.print(value, roles)),
     }
+}
+
+/// What is in a `Some` that has to be written out, as that of `Some(None)` has.
+fn in_some(json: &serde_json::Value) -> Option<&serde_json::Value> {
+    json.as_object().filter(|members| members.len() == 1)?.get("Some").filter(|inner| is_none(inner))
+}
+
+/// Whether it is `None`, in any number of `Some`s.
+fn is_none(json: &serde_json::Value) -> bool {
+    json.is_null() || in_some(json).is_some()
 }
 
 /// What is in a struct or a variant: an object. Fields without names are an array, and one alone is itself.
@@ -122,7 +135,9 @@ pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, Str
         (Schema::Bool, J::Bool(yes)) => Ok(Value::Bool(*yes)),
         (Schema::Str, J::String(text)) => Ok(Value::str(text)),
         (Schema::Option(_), J::Null) => Ok(Value::Option(None)),
-        (Schema::Option(inner), _) => Ok(Value::Option(Some(Box::new(from_json(inner, json)?)))),
+        (Schema::Option(inner), _) => {
+            Ok(Value::Option(Some(Box::new(from_json(inner, in_some(json).unwrap_or(json))?))))
+        }
         (Schema::List(inner), J::Array(items)) => {
             let items: Result<Vec<Value>, String> = items.iter().map(|item| from_json(inner, item)).collect();
             Ok(Value::List(items?.into()))
@@ -197,6 +212,8 @@ mod tests {
         there_and_back((), "null");
         there_and_back((String::from("a"), -3i64, true), r#"["a", -3, true]"#);
         there_and_back(vec![Some(1u64), None], "[1, null]");
+        there_and_back(vec![Some(Some(1u64)), Some(None), None], r#"[1, {"Some": null}, null]"#);
+        there_and_back(Some(Some(())), r#"{"Some": {"Some": null}}"#);
         there_and_back(u64::MAX, r#""18446744073709551615""#);
         there_and_back(Duration::from_millis(1500), r#""1.5s""#);
         there_and_back(Way::Foot, r#""Foot""#);
