@@ -43,6 +43,10 @@ use std::hash::Hash;
     note = "derive `Data` for a type of yours; convert others, as by `as u64`, `.cloned()`, `.to_string()` or `.ok()`"
 )]
 pub trait Data: Clone + Eq + Ord + Hash + std::fmt::Debug + Send + 'static {
+    /// Names the same constant of all types within this one, so that the compiler finds a cycle where types hold each other.
+    #[doc(hidden)]
+    const NOT_RECURSIVE: () = ();
+
     /// Appends the wire form.
     fn encode(&self, out: &mut Vec<u8>);
     /// Reads the wire form.

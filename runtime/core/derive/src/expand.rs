@@ -17,6 +17,9 @@ pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
         Data::Union(_) => unreachable!("refused above"),
     };
     let Parts { encode, decode, schema, to_value, from_value, stable_hash } = parts;
+    let within = fields(input).map(|field| call(&field.ty, "NOT_RECURSIVE"));
+    // A generic type is judged as a part of those that name it.
+    let judge = input.generics.params.is_empty().then(|| quote!(<#name as __Data>::NOT_RECURSIVE));
     let mut generics = input.generics.clone();
     for param in generics.type_params_mut() {
         param.bounds.push(syn::parse_quote!(#krate::data::Data));
@@ -32,6 +35,7 @@ pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
 
             #[automatically_derived]
             impl #impl_generics __Data for #name #ty_generics #where_clause {
+                const NOT_RECURSIVE: () = { #(let () = #within;)* };
                 #[inline]
                 fn encode(&self, __out: &mut ::std::vec::Vec<u8>) { #encode }
                 #[inline]
@@ -41,8 +45,19 @@ pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
                 fn from_value(__value: &__Value) -> __Option<Self> { #from_value }
                 fn stable_hash(&self, __hasher: &mut __StableHasher) { #stable_hash }
             }
+            #judge
         };
     })
+}
+
+/// Those of a struct, or of all variants.
+fn fields(input: &DeriveInput) -> impl Iterator<Item = &syn::Field> {
+    let all: Vec<&Fields> = match &input.data {
+        Data::Struct(data) => vec![&data.fields],
+        Data::Enum(data) => data.variants.iter().map(|variant| &variant.fields).collect(),
+        Data::Union(_) => vec![],
+    };
+    all.into_iter().flatten()
 }
 
 /// The bodies of the methods.
@@ -87,8 +102,8 @@ fn refuse(input: &DeriveInput) -> Result<()> {
         );
     }
     let mut last = -1i128;
-    let fields: Vec<&Fields> = match &input.data {
-        Data::Struct(data) => vec![&data.fields],
+    match &input.data {
+        Data::Struct(_) => {}
         Data::Enum(data) => {
             if data.variants.is_empty() {
                 error(input.ident.span(), "an enum without variants has no values to send".into());
@@ -110,15 +125,13 @@ fn refuse(input: &DeriveInput) -> Result<()> {
                     },
                 };
             }
-            data.variants.iter().map(|variant| &variant.fields).collect()
         }
         Data::Union(data) => {
             let message = "a union cannot be `Data`: nothing tells which field holds; use an enum";
             error(data.union_token.span(), message.into());
-            vec![]
         }
-    };
-    for field in fields.into_iter().flatten() {
+    }
+    for field in fields(input) {
         visit(&field.ty, &mut |path| {
             let Some(last) = path.segments.last() else { return };
             if last.ident == "f32" || last.ident == "f64" {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 macro_rules! tuples {
     ($($len:literal: $($ty:ident $field:tt),*;)*) => {$(
         impl<$($ty: Data),*> Data for ($($ty,)*) {
+            const NOT_RECURSIVE: () = { $(let () = $ty::NOT_RECURSIVE;)* };
             #[inline]
             fn encode(&self, out: &mut Vec<u8>) {
                 $(self.$field.encode(out);)*
@@ -54,6 +55,7 @@ tuples! {
 
 /// Arrays are tuples of equal items; an empty one takes a byte like `()`.
 impl<T: Data, const N: usize> Data for [T; N] {
+    const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     fn encode(&self, out: &mut Vec<u8>) {
         if N == 0 {
             out.push(0);
@@ -86,6 +88,7 @@ impl<T: Data, const N: usize> Data for [T; N] {
 }
 
 impl<T: Data> Data for Option<T> {
+    const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
@@ -130,6 +133,7 @@ impl<T: Data> Data for Option<T> {
 
 /// As an enum with the variants `Ok` and `Err`, as it is one.
 impl<T: Data, E: Data> Data for Result<T, E> {
+    const NOT_RECURSIVE: () = <(T, E)>::NOT_RECURSIVE;
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Ok(value) => {
@@ -182,6 +186,7 @@ impl<T: Data, E: Data> Data for Result<T, E> {
 
 /// As its content: for what is large and rare among the variants of an enum.
 impl<T: Data + Sync> Data for Arc<T> {
+    const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         (**self).encode(out);
@@ -208,6 +213,7 @@ impl<T: Data + Sync> Data for Arc<T> {
 }
 
 impl<T: Data> Data for Vec<T> {
+    const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.len() as u64, out);
         self.iter().for_each(|item| item.encode(out));
@@ -242,6 +248,7 @@ impl<T: Data> Data for Vec<T> {
 macro_rules! sorted {
     ($ty:ty, $item:ty, [$($params:tt)*], |$set:ident| $items:expr, |$vec:ident| $key:expr) => {
         impl<$($params)*> Data for $ty {
+            const NOT_RECURSIVE: () = <$item>::NOT_RECURSIVE;
             fn encode(&self, out: &mut Vec<u8>) {
                 put_varint(self.len() as u64, out);
                 let $set = self;
