@@ -5,7 +5,7 @@ pub(crate) mod channel;
 #[cfg_attr(not(feature = "tls"), path = "transport/plain.rs")]
 pub(crate) mod tls;
 
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Fill, Sock};
 use std::io::{self, ErrorKind, IoSlice};
 
 /// A node's connection, or a load client's.
@@ -15,6 +15,10 @@ pub(crate) struct Tcp(pub mio::net::TcpStream);
 impl Sock for Tcp {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         io::Read::read(&mut self.0, into)
+    }
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        let room = to.capacity() - to.len();
+        Ok(Fill::of(rustix::io::read(&self.0, rustix::buffer::spare_capacity(to))?, room))
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
         match from {

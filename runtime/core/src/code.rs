@@ -7,6 +7,7 @@ use crate::data::{Address, Data, StableHasher};
 use crate::id::{Id, Req};
 use crate::node::{Answer, Batch, Broken, Ids, Layout, NodeIndex, Outbox, Protocol, Reply, Setup};
 use crate::node::{instance_of, partition_of};
+use crate::session::frame::Tail;
 use crate::store::machine::Unfed;
 use crate::store::map::hash_of;
 use crate::value::Value;
@@ -200,10 +201,16 @@ pub fn broadcast_every(out: &mut Outbox, route: Route, encode: impl FnOnce(&mut 
 
 /// Nodes with numbers at equal distances.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Nodes {
+pub(crate) struct Nodes {
     first: u32,
     count: u32,
     step: u32,
+}
+
+impl Nodes {
+    pub fn iter(self) -> impl ExactSizeIterator<Item = u32> {
+        (0..self.count).map(move |number| self.first + number * self.step)
+    }
 }
 
 /// Messages to several nodes that stand in the first one's batch only, as yet: the last ones there. Those of a whole
@@ -250,8 +257,13 @@ pub fn begin(out: &mut Outbox) {
 /// Ends a tick's output: copies what is still to be copied.
 pub fn finish(out: &mut Outbox) {
     let Late { to, bytes, ends } = std::mem::take(&mut out.late);
-    for number in 1..to.count {
-        let node = to.first + number * to.step;
+    if to.count > 1
+        && out.shared.is_some()
+        && out.batches[to.first as usize].bytes.len() - bytes >= Tail::LEAST
+    {
+        return share(out, Late { to, bytes, ends });
+    }
+    for node in to.iter().skip(1) {
         open_anyway(out, NodeIndex(node));
         let (low, high) = out.batches.split_at_mut(node as usize);
         let (from, batch) = (&low[to.first as usize], &mut high[0]);
@@ -261,6 +273,25 @@ pub fn finish(out: &mut Outbox) {
         from.bytes[bytes..].chunks(2048).for_each(|piece| batch.bytes.extend_from_slice(piece));
         batch.ends.extend(from.ends[ends..].iter().map(|end| (*end as usize - bytes + start) as u32));
     }
+}
+
+/// Takes a run out of the first node's batch.
+#[cold]
+fn share(out: &mut Outbox, Late { to, bytes, ends }: Late) {
+    let batch = &mut out.batches[to.first as usize];
+    let (length, room) = (batch.bytes.len() - bytes, batch.bytes.capacity());
+    let run = Batch {
+        // Queues are bounded by lengths, so a run must not keep much more memory than that.
+        bytes: match bytes == 0 && room <= 3 * length {
+            true => std::mem::replace(&mut batch.bytes, Vec::with_capacity(room)),
+            false => batch.bytes.split_off(bytes),
+        },
+        ends: batch.ends.drain(ends..).map(|end| end - bytes as u32).collect(),
+    };
+    if ends == 0 {
+        out.dirty.retain(|node| node.0 != to.first);
+    }
+    out.shared.get_or_insert_default().push((to, run));
 }
 
 /// Answers of a tick. Those that are long are encoded one behind the other, so that a tick allocates once for all

@@ -183,6 +183,8 @@ pub struct Outbox {
     pub lost: crate::arith::Lost,
     /// Of compiled code, within a tick: what is still to be copied.
     pub(crate) late: crate::code::Late,
+    /// Long runs of messages to several nodes, which stand in none of their batches. `None` unless a host takes them so.
+    pub(crate) shared: Option<Vec<(crate::code::Nodes, Batch)>>,
 }
 
 /// Encoded messages to one node. Each message is its relation's tag, then its columns.

@@ -11,8 +11,8 @@ use std::fmt;
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What `rest` is a part of, if payloads may share its memory.
-    shared: Option<&'a Bytes>,
+    /// What `rest` is a part of, if payloads may share its memory: those that are longer than this.
+    shared: Option<(&'a Bytes, usize)>,
 }
 
 impl<'a> Reader<'a> {
@@ -23,7 +23,13 @@ impl<'a> Reader<'a> {
     /// Reads from the beginning of `bytes`; payloads share its memory. A payload that is kept then keeps all
     /// of `bytes`: whoever reads from large buffers into long-lived state should use [`Reader::new`].
     pub fn shared(bytes: &'a Bytes) -> Reader<'a> {
-        Reader { rest: bytes, shared: Some(bytes) }
+        Reader { rest: bytes, shared: Some((bytes, 0)) }
+    }
+    /// Reads bytes that may lie within `whole`. A payload that is most of that shares its memory; others are copied out.
+    #[inline]
+    pub(crate) fn within(bytes: &'a [u8], whole: Option<&'a Bytes>) -> Reader<'a> {
+        let whole = whole.filter(|whole| whole.as_ptr_range().contains(&bytes.as_ptr()));
+        Reader { rest: bytes, shared: whole.map(|whole| (whole, whole.len() / 8 * 7)) }
     }
     /// What has not been read.
     pub fn rest(&self) -> &'a [u8] {
@@ -45,7 +51,7 @@ impl<'a> Reader<'a> {
     pub fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
         let part = self.take(n)?;
         Ok(match self.shared {
-            Some(whole) if n > 0 => whole.slice_ref(part),
+            Some((whole, short)) if n > short => whole.slice_ref(part),
             _ => Bytes::copy_from_slice(part),
         })
     }

@@ -96,7 +96,13 @@ impl World {
         let side = &mut self.sides[from];
         // Some take several frames.
         let payload = id.to_le_bytes().repeat(1 + id as usize % 3);
-        side.stream.put(Kind::Messages, &payload, 8, false);
+        if id.is_multiple_of(2) {
+            side.stream.put(Kind::Messages, &payload, 8, false);
+        } else {
+            let pieces =
+                Vec::from_iter(payload.chunks(8).map(|piece| frame::Tail::new(piece.to_vec().into())));
+            side.stream.put_shared(Kind::Messages, &pieces, 8, false);
+        }
         side.stream.close(false);
         side.held.push_back(side.stream.mark());
         self.sent.insert(id, Sent { from, boot: side.boot, at: self.clock });
@@ -114,8 +120,7 @@ impl World {
         if !self.sides[from].connected {
             return;
         }
-        let bytes = self.sides[from].stream.unwritten();
-        let bytes = bytes[..n.min(bytes.len())].to_vec();
+        let bytes: Vec<u8> = self.sides[from].stream.pieces().flatten().take(n).copied().collect();
         self.sides[from].stream.wrote(bytes.len());
         self.sides[1 - from].inbox.extend(bytes);
     }
@@ -160,7 +165,7 @@ impl World {
     fn beat(&mut self, from: usize) {
         let side = &mut self.sides[from];
         // Only between frames, as the driver does.
-        if side.connected && side.stream.unwritten().is_empty() {
+        if side.connected && side.stream.unwritten() == 0 {
             let header = side.stream.beat(false);
             let mut bytes = Vec::new();
             frame::push(&mut bytes, header, &[]);
@@ -208,7 +213,7 @@ impl World {
         acceptor.connected = true;
         if breaks == 0 {
             // The welcome is lost, and with it whatever the acceptor writes before it notices.
-            let lost = acceptor.stream.unwritten().len();
+            let lost = acceptor.stream.unwritten();
             acceptor.stream.wrote(lost / 2);
             return self.disconnect();
         }
@@ -331,11 +336,11 @@ fn a_dependency_header_is_skipped() {
     frame::push(&mut bytes, header, b"depspayload");
     bytes[28] = 4;
     assert_eq!(frame::parse(&bytes, 100), Err(frame::FrameError::Checksum));
-    frame::restamp(&mut bytes, 1, 0);
+    frame::restamp(&mut bytes, None, 1, 0);
     let (_, payload, used) = frame::parse(&bytes, 100).expect("sound").expect("whole");
     assert_eq!((payload, used), (&b"payload"[..], bytes.len()));
     bytes[28] = 12;
-    frame::restamp(&mut bytes, 1, 0);
+    frame::restamp(&mut bytes, None, 1, 0);
     assert_eq!(frame::parse(&bytes, 100), Err(frame::FrameError::Dependencies));
 }
 

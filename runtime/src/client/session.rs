@@ -382,7 +382,7 @@ impl Task {
         {
             self.token += 1;
             self.waiting.insert(self.token, call.answer);
-            self.core.client.submit(call.tag, &call.args, call.to, self.token, call.timeout, now);
+            self.core.client.submit_shared(call.tag, call.args, call.to, self.token, call.timeout, now);
         }
         before < self.token
     }

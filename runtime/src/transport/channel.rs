@@ -2,7 +2,7 @@
 
 use super::tls::{Credentials, Session};
 use crate::deploy::Deployment;
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Fill, Sock, append_by};
 use anabranch_core::session::hello::{Refusal, Who};
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
@@ -84,6 +84,12 @@ impl<S: Sock> Sock for Channel<S> {
         match &mut self.session {
             Some(session) => session.read(&mut self.socket, into),
             None => self.socket.read(into),
+        }
+    }
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        match &mut self.session {
+            Some(session) => append_by(to, |into| session.read(&mut self.socket, into)),
+            None => self.socket.append(to),
         }
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {

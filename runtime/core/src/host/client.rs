@@ -16,7 +16,7 @@ use crate::data::Bytes;
 use crate::id::Req;
 use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of};
 use crate::session::directory::Directory;
-use crate::session::frame::{Cause, Header, Kind};
+use crate::session::frame::{Cause, Header, Kind, Tail};
 use crate::session::hello::{self, Refusal, Who};
 use crate::session::stream::Stream;
 use crate::session::version::Version;
@@ -535,6 +535,19 @@ impl<S: Sock> Client<S> {
         timeout: Duration,
         now: Duration,
     ) {
+        self.submit_shared(tag, Bytes::copy_from_slice(args), to, token, timeout, now);
+    }
+
+    /// The same without a copy of the arguments.
+    pub fn submit_shared(
+        &mut self,
+        tag: u16,
+        args: Bytes,
+        to: impl Into<To>,
+        token: u64,
+        timeout: Duration,
+        now: Duration,
+    ) {
         if self.is_void(token) {
             return;
         }
@@ -554,7 +567,7 @@ impl<S: Sock> Client<S> {
             (self.first, self.lags) = (self.first.max((epoch + now).as_micros() as u64), false);
         }
         let number = self.next_number();
-        let Some(partition) = self.partition(tag, number, args) else {
+        let Some(partition) = self.partition(tag, number, &args) else {
             let why = "the arguments do not fit the request".to_string();
             return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
         };
@@ -578,7 +591,7 @@ impl<S: Sock> Client<S> {
         self.open += 1;
         // Later repeats might not be recognised.
         let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
-        let (args, deadline) = (Bytes::copy_from_slice(args), now + patience);
+        let deadline = now + patience;
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
         let trace = u128::from(self.session) << 64 | u128::from(number);
         let fresh = Pending {
@@ -702,7 +715,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    fn write(&mut self, number: u64, tag: u16, node: u32, args: &[u8]) {
+    fn write(&mut self, number: u64, tag: u16, node: u32, args: &Bytes) {
         let (low, soft) = (self.first, FRAME.min(self.frame_bytes));
         let remote = self.remote(node);
         let stream = &mut remote.stream;
@@ -717,7 +730,12 @@ impl<S: Sock> Client<S> {
         payload.extend_from_slice(&number.to_le_bytes());
         payload.extend_from_slice(&tag.to_le_bytes());
         payload.extend_from_slice(&(args.len() as u32).to_le_bytes());
-        payload.extend_from_slice(args);
+        if args.len() < Tail::LEAST {
+            payload.extend_from_slice(args);
+        } else {
+            stream.put_shared(Kind::Requests, &[Tail::new(args.clone())], usize::MAX, false);
+            stream.close(false);
+        }
         remote.dirty = true;
     }
 
@@ -745,7 +763,7 @@ impl<S: Sock> Client<S> {
         if self.remote(node).boot.is_some() {
             // It rests on nothing, and is not traced.
             self.remote(node).stream.headed(&[], false);
-            self.write(number, word, node, &[]);
+            self.write(number, word, node, &Bytes::new());
             // A node takes a frame whole, and is to hear this before what follows.
             if word == LEFT {
                 self.remote(node).stream.close(false);

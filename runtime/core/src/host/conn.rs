@@ -1,22 +1,32 @@
 //! One non-blocking connection: what was read and not yet parsed, what must be written and is not a
 //! stream's.
 
+use crate::data::Bytes;
 use crate::session::frame::{self, Cause, FrameError, Header};
 use crate::session::hello::{Refusal, Who};
 use crate::session::points::{self, Points};
 use crate::session::stream::Stream;
 use crate::wire::WireError;
 use std::io::{self, ErrorKind, IoSlice};
+use std::ops::Range;
 use std::time::Duration;
 
 const FIRST_BUFFER: usize = 16 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
 const LEAST_ROOM: usize = 4 << 10;
+/// Frames of these lengths are read into memory of their own, which a node can keep without a copy.
+const LONG_FRAMES: Range<usize> = 64 << 10..2 << 20;
+/// Pieces that one system call is given.
+const SLICES: usize = 8;
 
 /// A non-blocking socket.
 pub trait Sock {
     /// Reads what has arrived: 0 bytes at the end, `WouldBlock` if there is nothing yet.
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize>;
+    /// Reads into the room that a buffer has behind its bytes. Only a socket that need not clear it first has to say how.
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        append_by(to, |into| self.read(into))
+    }
     /// Writes as much as it takes now.
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize>;
     /// Whether a connect that was begun has succeeded.
@@ -35,9 +45,19 @@ pub trait Sock {
     }
 }
 
+/// [`Sock::append`] by a [`Sock::read`].
+pub fn append_by(to: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<Fill> {
+    // Not all of the room: on a slow link it would be cleared again for each packet.
+    let (length, room) = (to.len(), (to.capacity() - to.len()).min(2 * FIRST_BUFFER));
+    to.resize(length + room, 0);
+    let read = read(&mut to[length..]);
+    to.truncate(length + read.as_ref().unwrap_or(&0));
+    Ok(Fill::of(read?, room))
+}
+
 /// What a read found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fill {
+pub enum Fill {
     /// All that had arrived.
     Drained,
     /// The limit; there may be more.
@@ -46,12 +66,28 @@ pub(super) enum Fill {
     Closed,
 }
 
+impl Fill {
+    /// By how many bytes it gave, and for how many there was room. A short read has emptied the socket; asking again would cost a system call.
+    pub fn of(read: usize, room: usize) -> Fill {
+        match read {
+            0 => Fill::Closed,
+            _ if read < room => Fill::Drained,
+            _ => Fill::More,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Conn<S> {
     pub sock: S,
     input: Vec<u8>,
     start: usize,
     end: usize,
+    /// The next frame, if it is one of the [`LONG_FRAMES`]: while it arrives, and once it is whole. `input` has what comes behind it.
+    arriving: Vec<u8>,
+    arrived: Option<Bytes>,
+    /// Whether the last frame was that long. Then the next may be, and little is read before its length is known.
+    was_long: bool,
     /// Frames that belong to no stream.
     side: Vec<u8>,
     /// The stream's bytes were last written up to the middle of a frame.
@@ -71,6 +107,9 @@ impl<S: Sock> Conn<S> {
             input: Vec::new(),
             start: 0,
             end: 0,
+            arriving: Vec::new(),
+            arrived: None,
+            was_long: false,
             side: Vec::new(),
             within: false,
             blocked: false,
@@ -84,7 +123,8 @@ impl<S: Sock> Conn<S> {
     /// Reads what has arrived, up to about `limit` bytes; nothing while as much waits to be taken, or whoever sends faster than
     /// the node works would fill its memory.
     pub fn fill(&mut self, limit: usize, now: Duration) -> io::Result<Fill> {
-        if self.end - self.start >= limit && matches!(self.frame(self.end - self.start), Ok(Some(_))) {
+        let waiting = self.end - self.start;
+        if self.arrived.is_some() || waiting >= limit && matches!(self.frame(waiting), Ok(Some(_))) {
             self.last_heard = now;
             return Ok(Fill::More);
         }
@@ -95,63 +135,110 @@ impl<S: Sock> Conn<S> {
     }
 
     fn read(&mut self, limit: usize, now: Duration) -> io::Result<Fill> {
-        let mut got = 0;
+        let before = self.bytes_in;
         loop {
-            if self.start == self.end {
-                (self.start, self.end) = (0, 0);
+            let (next, so_far) = (self.next(), self.bytes_in);
+            let long =
+                frame::length(next).filter(|length| LONG_FRAMES.contains(length) && *length > next.len());
+            let fill = match long {
+                Some(length) => self.read_long(length),
+                None => self.read_some(),
+            };
+            if self.bytes_in > so_far {
+                self.last_heard = now;
             }
-            if self.input.len() - self.end < LEAST_ROOM {
-                self.input.copy_within(self.start..self.end, 0);
-                self.end -= self.start;
-                self.start = 0;
-                if self.input.len() - self.end < LEAST_ROOM {
-                    let size = (self.input.len() * 2).max(FIRST_BUFFER);
-                    self.input.resize(size, 0);
-                }
-            }
-            let room = self.input.len() - self.end;
-            match self.sock.read(&mut self.input[self.end..]) {
-                Ok(0) => return Ok(Fill::Closed),
-                Ok(n) => {
-                    self.end += n;
-                    got += n;
-                    self.bytes_in += n as u64;
-                    self.last_heard = now;
-                    // A short read has emptied the socket; asking again would cost a system call.
-                    if n < room {
-                        return Ok(Fill::Drained);
-                    }
-                    // Busy connections get larger buffers, so that a round's input takes one call.
-                    if self.input.len() < BUSY_BUFFER {
-                        self.input.resize(self.input.len() * 2, 0);
-                    }
-                    if got >= limit {
-                        return Ok(Fill::More);
-                    }
-                }
+            match fill {
+                Ok(Fill::More) if self.arrived.is_none() && self.bytes_in - before < limit as u64 => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Fill::Drained),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+                fill => return fill,
             }
         }
     }
 
+    fn read_some(&mut self) -> io::Result<Fill> {
+        if self.start == self.end {
+            (self.start, self.end) = (0, 0);
+        }
+        if self.input.len() - self.end < LEAST_ROOM {
+            self.input.copy_within(self.start..self.end, 0);
+            self.end -= self.start;
+            self.start = 0;
+            if self.input.len() - self.end < LEAST_ROOM {
+                let size = (self.input.len() * 2).max(FIRST_BUFFER);
+                self.input.resize(size, 0);
+            }
+        }
+        let room = if self.was_long && self.end - self.start < frame::HEADER {
+            LEAST_ROOM
+        } else {
+            self.input.len() - self.end
+        };
+        let n = self.sock.read(&mut self.input[self.end..][..room])?;
+        self.end += n;
+        self.bytes_in += n as u64;
+        // Busy connections get larger buffers, so that a round's input takes one call.
+        if self.end == self.input.len() && self.end < BUSY_BUFFER {
+            self.input.resize(self.end * 2, 0);
+        }
+        Ok(Fill::of(n, room))
+    }
+
+    /// Reads on in a frame of this length.
+    #[cold]
+    fn read_long(&mut self, length: usize) -> io::Result<Fill> {
+        if self.arriving.is_empty() {
+            // With a little more room the read that completes it is a short one.
+            self.arriving.reserve_exact(length + 1);
+            self.arriving.extend_from_slice(&self.input[self.start..self.end]);
+            (self.start, self.end) = (0, 0);
+        }
+        let before = self.arriving.len();
+        let fill = self.sock.append(&mut self.arriving)?;
+        self.bytes_in += (self.arriving.len() - before) as u64;
+        if let Some(behind) = self.arriving.get(length..) {
+            self.end = behind.len();
+            self.input[..self.end].copy_from_slice(behind);
+            self.arriving.truncate(length);
+            self.arrived = Some(std::mem::take(&mut self.arriving).into());
+        }
+        Ok(fill)
+    }
+
+    /// What was read of the next frame, and perhaps more.
+    fn next(&self) -> &[u8] {
+        match &self.arrived {
+            Some(arrived) => arrived,
+            None if self.arriving.is_empty() => &self.input[self.start..self.end],
+            None => &self.arriving,
+        }
+    }
+
+    /// The next frame, if it has memory of its own.
+    pub fn own_frame(&self) -> Option<&Bytes> {
+        self.arrived.as_ref()
+    }
+
     /// The next whole frame that was read. Call [`Conn::consume`] with its length after use.
     pub fn frame(&self, limit: usize) -> Result<Option<frame::Parsed<'_>>, FrameError> {
-        frame::parse(&self.input[self.start..self.end], limit)
+        frame::parse(self.next(), limit)
     }
 
     /// What that frame came of.
     pub fn cause(&self) -> Option<Cause> {
-        Cause::of(&self.input[self.start..self.end])
+        Cause::of(self.next())
     }
 
     /// On which log records that frame rests: its sender's last one, and those of others.
     pub fn rests(&self) -> Result<(u64, Points), WireError> {
-        points::of(&self.input[self.start..self.end])
+        points::of(self.next())
     }
 
     pub fn consume(&mut self, n: usize) {
+        self.was_long = LONG_FRAMES.contains(&n);
+        if self.arrived.take().is_some() {
+            return;
+        }
         self.start += n;
         // A large frame's buffer is given back.
         if self.start == self.end && self.input.len() > 2 * BUSY_BUFFER {
@@ -173,20 +260,21 @@ impl<S: Sock> Conn<S> {
     /// Writes as much as the socket takes, in one system call where possible.
     pub fn flush(&mut self, mut stream: Option<&mut Stream>, now: Duration) -> io::Result<()> {
         loop {
-            let body = stream.as_deref().map_or(&[][..], Stream::unwritten);
-            if self.side.is_empty() && body.is_empty() {
+            let (side_len, body_len) = (self.side.len(), stream.as_deref().map_or(0, Stream::unwritten));
+            if side_len == 0 && body_len == 0 {
                 self.blocked = !self.sock.flush()?;
                 return Ok(());
             }
             // A frame under way is finished first: with its stream's other bytes, to keep it simple.
-            let slices = match (self.side.is_empty(), body.is_empty()) {
-                (true, _) => &[IoSlice::new(body)][..],
-                (_, true) => &[IoSlice::new(&self.side)][..],
-                _ if self.within => &[IoSlice::new(body), IoSlice::new(&self.side)][..],
-                _ => &[IoSlice::new(&self.side), IoSlice::new(body)][..],
-            };
-            let (side_len, body_len) = (self.side.len(), body.len());
-            let n = match self.sock.write(slices) {
+            let side = Some(&self.side[..]).filter(|side| !side.is_empty());
+            let (before, behind) = if self.within { (None, side) } else { (side, None) };
+            let body = stream.as_deref().map(Stream::pieces).into_iter().flatten();
+            let (mut slices, mut count, mut offered) = ([IoSlice::new(&[]); SLICES], 0, 0);
+            for piece in before.into_iter().chain(body).chain(behind).take(SLICES) {
+                slices[count] = IoSlice::new(piece);
+                (count, offered) = (count + 1, offered + piece.len());
+            }
+            let n = match self.sock.write(&slices[..count]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(n) => n,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -208,7 +296,7 @@ impl<S: Sock> Conn<S> {
                 self.within = body_wrote < body_len;
             }
             self.side.drain(..side_wrote);
-            if n < side_len + body_len {
+            if n < offered {
                 self.blocked = true;
                 return Ok(());
             }
@@ -247,6 +335,52 @@ mod tests {
         }
     }
 
+    /// A socket that has so many of its bytes.
+    struct Dripping<'a>(&'a [u8], usize);
+
+    impl Sock for Dripping<'_> {
+        fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+            let n = into.len().min(self.1).min(self.0.len());
+            into[..n].copy_from_slice(&self.0[..n]);
+            *self = Dripping(&self.0[n..], self.1 - n);
+            if n == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(n) }
+        }
+        fn write(&mut self, _: &[IoSlice<'_>]) -> io::Result<usize> {
+            Err(ErrorKind::WouldBlock.into())
+        }
+        fn connected(&mut self) -> io::Result<bool> {
+            Ok(true)
+        }
+    }
+
+    #[test]
+    fn long_and_short_frames_come_in_order_however_they_arrive() {
+        let lengths = [9, 70_000, 100_000, 0, 5, 300_000, 65_536 - frame::HEADER, 3 << 20, 65_000, 80_000, 1];
+        let payloads = Vec::from_iter(lengths.map(|n| Vec::from_iter((0..n).map(|at| (at * 7 + n) as u8))));
+        let mut bytes = Vec::new();
+        payloads.iter().for_each(|payload| frame::push(&mut bytes, Header::side(Kind::Tell), payload));
+        for at_once in [37, 1448, 70_089, 70_090, 200_000, bytes.len()] {
+            let (mut conn, mut taken, mut own) = (Conn::new(Dripping(&bytes, 0), Duration::ZERO), 0, 0);
+            while !conn.sock.0.is_empty() {
+                conn.sock.1 = at_once;
+                loop {
+                    let fill = conn.fill(100_000, Duration::ZERO).expect("it reads");
+                    while let Some((_, payload, used)) = conn.frame(4 << 20).expect("sound") {
+                        assert!(payload == payloads[taken], "frame {taken}, {at_once} bytes at a time");
+                        (taken, own) = (taken + 1, own + usize::from(conn.own_frame().is_some()));
+                        conn.consume(used);
+                    }
+                    if fill == Fill::Drained {
+                        break;
+                    }
+                }
+                assert!(conn.sock.1 == 0 || conn.sock.0.is_empty(), "no event would tell of the rest");
+            }
+            assert_eq!((taken, conn.bytes_in), (lengths.len(), bytes.len() as u64));
+            assert!(own > 0, "{at_once} bytes at a time");
+        }
+    }
+
     /// Frames of a stream and others never cut each other, wherever the socket stops.
     #[test]
     fn frames_stay_whole() {
@@ -256,6 +390,9 @@ mod tests {
             let mut stream = Stream::default();
             for i in 0..5u8 {
                 stream.payload(Kind::Messages).extend_from_slice(&[i; 7]);
+                if at_once % 2 == 0 {
+                    stream.put_shared(Kind::Messages, &[frame::Tail::new(vec![i; 9].into())], 100, false);
+                }
                 stream.close(false);
                 stream.release_all();
                 let beat = stream.beat(false);

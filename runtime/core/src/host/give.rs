@@ -1,10 +1,11 @@
 //! Handing out what ticks produced: into streams, held until the log is stable, then one write each.
 
 use super::{Exit, Held, Host, Link, Outside, PATIENCE, SPARED, With, waiting_helps};
-use crate::code::append;
+use crate::code::{Nodes, append};
+use crate::data::Bytes;
 use crate::log::push_tick;
 use crate::node::{Answer, Batch, Reply};
-use crate::session::frame::{Cause, Kind};
+use crate::session::frame::{Cause, Kind, Tail};
 use crate::session::points::Points;
 use crate::wire::{Reader, empty};
 use std::io;
@@ -19,27 +20,10 @@ impl<O: Outside> Host<O> {
         let soft = FRAME_SOFT.min(self.config.limits.frame_bytes) - self.cause.map_or(0, |_| Cause::LEN);
         for i in 0..self.out.dirty.len() {
             let to = self.out.dirty[i].0;
-            let batch = &mut self.out.batches[to as usize];
-            let count = batch.ends.len() as u64;
-            if to == self.config.me {
-                self.counters.messages_self += count;
-                self.self_count += count;
-                self.self_inbox.extend_from_slice(&batch.bytes);
-            } else {
-                self.counters.messages_out += count;
+            let mut batch = std::mem::take(&mut self.out.batches[to as usize]);
+            if self.address(to, &batch.bytes, batch.ends.len()) {
                 let stream = &mut self.peers[to as usize].stream;
-                if stream.open_len() == 0 {
-                    self.dirty_peers.push(to);
-                }
-                if let Some(speculation) =
-                    self.speculation.as_mut().filter(|speculation| speculation.with(to))
-                {
-                    speculation.ahead.sends(&batch.bytes);
-                    self.counters.frames_out += stream.headed(&self.head, self.pressed);
-                } else {
-                    self.counters.frames_out += stream.caused_by(self.cause, self.pressed);
-                }
-                if stream.open_len() + batch.bytes.len() <= soft {
+                if stream.has_room(batch.bytes.len(), soft) {
                     stream.payload(Kind::Messages).extend_from_slice(&batch.bytes);
                 } else {
                     let mut start = 0;
@@ -52,8 +36,12 @@ impl<O: Outside> Host<O> {
             }
             batch.bytes.clear();
             batch.ends.clear();
+            self.out.batches[to as usize] = batch;
         }
         self.out.dirty.clear();
+        if let Some(shared) = self.out.shared.as_mut().filter(|shared| !shared.is_empty()) {
+            std::mem::take(shared).into_iter().for_each(|(to, run)| self.share(to, run, soft));
+        }
 
         while let Some(session) = self.out.flooded.pop() {
             self.ban(session);
@@ -81,6 +69,51 @@ impl<O: Outside> Host<O> {
         }
         if !self.out.calls.ends.is_empty() {
             append(&mut self.out.calls, &mut self.calls);
+        }
+    }
+
+    /// Counts messages to a node. Its own it takes; for those to another one it gets the stream ready, and says so.
+    #[inline(always)]
+    fn address(&mut self, to: u32, messages: &[u8], count: usize) -> bool {
+        if to == self.config.me {
+            self.counters.messages_self += count as u64;
+            self.self_count += count as u64;
+            self.self_inbox.extend_from_slice(messages);
+            return false;
+        }
+        self.counters.messages_out += count as u64;
+        let stream = &mut self.peers[to as usize].stream;
+        if stream.open_len() == 0 {
+            self.dirty_peers.push(to);
+        }
+        if let Some(speculation) = self.speculation.as_mut().filter(|speculation| speculation.with(to)) {
+            speculation.ahead.sends(messages);
+            self.counters.frames_out += stream.headed(&self.head, self.pressed);
+        } else {
+            self.counters.frames_out += stream.caused_by(self.cause, self.pressed);
+        }
+        true
+    }
+
+    /// Has the streams of several nodes share a run of messages.
+    #[cold]
+    fn share(&mut self, to: Nodes, run: Batch, soft: usize) {
+        // As many whole messages as a frame holds, or one that takes several.
+        let (all, mut payloads, mut start) = (Bytes::from(run.bytes), Vec::new(), 0);
+        for (at, &end) in run.ends.iter().enumerate() {
+            if run.ends.get(at + 1).is_none_or(|&next| next as usize - start > soft) {
+                let pieces = all[start..end as usize].chunks(soft);
+                payloads.push(Vec::from_iter(pieces.map(|piece| Tail::new(all.slice_ref(piece)))));
+                start = end as usize;
+            }
+        }
+        for to in to.iter() {
+            if self.address(to, &all, run.ends.len()) {
+                let stream = &mut self.peers[to as usize].stream;
+                for pieces in &payloads {
+                    self.counters.frames_out += stream.put_shared(Kind::Messages, pieces, soft, self.pressed);
+                }
+            }
         }
     }
 

@@ -219,7 +219,7 @@ impl<O: Outside> Host<O> {
     /// In an orderly end: whether everything has been handed out. Then connections are closed in good order.
     pub fn drained(&mut self, now: Duration) -> bool {
         let Some(since) = self.stopping else { return false };
-        let written = |stream: &Stream| stream.unwritten().is_empty();
+        let written = |stream: &Stream| stream.unwritten() == 0;
         let peers = self.peers.iter().all(|peer| peer.link.is_none() || written(&peer.stream));
         let clients =
             self.clients.iter().flatten().all(|client| client.link.is_none() || written(&client.stream));

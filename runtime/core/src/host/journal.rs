@@ -332,7 +332,8 @@ fn requests(session: u64, mut bytes: &[u8]) -> impl Iterator<Item = (u16, Req, &
 /// How many bytes a tick gave: enough to notice that it gives something else.
 fn weight(out: &Outbox) -> usize {
     let sent = out.dirty.iter().map(|&NodeIndex(to)| out.batches[to as usize].bytes.len());
-    sent.sum::<usize>() + out.log.len() + out.replies.len()
+    let shared = out.shared.iter().flatten().map(|(to, run)| to.iter().len() * run.bytes.len());
+    sent.chain(shared).sum::<usize>() + out.log.len() + out.replies.len()
 }
 
 fn empty(out: &mut Outbox) {

@@ -39,7 +39,7 @@ mod take;
 mod trace;
 
 pub use arbiter::Breach;
-pub use conn::Sock;
+pub use conn::{Fill, Sock, append_by};
 pub use counters::Counters;
 pub use gone::{HEARD, LEFT};
 pub use links::STRANGERS;
@@ -154,6 +154,9 @@ pub trait Outside {
 /// have none: `()`. Where nodes speculate, work is done again without it, from what the host has noted: then it must change neither messages nor
 /// what ticks give.
 pub trait Onlooker {
+    /// Whether it needs all messages of a tick in the batches of their receivers. If not, long ones to several nodes are not copied for each.
+    const READS_BATCHES: bool = true;
+
     /// Messages have come from a node, or from itself: gives those that it takes now.
     fn messages<'a>(&mut self, _from: u32, messages: &'a [u8]) -> Cow<'a, [u8]> {
         Cow::Borrowed(messages)
@@ -186,7 +189,9 @@ pub trait Onlooker {
     fn stepped(&mut self, _node: &dyn Node) {}
 }
 
-impl Onlooker for () {}
+impl Onlooker for () {
+    const READS_BATCHES: bool = false;
+}
 
 /// Bounds on what a node takes, keeps and sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -921,6 +926,7 @@ impl<O: Outside> Host<O> {
 
     /// Runs a macro-step on what is in the inbox, and further ones on what the node sends to itself.
     fn steps<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+        self.out.shared = (!L::READS_BATCHES).then(Vec::new);
         self.head.clear();
         self.head.extend(self.cause.iter().flat_map(|cause| cause.bytes()));
         if let Some(speculation) = &mut self.speculation {

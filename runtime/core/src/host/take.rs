@@ -7,6 +7,7 @@
 use super::conn::{Fill, Sock as _};
 use super::speculate::NO_HURRY;
 use super::{Exit, HEARD, Host, Input, Link, Onlooker, Outside, PATIENCE, With};
+use crate::data::Bytes;
 use crate::id::Req;
 use crate::session::directory::Directory;
 use crate::session::frame::{FrameError, Header, Kind};
@@ -284,7 +285,7 @@ impl<O: Outside> Host<O> {
                                     Some(_) => look.messages(peer, &payload),
                                     None => Cow::Borrowed(&[][..]),
                                 };
-                                match self.node.deliver(&mut Reader::new(&taken)) {
+                                match self.node.deliver(&mut Reader::within(&taken, link.conn.own_frame())) {
                                     Ok(count) => {
                                         if let (1.., Some(on), Some(speculation)) =
                                             (count, on, &mut self.speculation)
@@ -389,7 +390,9 @@ impl<O: Outside> Host<O> {
                             } else if let (Some(payload), Some(on)) = (taken, on) {
                                 self.counters.frames_in += 1;
                                 let before = self.counters.requests_in;
-                                if let Err(error) = self.requests(slot, &payload, &on, look) {
+                                if let Err(error) =
+                                    self.requests(slot, &payload, link.conn.own_frame(), &on, look)
+                                {
                                     self.clients[slot].as_mut().expect("as before").banned = true;
                                     return Err(End::Malformed(format!("request: {error}")));
                                 }
@@ -450,6 +453,7 @@ impl<O: Outside> Host<O> {
         &mut self,
         slot: usize,
         payload: &[u8],
+        frame: Option<&Bytes>,
         on: &Points,
         look: &mut L,
     ) -> Result<(), WireError> {
@@ -485,7 +489,7 @@ impl<O: Outside> Host<O> {
                 }
             }
             look.request(tag, req, args);
-            let mut read = Reader::new(args);
+            let mut read = Reader::within(args, frame);
             self.node.request(tag, req, &mut read)?;
             if let Some(&gone) = self.config.gone.get(&tag) {
                 let message = crate::node::gone(gone, req, &args[..args.len() - read.rest().len()]);

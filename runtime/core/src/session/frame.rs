@@ -27,6 +27,7 @@
 //! Integers are little-endian. The checksum is not TCP's business alone: it also finds our own faults, in a
 //! buffer that outlives its connection.
 
+use crate::data::Bytes;
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -200,10 +201,39 @@ pub fn begin(out: &mut Vec<u8>, dependencies: &[u8]) -> usize {
     start
 }
 
+/// The last bytes of a frame, where they are long. They stay in their own memory, and are summed once for all frames that end with them.
+#[derive(Clone, Debug)]
+pub struct Tail {
+    bytes: Bytes,
+    sum: crc32fast::Hasher,
+}
+
+impl Tail {
+    /// Fewer bytes are cheaper to copy.
+    pub const LEAST: usize = 32 << 10;
+
+    /// Sums them.
+    pub fn new(bytes: Bytes) -> Tail {
+        let mut sum = crc32fast::Hasher::new();
+        sum.update(&bytes);
+        Tail { bytes, sum }
+    }
+
+    /// What it was made of.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 /// Fills in the header of the frame that began at `start` and ends at the end of `out`.
 pub fn finish(out: &mut [u8], start: usize, header: Header) {
-    let frame = &mut out[start..];
-    let len = u32::try_from(frame.len() - HEADER).expect("a frame is less than 4 GB");
+    finish_with(&mut out[start..], None, header);
+}
+
+/// Fills in the header of a frame that may go on in a tail.
+pub(super) fn finish_with(frame: &mut [u8], tail: Option<&Tail>, header: Header) {
+    let len = frame.len() - HEADER + tail.map_or(0, |tail| tail.bytes.len());
+    let len = u32::try_from(len).expect("a frame is less than 4 GB");
     frame[0..4].copy_from_slice(&len.to_le_bytes());
     frame[4] = VERSION;
     frame[5] = header.kind as u8;
@@ -211,20 +241,23 @@ pub fn finish(out: &mut [u8], start: usize, header: Header) {
     frame[8..16].copy_from_slice(&header.seq.to_le_bytes());
     frame[16..24].copy_from_slice(&header.ack.to_le_bytes());
     frame[32..40].copy_from_slice(&header.stable.to_le_bytes());
-    seal(frame);
+    seal(frame, tail);
 }
 
-fn seal(frame: &mut [u8]) {
-    let sum = checksum(frame);
+fn seal(frame: &mut [u8], tail: Option<&Tail>) {
+    let sum = checksum(frame, tail);
     frame[24..28].copy_from_slice(&sum.to_le_bytes());
 }
 
-fn checksum(frame: &[u8]) -> u32 {
+fn checksum(frame: &[u8], tail: Option<&Tail>) -> u32 {
     // A new one asks what the processor can do, which for a short frame takes half as long as the sum.
     static NEW: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
     let mut hasher = NEW.clone();
     hasher.update(&frame[..24]);
     hasher.update(&frame[28..]);
+    if let Some(tail) = tail {
+        hasher.combine(&tail.sum);
+    }
     hasher.finalize()
 }
 
@@ -233,6 +266,11 @@ pub fn push(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
     let start = begin(out, &[]);
     out.extend_from_slice(payload);
     finish(out, start, header);
+}
+
+/// How many bytes the frame at the beginning of `bytes` says that it takes.
+pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
+    Some(HEADER.saturating_add(u32::from_le_bytes(*bytes.first_chunk()?) as usize))
 }
 
 /// A frame's header and payload, and how many bytes it took.
@@ -270,7 +308,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
         return Err(FrameError::Dependencies);
     }
     let Some(frame) = bytes.get(..HEADER + len) else { return Ok(None) };
-    if checksum(frame) != half(24) {
+    if checksum(frame, None) != half(24) {
         return Err(FrameError::Checksum);
     }
     Ok(Some((header, &frame[HEADER + dependencies..], HEADER + len)))
@@ -282,10 +320,8 @@ pub(super) fn goes_on(bytes: &[u8]) -> bool {
 }
 
 /// Renumbers a frame in place and sets its acknowledgement.
-pub fn restamp(frame: &mut [u8], seq: u64, ack: u64) {
-    let len = HEADER + u32::from_le_bytes(frame[0..4].try_into().expect("four bytes")) as usize;
-    let frame = &mut frame[..len];
+pub fn restamp(frame: &mut [u8], tail: Option<&Tail>, seq: u64, ack: u64) {
     frame[8..16].copy_from_slice(&seq.to_le_bytes());
     frame[16..24].copy_from_slice(&ack.to_le_bytes());
-    seal(frame);
+    seal(frame, tail);
 }

@@ -7,12 +7,14 @@
 //!   acked ≤ written ≤ released ≤ end      (positions in everything ever sent)
 //! ```
 //!
+//! A frame may end with a [`Tail`], which has its positions but does not lie in the buffer.
+//!
 //! Between *released* and *end* lie frames whose log records are not stable yet. When a connection breaks,
 //! `written` goes back to the first frame that the other side lacks. When the other side turns out to be a
 //! new incarnation, frames that its predecessor may have seen are dropped (a crash loses what was in
 //! flight) and the others are numbered anew.
 
-use super::frame::{self, Cause, Header, Kind};
+use super::frame::{self, Cause, Header, Kind, Tail};
 use super::points;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -21,8 +23,11 @@ use std::collections::VecDeque;
 #[derive(Debug, Default)]
 pub struct Stream {
     buf: Vec<u8>,
-    /// Position of `buf[0]`.
+    /// How many bytes have left it.
     base: u64,
+    /// Those of frames that are not acknowledged, and the bytes of all that there ever were.
+    tails: VecDeque<Placed>,
+    tail_bytes: u64,
     acked: u64,
     written: u64,
     /// The furthest that `written` ever was for this incarnation of the other side.
@@ -51,6 +56,16 @@ pub struct Stream {
     untold: usize,
 }
 
+/// A tail in a stream.
+#[derive(Debug)]
+struct Placed {
+    tail: Tail,
+    start: u64,
+    end: u64,
+    /// The bytes of all tails before it.
+    before: u64,
+}
+
 /// What to do with a sequenced frame that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accept {
@@ -64,14 +79,48 @@ pub enum Accept {
 
 impl Stream {
     fn end(&self) -> u64 {
-        self.base + self.buf.len() as u64
+        self.base + self.buf.len() as u64 + self.tail_bytes
+    }
+
+    /// The first tail that ends behind a position.
+    #[inline]
+    fn next_tail(&self, position: u64) -> Option<&Placed> {
+        self.tails.back()?;
+        self.tails.get(self.tails.partition_point(|placed| placed.end <= position))
+    }
+
+    /// Where a position is in the buffer that is not within a tail.
+    #[inline]
+    fn index(&self, position: u64) -> usize {
+        let before = self.next_tail(position).map_or(self.tail_bytes, |placed| placed.before);
+        (position - before - self.base) as usize
+    }
+
+    /// The frame between two positions: what the buffer has of it, and the rest.
+    #[inline]
+    fn frame(&mut self, start: u64, end: u64) -> (&mut [u8], Option<&Tail>) {
+        let own = self.index(start)..self.index(end);
+        let tail = self.tails.binary_search_by_key(&end, |placed| placed.end).ok();
+        (&mut self.buf[own], tail.map(|at| &self.tails[at].tail))
+    }
+
+    /// Whether the open frame has its tail, so that nothing more can be added.
+    #[inline]
+    fn has_tail(&self) -> bool {
+        self.open.zip(self.tails.back()).is_some_and(|((start, _), last)| last.start > start)
+    }
+
+    /// Whether so many bytes can be added to the open frame, or to a new one if there is none, without it growing beyond `most`.
+    #[inline]
+    pub fn has_room(&self, bytes: usize, most: usize) -> bool {
+        self.open_len() + bytes <= most && !self.has_tail()
     }
 
     /// The payload of the open frame, which is opened if there is none.
     #[inline]
     pub fn payload(&mut self, kind: Kind) -> &mut Vec<u8> {
         match self.open {
-            Some((_, open)) => assert!(open == kind, "one kind of frame at a time"),
+            Some((_, open)) => assert!(open == kind && !self.has_tail(), "the open frame takes this"),
             None => {
                 self.open = Some((self.end(), kind));
                 frame::begin(&mut self.buf, &self.head);
@@ -92,7 +141,8 @@ impl Stream {
     /// Frames that are opened from now on have this dependency header. Gives how many were closed for that.
     #[inline]
     pub fn headed(&mut self, head: &[u8], pressed: bool) -> u64 {
-        if self.head == head {
+        // `memcmp` of nothing at an address that is none takes some processors a hundred nanoseconds.
+        if self.head.is_empty() && head.is_empty() || self.head == head {
             return 0;
         }
         let closed = u64::from(self.open.is_some());
@@ -109,10 +159,11 @@ impl Stream {
         // Hardly ever has a round closed one.
         let first = self.frames.partition_point(|&(_, end)| end <= self.released);
         let mut start = first.checked_sub(1).map_or(self.acked, |last| self.frames[last].1);
-        for &(seq, end) in self.frames.range(first..) {
-            let frame = &mut self.buf[(start - self.base) as usize..(end - self.base) as usize];
+        for at in first..self.frames.len() {
+            let ((seq, end), received) = (self.frames[at], self.received);
+            let (frame, tail) = self.frame(start, end);
             points::set_record(frame, record);
-            frame::restamp(frame, seq, self.received);
+            frame::restamp(frame, tail, seq, received);
             start = end;
         }
     }
@@ -128,11 +179,36 @@ impl Stream {
     /// that takes several. Gives how many frames were closed.
     #[inline(always)]
     pub fn put(&mut self, kind: Kind, message: &[u8], most: usize, pressed: bool) -> u64 {
-        let fits = self.open_len() == 0 || self.open_len() + message.len() <= most;
+        self.make_room(message.len(), most, pressed) + self.go_on(kind, message, most, pressed)
+    }
+
+    /// Closes the open frame unless so many bytes fit into it. Gives how many were closed.
+    #[inline(always)]
+    fn make_room(&mut self, bytes: usize, most: usize, pressed: bool) -> u64 {
+        let fits = self.open_len() == 0 || self.has_room(bytes, most);
         if !fits {
             self.close(pressed);
         }
-        u64::from(!fits) + self.go_on(kind, message, most, pressed)
+        u64::from(!fits)
+    }
+
+    /// Adds messages without a copy, each piece as the tail of a frame. None is longer than `most`, and the last ends a message. Gives how many
+    /// frames were closed.
+    pub fn put_shared(&mut self, kind: Kind, pieces: &[Tail], most: usize, pressed: bool) -> u64 {
+        let mut closed = 0;
+        for (at, piece) in pieces.iter().enumerate() {
+            if at > 0 {
+                self.end_frame(pressed, true);
+                closed += 1;
+            }
+            closed += self.make_room(piece.bytes().len(), most, pressed);
+            self.payload(kind);
+            let (start, before, length) = (self.end(), self.tail_bytes, piece.bytes().len() as u64);
+            assert!(length > 0, "a tail has a position of its own");
+            self.tails.push_back(Placed { tail: piece.clone(), start, end: start + length, before });
+            self.tail_bytes += length;
+        }
+        closed
     }
 
     /// Goes on with a message: what the open frame has no room for comes in further ones, which belong to it.
@@ -161,10 +237,11 @@ impl Stream {
         self.last_seq += 1;
         let header =
             Header { kind, pressed, more, seq: self.last_seq, ack: self.received, stable: self.stable };
-        let start = (start - self.base) as usize;
-        points::set_record(&mut self.buf[start..], self.record);
-        frame::finish(&mut self.buf, start, header);
-        self.frames.push_back((self.last_seq, self.end()));
+        let (end, record) = (self.end(), self.record);
+        let (frame, tail) = self.frame(start, end);
+        points::set_record(frame, record);
+        frame::finish_with(frame, tail, header);
+        self.frames.push_back((self.last_seq, end));
         self.tell();
     }
 
@@ -205,14 +282,35 @@ impl Stream {
             self.frames.pop_back();
             self.last_seq -= 1;
             let rest = self.frames.back().map_or(self.acked, |&(_, end)| end);
-            self.buf.truncate((rest - self.base) as usize);
+            if let Some(placed) = self.tails.pop_back_if(|placed| placed.end == end) {
+                self.tail_bytes = placed.before;
+            }
+            self.buf.truncate(self.index(rest));
         }
     }
 
-    /// What may be written now.
+    /// How many bytes may be written now.
     #[inline]
-    pub fn unwritten(&self) -> &[u8] {
-        &self.buf[(self.written - self.base) as usize..(self.released - self.base) as usize]
+    pub fn unwritten(&self) -> usize {
+        (self.released - self.written) as usize
+    }
+
+    /// Those bytes, in pieces that are not empty.
+    #[inline]
+    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        let mut at = self.written;
+        std::iter::from_fn(move || {
+            let piece = match self.next_tail(at) {
+                _ if at == self.released => return None,
+                Some(placed) if placed.start <= at => &placed.tail.bytes()[(at - placed.start) as usize..],
+                next => {
+                    let end = next.map_or(self.released, |placed| placed.start.min(self.released));
+                    &self.buf[self.index(at)..][..(end - at) as usize]
+                }
+            };
+            at += piece.len() as u64;
+            Some(piece)
+        })
     }
 
     /// Counts bytes as written.
@@ -238,7 +336,7 @@ impl Stream {
     pub fn under_way(&self) -> usize {
         let mut end = self.acked;
         for &(_, next) in &self.frames {
-            let goes_on = frame::goes_on(&self.buf[(end - self.base) as usize..]);
+            let goes_on = frame::goes_on(&self.buf[self.index(end)..]);
             end = next;
             if !goes_on {
                 break;
@@ -277,22 +375,23 @@ impl Stream {
 
     fn forget_first(&mut self) {
         let Some((_, end)) = self.frames.pop_front() else { return };
-        self.within = frame::goes_on(&self.buf[(self.acked - self.base) as usize..]);
+        self.within = frame::goes_on(&self.buf[self.index(self.acked)..]);
+        self.tails.pop_front_if(|placed| placed.end == end);
         self.acked = end;
     }
 
     fn compact(&mut self) {
-        let spent = (self.acked - self.base) as usize;
+        let spent = self.index(self.acked);
         if spent == self.buf.len() {
             self.buf.clear();
             // A burst's buffer is given back.
             if self.buf.capacity() > 1 << 20 {
                 self.buf.shrink_to(1 << 16);
             }
-            self.base = self.acked;
+            self.base += spent as u64;
         } else if spent > 4096 && spent >= self.buf.len() / 2 {
             self.buf.drain(..spent);
-            self.base = self.acked;
+            self.base += spent as u64;
         }
     }
 
@@ -383,12 +482,14 @@ impl Stream {
         self.untold = 0;
         self.last_seq = 0;
         self.acked_seq = 0;
-        let mut start = (self.acked - self.base) as usize;
-        for (seq, end) in &mut self.frames {
+        let mut start = self.acked;
+        for at in 0..self.frames.len() {
             self.last_seq += 1;
-            *seq = self.last_seq;
-            frame::restamp(&mut self.buf[start..], self.last_seq, 0);
-            start = (*end - self.base) as usize;
+            let (seq, end) = (self.last_seq, self.frames[at].1);
+            self.frames[at].0 = seq;
+            let (frame, tail) = self.frame(start, end);
+            frame::restamp(frame, tail, seq, 0);
+            start = end;
         }
         self.compact();
     }
@@ -400,6 +501,7 @@ impl Stream {
         let end = self.end();
         self.touched = end;
         self.frames.clear();
+        self.tails.clear();
         (self.acked, self.written, self.released) = (end, end, end);
         self.compact();
     }
@@ -421,9 +523,13 @@ mod tests {
         stream.release_all();
     }
 
+    fn bytes(stream: &Stream) -> Vec<u8> {
+        stream.pieces().flatten().copied().collect()
+    }
+
     /// Hands all that is unwritten over, and gives the payloads that are new to the receiver.
     fn pump(from: &mut Stream, to: &mut Stream) -> Vec<String> {
-        let bytes = from.unwritten().to_vec();
+        let bytes = bytes(from);
         from.wrote(bytes.len());
         let (mut rest, mut got) = (&bytes[..], Vec::new());
         while let Some((header, payload, used)) = frame::parse(rest, 1000).expect("frame") {
@@ -445,7 +551,7 @@ mod tests {
         assert_eq!(pump(&mut a, &mut b), ["one", "two"]);
         send(&mut a, "three");
         // The connection breaks in the middle of the third frame.
-        let half = a.unwritten().len() / 2;
+        let half = a.unwritten() / 2;
         a.wrote(half);
         assert!(a.resume(b.received()));
         send(&mut a, "four");
@@ -480,7 +586,8 @@ mod tests {
         stream.rests_on(7);
         stream.close(false);
         stream.release_all();
-        let (mut rest, mut records) = (stream.unwritten(), Vec::new());
+        let bytes = bytes(&stream);
+        let (mut rest, mut records) = (&bytes[..], Vec::new());
         while let Some((_, _, used)) = frame::parse(rest, 1000).expect("sound") {
             records.push(points::of(rest).expect("sound").0);
             rest = &rest[used..];
@@ -501,7 +608,7 @@ mod tests {
             closed
         };
         assert_eq!(long(&mut a), 3, "one for what was open");
-        let (bytes, mut got) = (a.unwritten().to_vec(), Vec::new());
+        let (bytes, mut got) = (bytes(&a), Vec::new());
         let mut rest = &bytes[..];
         while let Some((header, payload, used)) = frame::parse(rest, 8).expect("frame") {
             assert_eq!(b.accept(header.seq, used), Accept::New);
@@ -535,7 +642,7 @@ mod tests {
         stream.put(Kind::Messages, &[7; 100], 8, false);
         stream.close(false);
         send(&mut stream, "next");
-        let all = stream.unwritten().len();
+        let all = stream.unwritten();
         stream.wrote(all);
         for seq in 0..13 {
             assert!(stream.acked(seq));
@@ -570,6 +677,53 @@ mod tests {
         assert_eq!((a.queued(), pump(&mut a, &mut b).len()), (0, 0));
     }
 
+    /// Two streams go through the same; one copies all, the other only some.
+    #[test]
+    fn tails_are_written_as_copies_would_be() {
+        let (mut dice, mut head) = (crate::store::tests::Dice::new(3), Vec::new());
+        points::push_head(&points::Points::default(), &mut head);
+        let mut both = [Stream::default(), Stream::default()];
+        both.iter_mut().for_each(|stream| _ = stream.headed(&head, false));
+        let (mut marks, most) = (vec![0], 500);
+        for step in 0..20_000 {
+            let (what, n) = (dice.below(16), dice.below(1200) as usize + 1);
+            let message = Vec::from_iter((0..n).map(|at| (at + step) as u8));
+            let mark = marks[marks.len() - 1 - n % marks.len().min(3)];
+            for (shares, stream) in [false, true].into_iter().zip(&mut both) {
+                let whole = stream.frames.iter().take_while(|(_, end)| *end <= stream.written).last();
+                let arrived = whole.map_or(stream.acked_seq, |(seq, _)| *seq);
+                match what {
+                    0..5 => {
+                        stream.put(Kind::Messages, &message[..1 + n / 100], most, false);
+                        if shares && what > 0 {
+                            let tail = |piece: &[u8]| Tail::new(piece.to_vec().into());
+                            let pieces = Vec::from_iter(message.chunks(most).map(tail));
+                            stream.put_shared(Kind::Messages, &pieces, most, false);
+                        } else {
+                            stream.put(Kind::Messages, &message, most, false);
+                        }
+                        stream.rests_on(step as u64);
+                        stream.close(false);
+                    }
+                    5..7 => stream.release(mark),
+                    7..11 => stream.wrote(stream.unwritten().min(3 * n)),
+                    11..13 => assert!(stream.acked(arrived)),
+                    13 => stream.withdraw(mark),
+                    14 => assert!(stream.resume(arrived)),
+                    _ if n % 8 == 0 => stream.clear(),
+                    _ => stream.restart(),
+                }
+            }
+            let [copies, shares] = &both;
+            marks.retain(|mark| *mark <= copies.mark());
+            marks.push(copies.mark());
+            marks.drain(..marks.len().saturating_sub(3));
+            assert_eq!(bytes(copies), bytes(shares), "step {step}");
+            assert_eq!((copies.queued(), copies.overdue()), (shares.queued(), shares.overdue()));
+            assert!(shares.tails.len() <= shares.frames.len());
+        }
+    }
+
     #[test]
     fn held_frames_stay() {
         let (mut a, mut b) = (Stream::default(), Stream::default());
@@ -578,7 +732,7 @@ mod tests {
         let mark = a.mark();
         a.payload(Kind::Messages).extend_from_slice(b"two");
         a.close(false);
-        assert!(a.unwritten().is_empty());
+        assert_eq!(a.unwritten(), 0);
         a.release(mark);
         assert_eq!(pump(&mut a, &mut b), ["one"]);
         a.release_all();
