@@ -326,3 +326,23 @@ fn an_index_beyond_a_shared_list_has_no_value() {
     (vec![1u64], 5u64).encode(&mut args);
     assert!(World::of(limits::protocol(), &[]).ask("nth", &args).1.is_some());
 }
+
+fn length(text: &str) -> u64 {
+    text.len() as u64
+}
+
+anabranch::protocol! {
+    protocol twice;
+    use crate::length;
+    role store, partitioned;
+    request put(s: String) -> () at store routed by (s, length(&s));
+    at store {
+        reply put(req) <~ put(req, _);
+    }
+}
+
+/// That it compiles is the test.
+#[test]
+fn each_part_of_a_routing_may_consume_a_column() {
+    let _ = twice::protocol();
+}

@@ -2,10 +2,12 @@
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot};
+use crate::check::walk::idents;
 use crate::ir::{RelId, Relation, Routing};
 use crate::plan::PExpr;
 use proc_macro2::{Ident, TokenStream};
-use quote::{format_ident, quote};
+use quote::{ToTokens, format_ident, quote};
+use std::collections::BTreeSet;
 
 /// What stands before a call that sends, the function that it calls, and a further argument.
 type Call = (TokenStream, Ident, TokenStream);
@@ -78,17 +80,45 @@ fn value(routing: &Routing, relation: &Relation, columns: &[TokenStream]) -> Tok
         });
     // What has no value routes by 0, wherever that is asked.
     let lost = quote!(break '__by 0;);
-    let guarded = arith::guarded(&e.tokens.0, &lost).map(|tokens| {
-        let place = begin(&tokens);
-        arith::watched(block(tokens, place), place, &lost)
-    });
-    let tokens = guarded.as_ref().unwrap_or(&e.tokens.0);
+    let columns: Vec<String> =
+        relation.columns.iter().map(|c| c.name.clone()).filter(|name| e.vars.contains(name)).collect();
+    let tokens = match arith::guarded(&e.tokens.0, &lost) {
+        Some(tokens) => {
+            let place = begin(&tokens);
+            arith::watched(block(apart(&tokens, &columns), place), place, &lost)
+        }
+        None => apart(&e.tokens.0, &columns),
+    };
     match number {
         true => quote!('__by: { #(#binds)* let __number: u64 = { #tokens }; __number }),
         false => {
             quote!('__by: { #(#binds)* let __value = { #tokens }; u64::from(__core::data::Data::route(&__value)) })
         }
     }
+}
+
+/// A tuple whose parts work on copies of the columns that later parts name. The rewriter joins expressions so, of which each
+/// may consume its variables.
+fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
+    let Ok(syn::Expr::Tuple(tuple)) = syn::parse2::<syn::Expr>(tokens.clone()) else {
+        return tokens.clone();
+    };
+    let mut parts: Vec<TokenStream> = tuple.elems.iter().map(|part| part.to_token_stream()).collect();
+    let mut later: BTreeSet<String> = BTreeSet::new();
+    for part in parts.iter_mut().rev() {
+        let mut named: BTreeSet<String> = BTreeSet::new();
+        idents(part, &mut named);
+        let shared: Vec<Ident> =
+            columns.iter().filter(|c| named.contains(*c) && later.contains(*c)).map(|c| ident(c)).collect();
+        let inner = apart(part, columns);
+        *part = if shared.is_empty() {
+            inner
+        } else {
+            quote!({ #(let #shared = ::core::clone::Clone::clone(&#shared);)* (#inner) })
+        };
+        later.extend(named);
+    }
+    super::storage::tuple(parts)
 }
 
 /// A request's routing as `Option<RequestRoute>`.
