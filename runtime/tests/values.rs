@@ -346,3 +346,23 @@ anabranch::protocol! {
 fn each_part_of_a_routing_may_consume_a_column() {
     let _ = twice::protocol();
 }
+
+anabranch::protocol! {
+    protocol wide;
+    role node;
+    request ask(a: u64, b: u64, c: u64, d: u64, e: u64, f: u64) -> (place: u64) at node;
+    at node {
+        table seen(a: u64, b: u64, c: u64, d: u64, e: u64, f: u64);
+        event placed(req: Req, place: u64);
+        seen(a, b, c, d, e, f) <= ask(_, a, b, c, d, e, f);
+        placed(req, index()) <= ask(req, a, b, c, d, e, f), seen(g, h, i, j, k, l),
+            if (a, b, c, d, e, f) == (g, h, i, j, k, l);
+        reply ask(req, min(n)) <~ placed(req, n);
+    }
+}
+
+/// That it compiles is the test.
+#[test]
+fn bindings_of_thirteen_variables_are_numbered() {
+    let _ = wide::protocol();
+}

@@ -264,10 +264,21 @@ pub fn only_numbers(spec: &AggregateSpec) -> bool {
     spec.functions.iter().all(|f| matches!(f.function, F::Index | F::IndexBy))
 }
 
+/// A tuple of any length that has the traits of one: Rust gives them to twelve fields at most. Tuples within a tuple are ordered
+/// and hashed like the flat one.
+pub fn nested(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
+    const WIDEST: usize = 12;
+    let mut items: Vec<TokenStream> = items.into_iter().collect();
+    while items.len() > WIDEST {
+        items = items.chunks(WIDEST).map(|chunk| tuple(chunk.iter().cloned())).collect();
+    }
+    tuple(items)
+}
+
 /// What `index` orders a contribution by: one element per `index` of the head.
 pub fn enumerated(spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
     tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
-        F::Index => Some(tuple(slot_values(binding))),
+        F::Index => Some(nested(slot_values(binding))),
         F::IndexBy => {
             let name = format_ident!("__arg{j}_0");
             Some(quote!((::core::clone::Clone::clone(&#name),)))

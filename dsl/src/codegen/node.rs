@@ -423,7 +423,7 @@ impl Cx<'_> {
         });
         let Some((p, binding)) = contribution else { return quote!(()) };
         tuple(spec.functions.iter().filter_map(|f| match f.function {
-            ir::AggregateFn::Index => Some(tuple(binding.iter().map(|s| {
+            ir::AggregateFn::Index => Some(super::aggregate::nested(binding.iter().map(|s| {
                 let var = &p.vars[s.index()];
                 self.known(var.ty.as_ref(), &format!("`{}`", var.name))
             }))),
