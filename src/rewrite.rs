@@ -87,7 +87,7 @@ pub fn run(args: &Rewrite) -> Result {
     };
     print!("{derivation}");
     routings_have_types(&base, &derivation.protocol, &items)?;
-    import_from_base(&args.file, &base, &items, &mut derivation.protocol);
+    import_from_base(&args.file, &text, &base, &items, &mut derivation.protocol);
     let permitted = plan::emit::instances(&derivation, &plan);
     for (name, size) in &plan.roles {
         if let Some((wanted, n)) = size.instances.zip(permitted.get(name)).filter(|(wanted, n)| wanted != *n)
@@ -147,16 +147,16 @@ fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Re
 
 /// The result stands in a module of its own, where `super` is another one. And types and functions that name addresses mean those of
 /// the base, so it must not have its own.
-fn import_from_base(file: &Path, base: &Protocol, items: &Items, derived: &mut Protocol) {
+fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, derived: &mut Protocol) {
     // One of the same name takes the place of the base.
     if derived.name == base.name {
         return;
     }
-    let module = source::module_path(file);
+    let module = source::module_path(file, text, &base.name);
     for import in &mut derived.uses {
-        if let Some(rest) =
-            import.0.to_string().strip_prefix("use super ::").filter(|rest| !rest.starts_with(" super "))
-            && let Ok(absolute) = format!("use {module}::{rest}").parse()
+        if let Some(rest) = import.0.to_string().strip_prefix("use super ::")
+            && let Some(path) = seen_from(&module, rest)
+            && let Ok(absolute) = format!("use {path}").parse()
         {
             import.0 = absolute;
         }
@@ -168,6 +168,14 @@ fn import_from_base(file: &Path, base: &Protocol, items: &Items, derived: &mut P
             let import = format!("use {module}::{}::{}", base.name, whole.name);
             derived.uses.extend(import.parse().map(Tokens));
         }
+    }
+}
+
+/// What a path means in a module; `None` if it leads out of the crate.
+fn seen_from(module: &str, path: &str) -> Option<String> {
+    match path.strip_prefix(" super ::") {
+        Some(rest) => seen_from(module.rsplit_once("::")?.0, rest),
+        None => Some(format!("{module}::{path}")),
     }
 }
 

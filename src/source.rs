@@ -8,6 +8,7 @@ use anabranch_dsl::fmt::protocol_blocks;
 use anabranch_dsl::ir::{Constant, Param, Protocol, Tokens};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
+use proc_macro2::{TokenStream, TokenTree};
 use std::path::Path;
 
 /// Whether a file holds a protocol's text itself, as the printer writes it, rather than Rust.
@@ -75,14 +76,34 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));
 }
 
-/// The module that a file is by its place below `src/`. One elsewhere is taken for the root of its crate.
-pub fn module_path(file: &Path) -> String {
+/// The module in which a protocol stands: that of its file, by the place below `src/`, and each `mod` around it there. A file
+/// elsewhere is taken for the root of its crate.
+pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     let file = std::path::absolute(file).unwrap_or_default().with_extension("");
     let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
     let within = file.ancestors().find(is_sources).and_then(|src| file.strip_prefix(src).ok());
     let names = within.into_iter().filter(|path| !path.starts_with("bin")).flatten();
     let modules = names.filter(|name| !["lib", "main", "mod"].iter().any(|root| name == root));
-    modules.fold("crate".into(), |path, name| format!("{path}::{}", name.display()))
+    let outer = modules.fold(String::from("crate"), |path, name| format!("{path}::{}", name.display()));
+    let inner = text.parse::<TokenStream>().ok().and_then(|tokens| modules_around(tokens, protocol));
+    format!("{outer}{}", inner.unwrap_or_default())
+}
+
+/// `::a::b` if the protocol stands within `mod a { mod b { … } }`; `None` if it is not among the tokens.
+fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
+    let trees: Vec<TokenTree> = tokens.into_iter().collect();
+    trees.iter().enumerate().find_map(|(at, tree)| match (&trees[..at], tree) {
+        ([.., TokenTree::Ident(word), TokenTree::Ident(name)], TokenTree::Punct(end))
+            if word == "protocol" && name == protocol && end.as_char() == ';' =>
+        {
+            Some(String::new())
+        }
+        ([.., TokenTree::Ident(word), TokenTree::Ident(name)], TokenTree::Group(body)) if word == "mod" => {
+            modules_around(body.stream(), protocol).map(|rest| format!("::{name}{rest}"))
+        }
+        (_, TokenTree::Group(group)) => modules_around(group.stream(), protocol),
+        _ => None,
+    })
 }
 
 /// A value of a param as its default would be written, if it has a simple type, or is a list of such.

@@ -297,6 +297,25 @@ fn a_scaled_form_finds_the_types_and_addresses_of_its_base() {
 }
 
 #[test]
+fn a_scaled_form_finds_a_base_within_a_module() {
+    let dir = folder("inline_module");
+    std::fs::create_dir(dir.join("src")).unwrap();
+    file(&dir, "Cargo.toml", "");
+    let rules = "pub struct Owner(pub inner::p::s);
+        pub mod inner { anabranch::protocol! { protocol p; use super::super::Owner; role s;
+            request take(k: u64) -> (was: Option<Owner>) at s;
+            at s { table t(k: u64 => by: Owner); on take(r, k) { t(k, Owner(me)) <+; reply take(r, t[k]) <~; } } } }";
+    let base = file(&dir, "src/locks.rs", rules);
+    let out = anabranch(&["rewrite", &base, "--auto", "--check", "none", "--out", dir.to_str().unwrap()]);
+    assert!(out.status.success(), "{}", text(&out.stderr));
+    let written = std::fs::read_to_string(dir.join("p_scaled.rs")).unwrap();
+    assert!(
+        written.contains("use crate::locks::Owner;") && written.contains("use crate::locks::inner::p::s;"),
+        "{written}"
+    );
+}
+
+#[test]
 fn a_generic_function_routes_only_with_its_type() {
     for (call, accepted) in [("number(&s, 0)", false), ("number::<u64>(&s, 0)", true)] {
         let rules = format!(
