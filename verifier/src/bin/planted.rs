@@ -14,7 +14,21 @@ use std::time::Instant;
 
 const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
 
+/// A reader that went away (`planted | head`) ends the program, without a word. Printing panics then.
+fn end_with_the_reader() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let said = panic.payload_as_str().unwrap_or_default();
+        if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
+            // As shells tell of that signal. 0 would say that all faults were found.
+            std::process::exit(141);
+        }
+        usual(panic);
+    }));
+}
+
 fn main() -> ExitCode {
+    end_with_the_reader();
     let (mut from, mut count) = (0u64, 100u64);
     let mut wanted = Wanted { budget: USUAL, ..Wanted::default() };
     let (mut tell, mut list, mut right) = (false, false, false);
