@@ -4,7 +4,7 @@
 #[allow(dead_code)]
 mod town;
 
-use anabranch_core::code::Minter;
+use anabranch_core::code::{self, Minter};
 use anabranch_core::host::client::{CallError, Completion};
 use anabranch_core::host::{Host, Input, Sock};
 use anabranch_core::id::Req;
@@ -12,6 +12,7 @@ use anabranch_core::node::{Layout, NodeIndex, Setup, instance_of};
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{Hello, Refusal, Who, layout_hash};
 use anabranch_core::session::version::Version;
+use anabranch_core::value::Value;
 use std::io::IoSlice;
 use std::time::Duration;
 use town::mock::{ASK, Behaviour, Cx, Echo, Mock};
@@ -512,6 +513,59 @@ fn size_is_no_fault_of_the_program() {
     let (done, _) = town.ask(client, b"ten bytes!", 1000).expect("an answer");
     assert!(done.outcome.expect("answered")[..] == b"ten bytes!".repeat(100_000));
     assert!(town.ended.is_empty());
+}
+
+/// What it is asked says how long the messages are that it sends to all, itself too. Each is noted where it arrives.
+#[derive(Clone, Default)]
+struct ToAll(Vec<Value>);
+impl Behaviour for ToAll {
+    fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+        let (all, last) = (code::Route::new(cx.layout, 0), cx.node(0, 2));
+        code::begin(cx.out);
+        for (at, &kilobytes) in args.iter().enumerate() {
+            let body = vec![at as u8; usize::from(kilobytes) * 1000];
+            if kilobytes == 0 {
+                code::finish(cx.out);
+                cx.send(last, &body);
+                continue;
+            }
+            code::broadcast(cx.out, all, |out| {
+                out.extend_from_slice(&(body.len() as u32).to_le_bytes());
+                out.extend_from_slice(&body);
+            });
+        }
+        code::finish(cx.out);
+        cx.reply(req, &[]);
+    }
+    fn message(&mut self, _: &mut Cx<'_>, body: &[u8]) {
+        self.0.push(Value::Int(body.len() as i128 + body.iter().map(|&byte| i128::from(byte)).sum::<i128>()));
+    }
+    fn rows(&self) -> Vec<Value> {
+        let mut all = self.0.clone();
+        all.sort();
+        vec![Value::List(all.into())]
+    }
+}
+
+#[test]
+fn long_messages_to_all_arrive_once_at_each() {
+    for kilobytes in [&[40][..], &[1, 0, 20, 20, 20, 0, 1], &[90, 0, 250, 1, 70, 70, 0, 100]] {
+        let mut town = Town::new(Mock::new(ToAll::default(), &["node"]).shared(), &[3]);
+        (town.limits.frame_bytes, town.node_room) = (100_000, 30_000);
+        (0..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+        let client = town.client(7);
+        town.pass(50);
+        (0..3).for_each(|_| _ = town.ask(client, kilobytes, 1000).expect("an answer"));
+        town.pass(500);
+        for node in 0..3 {
+            let sent = (1..).zip(kilobytes).filter(|(_, kilobytes)| **kilobytes > 0 || node == 2);
+            let sent = sent.map(|(factor, kilobytes)| Value::Int(i128::from(*kilobytes) * 1000 * factor));
+            let mut sent = Vec::from_iter(sent.flat_map(|message| vec![message; 3]));
+            let got = town.host(node).node().rows("state").expect("it has rows");
+            sent.sort();
+            assert_eq!(got, [Value::List(sent.into())], "{kilobytes:?} at {node}");
+        }
+    }
 }
 
 /// Twelve megabytes are sent at once where three may wait. Only a receiver that takes none of them is given up.

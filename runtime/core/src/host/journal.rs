@@ -43,8 +43,8 @@ enum Entry {
     Fired(TimerRow),
     /// It took its messages to itself.
     Own,
-    /// A tick, and how many bytes it gave.
-    Tick(TickArgs, usize),
+    /// A tick, how many bytes it gave, and whether long runs were shared: that decides the order of its messages to itself.
+    Tick(TickArgs, usize, bool),
     /// Ids up to this number were drawn in a part that is void.
     Drawn(u64),
     /// A round ended, and this was the log's last record then.
@@ -107,11 +107,14 @@ impl State {
                 self.own.clear();
                 self.own_count = 0;
             }
-            Entry::Tick(args, gave) => {
+            Entry::Tick(args, gave, shares) => {
+                out.shared = shares.then(Vec::new);
                 node.tick(args, out).map_err(|_| Differs)?;
-                let own = &out.batches[me as usize];
-                self.own.extend_from_slice(&own.bytes);
-                self.own_count += own.ends.len() as u64;
+                let runs = out.shared.iter().flatten().filter(|(to, _)| to.iter().any(|to| to == me));
+                for own in [&out.batches[me as usize]].into_iter().chain(runs.map(|(_, run)| run)) {
+                    self.own.extend_from_slice(&own.bytes);
+                    self.own_count += own.ends.len() as u64;
+                }
                 let same = weight(out) == *gave;
                 empty(out);
                 if !same {
@@ -192,7 +195,7 @@ impl Journal {
     }
     /// A tick has run.
     pub fn tick(&mut self, args: TickArgs, out: &Outbox) {
-        self.entries.push(Entry::Tick(args, weight(out)));
+        self.entries.push(Entry::Tick(args, weight(out), out.shared.is_some()));
     }
     /// A round has ended.
     pub fn round(&mut self, round: u64, record: u64) {
@@ -227,7 +230,7 @@ impl Journal {
     /// What the clock said at the first tick after so many entries.
     pub fn clock_ms(&self, after: usize) -> Option<u64> {
         self.entries[after..].iter().find_map(|entry| match entry {
-            Entry::Tick(args, _) => Some(args.now_ms),
+            Entry::Tick(args, ..) => Some(args.now_ms),
             _ => None,
         })
     }

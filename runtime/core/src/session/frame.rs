@@ -268,9 +268,9 @@ pub fn push(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
     finish(out, start, header);
 }
 
-/// How many bytes the frame at the beginning of `bytes` says that it takes.
+/// How many bytes the frame at the beginning of `bytes` says that it takes, once [`parse`] can judge that.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
-    Some(HEADER.saturating_add(u32::from_le_bytes(*bytes.first_chunk()?) as usize))
+    Some(HEADER.saturating_add(u32::from_le_bytes(*bytes.get(..HEADER)?.first_chunk()?) as usize))
 }
 
 /// A frame's header and payload, and how many bytes it took.
