@@ -287,6 +287,7 @@ anabranch::protocol! {
     param first: u64 = 10;
     request set(k: u64, n: u64) -> () at node;
     request nth(all: std::sync::Arc<Vec<u64>>, at: u64) -> (n: u64) at node;
+    request cell(all: std::sync::Arc<[u64; 2]>, at: u64) -> (n: u64) at node;
 
     at node {
         durable var limit(n: u64) = first;
@@ -297,6 +298,12 @@ anabranch::protocol! {
         limit(n) <+ set(_, 0, _), over(n);
         reply set(req) <~ set(req, ..);
         reply nth(req, all[i as usize]) <~ nth(req, all, i);
+        reply cell(req, all[i as usize]) <~ cell(req, all, i);
+
+        durable var root(n: u64) = first;
+        view reach(n: u64);
+        reach(n) <= root(n);
+        reach(n) <= reach(k), used(k, n);
     }
 }
 
@@ -311,6 +318,7 @@ fn a_durable_variable_outlives_the_param_that_it_began_with() {
     later.node.replay(&mut Reader::new(&out.log)).expect("its own log");
     later.tick();
     assert_eq!(later.rows("limit"), [Value::tuple([Value::Int(10)])]);
+    assert_eq!(later.rows("reach"), later.rows("limit"), "also one that no rule writes, in a recursive view");
 }
 
 #[test]
@@ -325,6 +333,9 @@ fn an_index_beyond_a_shared_list_has_no_value() {
     let mut args = Vec::new();
     (vec![1u64], 5u64).encode(&mut args);
     assert!(World::of(limits::protocol(), &[]).ask("nth", &args).1.is_some());
+    args.clear();
+    ([1u64, 2], 5u64).encode(&mut args);
+    assert!(World::of(limits::protocol(), &[]).ask("cell", &args).1.is_some());
 }
 
 fn length(text: &str) -> u64 {

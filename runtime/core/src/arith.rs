@@ -374,6 +374,8 @@ reaches! {
     [] String => str;
     [] str => str;
     [T] std::sync::Arc<Vec<T>> => [T];
+    [T, const N: usize] std::sync::Arc<[T; N]> => [T];
+    [] std::sync::Arc<Bytes> => [u8];
     [] std::sync::Arc<String> => str;
 }
 

@@ -31,6 +31,8 @@ pub(crate) fn decide(relations: &mut [Relation], rules: &[Rule], standing: &[(Ru
     }
     for relation in relations.iter_mut() {
         relation.removable |= matches!(relation.class, Class::MachineNext(_));
+        // What is restored takes the place of the first value, which may be another one by now.
+        relation.removable |= relation.durable && matches!(relation.class, Class::Var(_));
     }
     loop {
         let mut changed = false;
