@@ -441,3 +441,65 @@ fn orderly_stops_raise_no_warning() {
         assert_eq!(town.host(ARBITER).warnings().count(), usize::from(!orderly));
     }
 }
+
+fn at(port: u16) -> Option<std::net::SocketAddr> {
+    Some(([10, 0, 0, 7], port).into())
+}
+
+/// The front leaves in this life, and joins again with its folder.
+fn rejoin(town: &mut Town, life: u64, mut ends: Vec<(u64, u64)>) {
+    town.host(FRONT).change(FRONT, None).expect("it may leave");
+    serve(town, 500);
+    let log = town.left.remove(&FRONT).expect("it has left");
+    town.host(ARBITER).change(FRONT, at(1)).expect("its seat is empty");
+    serve(town, 100);
+    town.directory = town.host(ARBITER).directory().clone();
+    ends.push((life, log.len() as u64));
+    town.speculate(FRONT, life + 1, log, &ends);
+    serve(town, 3000);
+}
+
+#[test]
+fn a_move_from_a_seat_that_was_left_before_undoes_nothing() {
+    let mut town = town(|town| town.cut_off = None);
+    rejoin(&mut town, 1, Vec::new());
+    ask(&mut town, FRONT, 1);
+    serve(&mut town, 500);
+    assert_eq!(answered(&mut town, FRONT), [1]);
+    town.host(ARBITER).change(FRONT, at(2)).expect("it is there");
+    serve(&mut town, 500);
+    assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![1], 0));
+}
+
+/// The arbiter has no report of the life that comes after the one that left.
+#[test]
+fn who_joins_again_with_its_folder_is_not_cut_off_before_it_has_reported() {
+    let mut town = town(|_| {});
+    ask(&mut town, FRONT, 1);
+    serve(&mut town, 100);
+    assert_eq!(answered(&mut town, FRONT), [1]);
+    town.host(FRONT).change(FRONT, None).expect("it may leave");
+    serve(&mut town, 2000);
+    let log = town.left.remove(&FRONT).expect("it has left");
+    town.ended.clear();
+    town.host(ARBITER).change(FRONT, at(1)).expect("its seat is empty");
+    serve(&mut town, 300);
+    town.directory = town.host(ARBITER).directory().clone();
+    let end = log.len() as u64;
+    town.speculate(FRONT, 2, log, &[(1, end)]);
+    serve(&mut town, 3000);
+    assert!(town.ended.is_empty(), "{:?}", town.ended);
+    assert_eq!((noted(&mut town, FRONT), town.host(ARBITER).counted().cut_off), (vec![1], 0));
+}
+
+#[test]
+fn who_was_restarted_often_can_join_again() {
+    let mut town = town(|town| town.cut_off = None);
+    let log = town.kill(FRONT);
+    let ends = Vec::from_iter((1..=4000).map(|life| (life, log.len() as u64)));
+    town.speculate(FRONT, 4001, log, &ends);
+    serve(&mut town, 3000);
+    rejoin(&mut town, 4001, ends);
+    let now = town.now;
+    assert!(town.host(ARBITER).peer(NodeIndex(FRONT), now).connected);
+}

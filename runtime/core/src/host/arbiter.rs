@@ -119,6 +119,11 @@ impl Arbiter {
         self.times.remove(&node);
     }
 
+    /// A life of a node is over. The next one is not cut off before it has reported: nobody knows how far its log goes.
+    pub fn has_ended(&mut self, node: u32) {
+        self.heard.remove(&node);
+    }
+
     /// Whether the last that a node has reported is that its disk hangs.
     pub fn is_stuck(&self, node: u32) -> bool {
         self.stuck.contains(&node)
@@ -214,8 +219,8 @@ impl Speculation {
         }
         self.arbiter.cuts.remove(&peer);
         self.arbiter.stuck.remove(&peer);
-        self.arbiter.heard.insert(peer, now);
         self.learn(peer, said);
+        self.arbiter.heard.insert(peer, now);
         Ok(Some(vouches(&self.known[peer as usize])))
     }
 
@@ -234,10 +239,11 @@ impl Speculation {
     /// Takes over where the logs of nodes ended that have left for good.
     pub fn follow(&mut self, directory: &Directory) {
         for node in 0..self.known.len() as u32 {
-            let Some(entry) = directory.entry(node).filter(|entry| !entry.ends.is_empty()) else { continue };
-            if node != self.me {
-                self.left[node as usize] = entry.ends.clone();
-                self.learn(node, Known { incarnation: entry.since, stable: 0, ends: entry.ends });
+            let ends = directory.entry(node).map_or(Vec::new(), |entry| entry.ends);
+            // They say nothing of later lives, though a move may have ended some.
+            if let Some(&(last, _)) = ends.last().filter(|_| node != self.me) {
+                self.left[node as usize] = ends.clone();
+                self.learn(node, Known { incarnation: last.saturating_add(1), stable: 0, ends });
             }
         }
     }

@@ -232,7 +232,10 @@ impl Speculation {
             known.stable = said.stable;
             self.mixed.push((node, said));
         } else {
-            self.doubt |= known.hear(said);
+            if known.hear(said) {
+                self.doubt = true;
+                self.arbiter.has_ended(node);
+            }
             known.follow(&self.left[node as usize]);
         }
         self.forget();

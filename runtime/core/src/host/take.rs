@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// Before it has introduced itself, nobody may send more than this. A seat that was left and taken again says where each life there has ended.
+/// Before it has introduced itself, nobody may send more than this.
 const STRANGER_BYTES: usize = 16 << 10;
 /// A traced frame waits for so many rounds at most to be worked on by itself: the node may never be without other work.
 const TRACE_WAITS: u32 = 64;

@@ -93,8 +93,13 @@ impl Directory {
     pub fn merge(&mut self, other: &Directory) -> Vec<u32> {
         let mut changed = Vec::new();
         for (&seat, theirs) in &other.entries {
-            if self.entries.get(&seat).is_none_or(|ours| ours < theirs) {
-                self.entries.insert(seat, theirs.clone());
+            let ours = self.entries.get(&seat);
+            let mut newest = ours.map_or(theirs, |ours| ours.max(theirs)).clone();
+            // A later change may come without them: those of whoever has left last count.
+            let ends = ours.into_iter().chain([theirs]).map(|entry| &entry.ends);
+            newest.ends = ends.max_by_key(|&ends| (ends.last(), ends)).cloned().unwrap_or_default();
+            if ours != Some(&newest) {
+                self.entries.insert(seat, newest);
                 changed.push(seat);
             }
         }
@@ -107,9 +112,10 @@ impl Directory {
         Directory { entries: entries.map(|(&seat, entry)| (seat, entry.clone())).collect() }
     }
 
-    /// What was changed of one seat.
+    /// What was changed of one seat, for handshakes: without the ends, which have no bound, and follow when two have met.
     pub fn change_of(&self, seat: u32) -> Directory {
         let entry = self.entry(seat).filter(|entry| entry.version > 0);
+        let entry = entry.map(|entry| Entry { ends: Vec::new(), ..entry });
         Directory { entries: entry.map(|entry| (seat, entry)).into_iter().collect() }
     }
 
@@ -192,6 +198,16 @@ mod tests {
         other.set(1, at(2), 6, 0);
         third.leave(3, 9, vec![(4, 7), (9, 12)], 0);
         vec![base, one, other, third]
+    }
+
+    #[test]
+    fn a_greeting_takes_no_ends_away() {
+        let mut missed = Directory::default();
+        missed.leave(1, 3, vec![(3, 7)], 0);
+        let mut later = missed.clone();
+        later.set(1, at(1), 0, 0);
+        missed.merge(&later.change_of(1));
+        assert_eq!(missed, later);
     }
 
     #[test]
