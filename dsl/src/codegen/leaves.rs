@@ -6,6 +6,7 @@
 use super::arith;
 use super::context::{begin, blamed, block, ident, name_of};
 use super::expr::whole;
+use super::routing::apart;
 use crate::check::walk::idents;
 use crate::ir::{
     AggregateFn as F, Atom, Expr, Head, Hole, LeafId, Literal, NestedPattern, Pattern, Protocol, RelId,
@@ -37,12 +38,15 @@ struct Walk<'a> {
     known: BTreeMap<String, usize>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
+    /// Whether the expression is a routing.
+    routes: bool,
 }
 
 /// The module `__leaves`.
 pub fn leaves(protocol: &Protocol) -> TokenStream {
     let typed = typed(protocol);
     let mut walk = Walk {
+        routes: false,
         protocol,
         role: None,
         scope: BTreeMap::new(),
@@ -74,7 +78,9 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
                 walk.scope.insert(column.name.clone(), quote!(None::<#ty>));
             }
             let number = matches!(&relation.routing, Some(Routing::To(_)));
+            walk.routes = true;
             walk.expr(e, number.then(|| quote!(u64)));
+            walk.routes = false;
         }
     }
     for (rule, types) in protocol.rules.iter().zip(typed.rules) {
@@ -270,7 +276,8 @@ impl Walk<'_> {
         let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.0));
         let lost = quote!(return ::core::option::Option::None;);
         let lazy = items && arith::is_lazy(tokens);
-        let guarded = arith::guarded(tokens, &lost).map(|tokens| {
+        let parted = |tokens: TokenStream| if self.routes { apart(&tokens, &e.vars) } else { tokens };
+        let guarded = arith::guarded(tokens, &lost).map(parted).map(|tokens| {
             let place = begin(&tokens);
             let tokens = if lazy { arith::collected(tokens) } else { tokens };
             arith::watched(block(tokens, place), place, &lost)
@@ -287,7 +294,7 @@ impl Walk<'_> {
             let (name, value) = (format_ident!("__hole{i}"), pinned(&witness, n + i));
             quote!(let #name = #value?;)
         });
-        let tokens = guarded.as_ref().unwrap_or(tokens);
+        let tokens = &guarded.unwrap_or_else(|| parted(tokens.clone()));
         let value = match (&expected, items) {
             (_, true) => {
                 let place = begin(tokens);

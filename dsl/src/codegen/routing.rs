@@ -80,14 +80,12 @@ fn value(routing: &Routing, relation: &Relation, columns: &[TokenStream]) -> Tok
         });
     // What has no value routes by 0, wherever that is asked.
     let lost = quote!(break '__by 0;);
-    let columns: Vec<String> =
-        relation.columns.iter().map(|c| c.name.clone()).filter(|name| e.vars.contains(name)).collect();
     let tokens = match arith::guarded(&e.tokens.0, &lost) {
         Some(tokens) => {
             let place = begin(&tokens);
-            arith::watched(block(apart(&tokens, &columns), place), place, &lost)
+            arith::watched(block(apart(&tokens, &e.vars), place), place, &lost)
         }
-        None => apart(&e.tokens.0, &columns),
+        None => apart(&e.tokens.0, &e.vars),
     };
     match number {
         true => quote!('__by: { #(#binds)* let __number: u64 = { #tokens }; __number }),
@@ -99,7 +97,7 @@ fn value(routing: &Routing, relation: &Relation, columns: &[TokenStream]) -> Tok
 
 /// A tuple whose parts work on copies of the columns that later parts name. The rewriter joins expressions so, of which each
 /// may consume its variables.
-fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
+pub fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
     let Ok(syn::Expr::Tuple(tuple)) = syn::parse2::<syn::Expr>(tokens.clone()) else {
         return tokens.clone();
     };
