@@ -2,6 +2,7 @@
 
 use anabranch::Data;
 use anabranch::core::id::Req;
+use anabranch::core::log::{Catalog, RebuildError, Recovered, push_tick};
 use anabranch::core::node::{Layout, Node, NodeIndex, Outbox, Protocol, Reply, Setup, TickArgs};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
@@ -376,4 +377,93 @@ anabranch::protocol! {
 #[test]
 fn bindings_of_thirteen_variables_are_numbered() {
     let _ = wide::protocol();
+}
+
+/// A machine without state.
+#[derive(Clone, Debug, Default)]
+pub struct Idle;
+
+impl anabranch::core::machine::Machine for Idle {
+    type Command = u64;
+    type Output = u64;
+    fn apply(&mut self, _: u64, command: &u64) -> u64 {
+        *command
+    }
+    fn save(&self) -> anabranch::Bytes {
+        "x".into()
+    }
+    fn load(_: &[u8]) -> Option<Idle> {
+        Some(Idle)
+    }
+}
+
+anabranch::protocol! {
+    protocol earlier;
+    use crate::Idle;
+    role node;
+    request jump(n: u64) -> () at node;
+    request take(who: u64) -> () at node;
+    request free(who: u64) -> () at node;
+    at node {
+        durable machine kv(slot: u64, command: u64) -> (done: u64) = Idle;
+        kv.part(n, 1, 0, Bytes::from("x")) <= jump(_, n);
+        reply jump(req) <~ jump(req, _);
+
+        durable table owner(=> who: u64);
+        owner(max(who)) <+ take(_, who);
+        owner(who) <- free(_, who);
+        reply take(req) <~ take(req, _);
+        reply free(req) <~ free(req, _);
+    }
+}
+
+anabranch::protocol! {
+    protocol later;
+    use crate::Idle;
+    role node;
+    request jump(n: u64) -> (who: u64) at node;
+    at node {
+        durable machine kv(slot: u64, command: u64) -> (done: u64) = Idle;
+        kv.load(n, Bytes::from("x")) <= jump(_, n);
+        durable var owner(who: u64) = 0;
+        reply jump(req, who) <~ jump(req, _), owner(who);
+    }
+}
+
+/// The later version, on what the earlier one has logged for these requests.
+fn upgraded(asked: &[&str]) -> Result<World, RebuildError> {
+    let (mut world, mut record) = (World::of(earlier::protocol(), &[]), Vec::new());
+    for (number, name) in (1..).zip(asked) {
+        let tag = world.protocol.requests().iter().find(|r| r.name == *name).expect("a request").tag;
+        let (req, mut out) = (Req { session: 7, number }, Outbox::default());
+        world.node.request(tag, req, &mut Reader::new(&numbers(&[5]))).expect("a number");
+        world.node.tick(&TickArgs { now_ms: 0, seed: 0 }, &mut out).expect("no broken rule");
+        push_tick(&mut record, &mut out.log);
+    }
+    let recovered = Recovered {
+        incarnation: 2,
+        replaced: false,
+        snapshot: None,
+        records: vec![(1, record)],
+        catalogs: vec![(0, Catalog::of(earlier::protocol(), 0).encode())],
+        tick: 1,
+        cut: None,
+        ends: Vec::new(),
+    };
+    let mut world = World::of(later::protocol(), &[]);
+    recovered.rebuild(later::protocol(), 0, world.node.as_mut())?;
+    world.tick();
+    Ok(world)
+}
+
+#[test]
+fn an_image_that_came_in_parts_is_not_dropped() {
+    assert!(upgraded(&["jump"]).is_err_and(|why| why.to_string().contains("no `kv.part`")));
+}
+
+#[test]
+fn a_variable_that_was_a_table_has_a_row() {
+    for (asked, who) in [(&["take"][..], 5), (&["take", "free"], 0)] {
+        assert_eq!(upgraded(asked).expect("it fits").rows("owner"), [Value::tuple([Value::Int(who)])]);
+    }
 }

@@ -481,19 +481,8 @@ impl Cx<'_> {
         let init = quote!(#(#init)*);
         let mut out = quote!();
         for rel in self.all() {
-            let add = format_ident!("__add{}", rel.0);
-            let relation = self.rel(rel);
-            assert!(!relation.shown || self.store(rel).enumerable, "the host can read alarms");
-            let Class::Var(first) = &relation.class else { continue };
-            let row = match first {
-                None => tuple(relation.columns.iter().map(|_| quote!(::core::default::Default::default()))),
-                Some(value) => {
-                    let value = self.value(&[], value);
-                    if relation.columns.len() == 1 { quote!((#value,)) } else { value }
-                }
-            };
-            let row_ty = self.row_ty(rel);
-            out.extend(quote!(let __row: #row_ty = #row; self.#add(&__row);));
+            assert!(!self.rel(rel).shown || self.store(rel).enumerable, "the host can read alarms");
+            out.extend(self.add_first(rel));
         }
         let dirty = (0..self.plan.recursive.len()).map(|i| format_ident!("__dirty{i}"));
         let body = quote!(#init #out);
@@ -509,9 +498,31 @@ impl Cx<'_> {
         }
     }
 
+    /// Gives a variable its first value.
+    fn add_first(&self, rel: RelIx) -> Option<TokenStream> {
+        let relation = self.rel(rel);
+        let Class::Var(first) = &relation.class else { return None };
+        let row = match first {
+            None => tuple(relation.columns.iter().map(|_| quote!(::core::default::Default::default()))),
+            Some(value) => {
+                let value = self.value(&[], value);
+                if relation.columns.len() == 1 { quote!((#value,)) } else { value }
+            }
+        };
+        let (row_ty, add) = (self.row_ty(rel), format_ident!("__add{}", rel.0));
+        Some(quote!(let __row: #row_ty = #row; self.#add(&__row);))
+    }
+
     /// `__begin`: what was restored becomes visible and counts as carried over.
     fn begin(&self) -> TokenStream {
         let resume = self.resume_machines();
+        // A variable may have been a table in an earlier version, whose row the log deletes.
+        let firsts = self.durable().into_iter().filter_map(|rel| {
+            let (add, look) = (self.add_first(rel)?, self.scan_row(rel, |_| quote!(__empty = false;))?);
+            Some(quote!(let mut __empty = true; #look if __empty { #add }))
+        });
+        let firsts = quote!(#(#firsts)*);
+        let locals = self.locals(&firsts);
         let nets = self.all().flat_map(|rel| {
             let track = self.rel(rel).track;
             [(track.new, "n"), (track.old, "o")]
@@ -523,6 +534,7 @@ impl Cx<'_> {
         quote! {
             fn __begin(&mut self) {
                 let __args = &__core::node::TickArgs { now_ms: 0, seed: 0 };
+                { #locals #firsts }
                 #resume
                 self.__release(__args);
                 #(self.#nets.clear();)*

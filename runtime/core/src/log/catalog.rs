@@ -37,8 +37,8 @@ impl Relation {
     }
 }
 
-/// The rows of outboxes that a program has no more: their table and their key.
-pub(super) type Unsent = BTreeSet<(String, Vec<u8>)>;
+/// Rows that must not be dropped, and for which a program has no place: what to say of that, and their key.
+pub(super) type Missed = BTreeSet<(String, Vec<u8>)>;
 
 /// By column of a relation: what rows get that were written before there was such a column, encoded.
 pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
@@ -116,10 +116,25 @@ impl Catalog {
                 self.relation(old, other, new, firsts, &mut problems)
             });
             let columns = old.columns.iter().map(|(_, schema)| schema.clone()).collect();
-            let outbox = old.is_outbox().then(|| old.name.clone());
-            relations.insert(old.tag, Old { columns, key: old.key, outbox, new });
+            let missed = new.is_none().then(|| other.misses(old)).flatten();
+            relations.insert(old.tag, Old { columns, key: old.key, missed, new });
         }
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }
+    }
+
+    /// Why rows of a relation that this catalog lacks cannot go with it. Nobody has decided to drop these: the compiler names them.
+    fn misses(&self, old: &Relation) -> Option<String> {
+        let (name, has) = (&old.name, |name: String| self.relations.iter().any(|own| own.name == name));
+        if old.is_outbox() {
+            return Some(format!(
+                "`{name}` has `logged` messages that have not arrived, and this version has no such message: run all nodes with the earlier one, \
+                 without clients, and stop them in good order. If their receiver has left, keep the message and a rule that sends it"
+            ));
+        }
+        let machine = name.strip_suffix(".part").filter(|machine| has(format!("{machine}.load")))?;
+        Some(format!(
+            "the machine `{machine}` has taken an image in parts, and this version has no `{name}`: keep a rule that writes it"
+        ))
     }
 
     fn relation(
@@ -208,8 +223,8 @@ pub(super) struct Translation {
 struct Old {
     columns: Vec<Schema>,
     key: usize,
-    /// Its name, if it is one.
-    outbox: Option<String>,
+    /// See [`Missed`].
+    missed: Option<String>,
     new: Option<New>,
 }
 
@@ -234,7 +249,7 @@ impl Source {
 
 impl Translation {
     /// Translates the entries of a record, or of a snapshot. What one deletes that is not `certain` may come back.
-    pub fn entries(&self, bytes: &[u8], certain: bool, unsent: &mut Unsent) -> Result<Vec<u8>, WireError> {
+    pub fn entries(&self, bytes: &[u8], certain: bool, missed: &mut Missed) -> Result<Vec<u8>, WireError> {
         let (mut input, mut out) = (Reader::new(bytes), Vec::new());
         while !input.is_empty() {
             let (tag, operation) = read_log(&mut input)?;
@@ -246,9 +261,9 @@ impl Translation {
                 schema.decode(&mut input)?;
                 row.push(&before[..before.len() - input.rest().len()]);
             }
-            if let (Some(name), None) = (&old.outbox, &old.new) {
-                let row = (name.clone(), row[..old.key].concat());
-                _ = if operation == PUT { unsent.insert(row) } else { certain && unsent.remove(&row) };
+            if let Some(why) = &old.missed {
+                let row = (why.clone(), row[..old.key].concat());
+                _ = if operation == PUT { missed.insert(row) } else { certain && missed.remove(&row) };
             }
             let Some(new) = &old.new else { continue };
             log(&mut out, new.tag, operation);

@@ -1,7 +1,7 @@
 //! From a log to a node, also to one of another version of the program.
 
 use super::Recovered;
-use super::catalog::{Catalog, Translation, Unsent};
+use super::catalog::{Catalog, Missed, Translation};
 use crate::code::items;
 use crate::data::Data;
 use crate::machine::PIECE;
@@ -233,11 +233,11 @@ impl Recovered {
             translations.push((*from, translation));
         }
 
-        let mut unsent = Unsent::new();
+        let mut missed = Missed::new();
         if let Some(image) = self.snapshot {
             match translations.first() {
                 Some((_, Some(translation))) => {
-                    let translated = translation.entries(&image.whole(), true, &mut unsent)?;
+                    let translated = translation.entries(&image.whole(), true, &mut missed)?;
                     let pieces = translated.chunks(PIECE).map(<[u8]>::to_vec).collect();
                     drop(translated);
                     node.restore(pieces)?;
@@ -259,7 +259,7 @@ impl Recovered {
             for changes in parts.ticks.into_iter().map(|tick| &record[tick]) {
                 let changes = match translation {
                     Some((_, Some(translation))) => {
-                        Cow::Owned(translation.entries(changes, at < certain, &mut unsent)?)
+                        Cow::Owned(translation.entries(changes, at < certain, &mut missed)?)
                     }
                     _ => Cow::Borrowed(changes),
                 };
@@ -274,12 +274,8 @@ impl Recovered {
                 past = Some(certainly(node));
             }
         }
-        // Nobody has decided to drop these: the rewriter names such messages, and clients may have been answered.
-        if let Some((outbox, _)) = unsent.first() {
-            return Err(RebuildError::Changed(vec![format!(
-                "`{outbox}` has `logged` messages that have not arrived, and this version has no such message: run all nodes with the earlier one, \
-                 without clients, and stop them in good order. If their receiver has left, keep the message and a rule that sends it"
-            )]));
+        if let Some((why, _)) = missed.pop_first() {
+            return Err(RebuildError::Changed(vec![why]));
         }
         let mut dropped: Vec<String> =
             translations.into_iter().filter_map(|(_, t)| t).flat_map(|t| t.dropped).collect();
