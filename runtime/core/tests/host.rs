@@ -837,3 +837,42 @@ fn what_arrived_before_the_end_is_taken() {
     town.pass(50);
     assert_eq!(town.host(0).counted().requests_in, 2000);
 }
+
+/// A request without arguments is answered when another one comes.
+#[derive(Clone, Default)]
+struct Polls(Option<Req>);
+impl Behaviour for Polls {
+    fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
+        match args.is_empty() {
+            true => self.0 = Some(req),
+            false => self.0.take().into_iter().chain([req]).for_each(|req| cx.reply(req, args)),
+        }
+    }
+}
+
+#[test]
+fn a_late_answer_does_not_hide_that_a_session_was_forgotten() {
+    let mut town = Town::new(Mock::new(Polls::default(), &["front"]).shared(), &[1]);
+    town.tapped = Some(Vec::new());
+    town.start(0, 1, 100);
+    let client = town.client(7);
+    town.pass(50);
+    let mut away = town.clients.remove(client);
+    away.submit(ASK, b"", None, 0, Duration::from_secs(600), town.now);
+    away.flush(town.now);
+    town.pass(2);
+    assert_eq!(town.host(0).counted().requests_in, 1);
+    // The acknowledgement is lost with the connection.
+    for (_, halves) in town.tapped.take().expect("tapped") {
+        for half in halves.borrow_mut().iter_mut() {
+            half.bytes.clear();
+            half.closed = true;
+        }
+    }
+    town.pass(61_000);
+    let other = town.client(8);
+    town.ask(other, b"news", 500).expect("an answer");
+    town.clients.push(away);
+    town.pass(500);
+    assert_eq!(town.host(0).counted().requests_in, 2, "each is taken once");
+}

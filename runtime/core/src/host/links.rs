@@ -112,7 +112,7 @@ impl<O: Outside> Host<O> {
             layout: self.config.layout,
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
-            seat: self.config.directory.change_of(self.config.me),
+            seat: self.config.directory.greeting(self.config.me),
             extent: self.extent(),
             from: Who::Node(self.config.me),
             to: peer,
@@ -221,7 +221,9 @@ impl<O: Outside> Host<O> {
                     return Err(Refusal::Full);
                 }
                 // What it did not see acknowledged may have been taken all the same, and would be done twice.
-                if knows_us && !self.sessions.contains_key(&session) {
+                // A late answer opens a forgotten session again, without that account.
+                let known = self.sessions.get(&session).and_then(|&slot| self.clients[slot].as_ref());
+                if knows_us && known.is_none_or(|client| client.boot.is_none()) {
                     return Err(Refusal::Forgotten);
                 }
                 let slot = self.client(session, now);

@@ -119,6 +119,14 @@ impl Directory {
         Directory { entries: entry.map(|entry| (seat, entry)).into_iter().collect() }
     }
 
+    /// What a node says of its own seat when it greets. That it has left must not get known without the ends, so that waits until they have met.
+    pub fn greeting(&self, seat: u32) -> Directory {
+        match self.entries.get(&seat) {
+            Some(Entry { address: None, ends, .. }) if !ends.is_empty() => Directory::default(),
+            _ => self.change_of(seat),
+        }
+    }
+
     /// Whether it says nothing.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
