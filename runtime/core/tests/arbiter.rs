@@ -492,6 +492,25 @@ fn who_joins_again_with_its_folder_is_not_cut_off_before_it_has_reported() {
     assert_eq!((noted(&mut town, FRONT), town.host(ARBITER).counted().cut_off), (vec![1], 0));
 }
 
+/// Its new folder knows nothing of the cut, and the back has yet to hear of it.
+#[test]
+fn who_leaves_after_it_was_replaced_takes_no_cut_away() {
+    let mut town = silent(|_| {});
+    let log = town.kill(BACK);
+    serve(&mut town, 1500);
+    town.kill(FRONT);
+    town.still.clear();
+    town.speculate(FRONT, 9, Vec::new(), &[(8, WHOLE)]);
+    serve(&mut town, 3000);
+    town.host(FRONT).change(FRONT, None).expect("it may leave");
+    serve(&mut town, 500);
+    assert!(town.host(ARBITER).directory().is_absent(FRONT));
+    let end = log.len() as u64;
+    town.speculate(BACK, 2, log, &[(1, end)]);
+    serve(&mut town, 3000);
+    assert!(!noted(&mut town, BACK).contains(&2), "it was cut off");
+}
+
 #[test]
 fn who_was_restarted_often_can_join_again() {
     let mut town = town(|town| town.cut_off = None);

@@ -1,4 +1,4 @@
-//! Small random worlds in which nodes that speculate lose power or a folder, hang, lose sight of each other, and come back. What clients and barriers called certain stands, and what survives fits together;
+//! Small random worlds in which nodes that speculate lose power or a folder, hang, lose sight of each other, and come back; in some they also leave, join and move. What clients and barriers called certain stands, and what survives fits together;
 //! and a node that breaks a rule on purpose is caught.
 
 #[allow(dead_code)]
@@ -6,9 +6,11 @@ mod town;
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::{NodeIndex, instance_of};
+use anabranch_core::session::directory::Directory;
 use anabranch_core::session::points::WHOLE;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 use town::Town;
 use town::mock::{ASK, Mock, Relay};
@@ -61,6 +63,10 @@ struct World {
     lost: bool,
     /// Numbers that the first front was asked for, and how many of them may have been in a lost folder.
     asked: (Vec<u64>, usize),
+    /// If seats change: the directory that each node has in its folder.
+    directories: Option<[Directory; NODES as usize]>,
+    /// Who was told to leave, and has not been given a place since. One at a time, so that somebody stays.
+    leaving: Option<u32>,
 }
 
 impl World {
@@ -83,6 +89,8 @@ impl World {
             cut_off: 0,
             lost: false,
             asked: (Vec::new(), 0),
+            directories: None,
+            leaving: None,
         };
         (0..NODES).for_each(|node| world.start(node));
         (0..2).for_each(|front| _ = world.town.client(7 + front));
@@ -94,6 +102,9 @@ impl World {
 
     fn start(&mut self, node: u32) {
         let at = node as usize;
+        if let Some(directories) = &self.directories {
+            self.town.directory = directories[at].clone();
+        }
         if node == 0 && self.lost {
             return self.replace();
         }
@@ -108,6 +119,13 @@ impl World {
         }
         self.town.speculate(node, self.starts[at], log, &self.ends[at]);
         self.town.host(node).outside.early = self.fault == Fault::Early;
+    }
+
+    fn kill(&mut self, node: u32) {
+        if self.down[node as usize].is_none() {
+            self.down[node as usize] = Some(self.town.kill(node));
+            self.town.still.retain(|other| *other != node);
+        }
     }
 
     /// The first front begins anew, if `anabranch replace` would let it: the others run, hear each other, and their disks work.
@@ -129,12 +147,71 @@ impl World {
         }
     }
 
+    /// All that anybody knows of the seats.
+    fn directory(&self) -> Directory {
+        let mut all = Directory::default();
+        self.directories.iter().flatten().for_each(|directory| _ = all.merge(directory));
+        all
+    }
+
+    /// Has a node that runs change a seat, as `anabranch member` does. Whether it did.
+    fn change(&mut self, by: u32, node: u32, address: Option<SocketAddr>) -> bool {
+        if self.down[by as usize].is_some() || self.town.still.contains(&by) || self.directory().is_absent(by)
+        {
+            return false;
+        }
+        let host = self.town.host(by);
+        if host.change(node, address).is_err() {
+            return false;
+        }
+        let next = host.next_directory();
+        if address.is_some() {
+            self.kill(node);
+            self.leaving.take_if(|leaving| *leaving == node);
+        }
+        for knows in [by].into_iter().chain(address.map(|_| node)) {
+            self.directories.iter_mut().for_each(|directories| _ = directories[knows as usize].merge(&next));
+        }
+        self.pass(1);
+        true
+    }
+
+    /// A node that is down gets another address, and has its folder there.
+    fn place(&mut self, node: u32) {
+        let address = Some(SocketAddr::from(([10, 0, 0, 7], 1 + self.dice.below(60_000) as u16)));
+        if self.down[node as usize].is_some() || self.directory().is_absent(node) {
+            _ = (0..NODES).any(|by| self.change(by, node, address));
+        }
+    }
+
+    fn seat_changes(&mut self) {
+        let node = self.dice.below(NODES.into()) as u32;
+        match self.dice.below(16) {
+            0 if self.leaving.is_none() => {
+                self.leaving = (self.change(node, node, None) || self.change(0, node, None)).then_some(node);
+            }
+            1..3 => self.place(node),
+            _ => {}
+        }
+    }
+
     /// Nodes that have ended by themselves are down, with what is left of their logs.
     fn pass(&mut self, ms: u64) {
         self.town.pass(ms);
+        if let Some(directories) = &mut self.directories {
+            for (node, kept) in &self.town.directories {
+                directories[*node as usize].merge(kept);
+            }
+        }
         for (node, log) in std::mem::take(&mut self.town.left) {
+            if self.directory().since(node) > self.starts[node as usize] {
+                // Its seat was changed, which is a good reason.
+                let why = self.town.ended.iter().rposition(|(ended, _)| *ended == node);
+                self.town.ended.remove(why.expect("it has ended"));
+            }
             let last = log.len() as u64;
-            self.ends[node as usize].iter_mut().for_each(|(_, end)| *end = last.min(*end));
+            let own = self.ends[node as usize].iter_mut().filter(|(_, end)| *end != WHOLE);
+            own.for_each(|(_, end)| *end = last.min(*end));
             self.down[node as usize] = Some(log);
             self.cut_off += 1;
         }
@@ -186,12 +263,12 @@ impl World {
     }
 
     fn happens(&mut self) {
+        if self.directories.is_some() {
+            self.seat_changes();
+        }
         let node = self.dice.below(NODES.into()) as u32;
         match self.dice.below(40) {
-            0 if self.down[node as usize].is_none() => {
-                self.down[node as usize] = Some(self.town.kill(node));
-                self.town.still.retain(|other| *other != node);
-            }
+            0 if self.down[node as usize].is_none() => self.kill(node),
             1..3 => self.start(node),
             26 if self.down[0].is_some() && self.fault == Fault::None => self.lost = true,
             3 => self.town.still.push(node),
@@ -230,7 +307,12 @@ impl World {
     /// All nodes are up, and disks work.
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
-            (0..NODES).for_each(|node| self.start(node));
+            for node in 0..NODES {
+                if self.directory().is_absent(node) {
+                    self.place(node);
+                }
+                self.start(node);
+            }
             self.pass(10);
             (0..NODES).for_each(|node| self.sync(node, true));
         }
@@ -249,6 +331,9 @@ impl World {
         let odd = |(_, why): &&(u32, String)| !why.contains("was silent for too long");
         if let Some((node, why)) = self.town.ended.iter().find(odd) {
             return (Some(format!("node {node} ended: {why}")), self.cut_off);
+        }
+        if let Some(node) = self.down.iter().position(Option::is_some) {
+            return (Some(format!("node {node} does not come back")), self.cut_off);
         }
         let (mut one, other, back) = (self.noted(0), self.noted(1), self.noted(BACK));
         one.extend(&self.asked.0[..self.asked.1]);
@@ -275,6 +360,15 @@ fn what_was_told_stands_and_what_survives_fits_together() {
         cut_off += times;
     }
     assert!(cut_off > 0, "nobody was ever cut off");
+}
+
+#[test]
+fn so_it_is_while_nodes_leave_join_and_move() {
+    let seeds = std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
+        let world = World { directories: Some(Default::default()), ..World::new(seed, Fault::None) };
+        assert_eq!(world.run().0, None, "seed {seed}");
+    }
 }
 
 #[test]

@@ -210,10 +210,11 @@ impl Known {
 
     /// Whoever had the seat before ended there, whatever the one that has it now says.
     pub fn follow(&mut self, left: &[(u64, u64)]) {
-        if let Some((last, _)) = left.last() {
-            let own = self.ends.drain(..).filter(|(upto, _)| upto > last);
-            self.ends = left.iter().copied().chain(own.collect::<Vec<_>>()).collect();
-        }
+        let (Some(first), Some(last)) = (left.first(), left.last()) else { return };
+        // What that one had forgotten with a folder stays as it was heard.
+        let earlier = self.ends.iter().filter(|end| first.1 == WHOLE && end.0 < first.0);
+        let later = self.ends.iter().filter(|end| end.0 > last.0);
+        self.ends = earlier.chain(left).chain(later).copied().collect();
     }
 
     /// The wire form.

@@ -188,6 +188,8 @@ pub struct Town {
     pub ended: Vec<(u32, String)>,
     /// What is on the disks of nodes that ended by themselves.
     pub left: BTreeMap<u32, Vec<Vec<u8>>>,
+    /// What each node has kept of the directory.
+    pub directories: BTreeMap<u32, Directory>,
     /// Nodes that are stopped: they do nothing, and are there.
     pub still: Vec<u32>,
     /// By node: how far its clock is ahead of `now`.
@@ -223,6 +225,7 @@ impl Town {
             clients,
             ended,
             left: BTreeMap::new(),
+            directories: BTreeMap::new(),
             still: Vec::new(),
             clocks: BTreeMap::new(),
             now,
@@ -356,6 +359,9 @@ impl Town {
             (0..100).for_each(|link| host.ready(link, true, now));
             let clock = now + self.clocks.get(node).copied().unwrap_or_default();
             let ended = host.round(now, clock.as_millis() as u64, &mut ()).err();
+            if !host.directory().is_empty() {
+                self.directories.insert(*node, host.directory().clone());
+            }
             let reached = |(to, _): &(u32, Pipe)| !self.apart.contains(&(*node, *to));
             for (to, pipe) in std::mem::take(&mut host.outside.dialled).into_iter().filter(reached) {
                 pipe.halves.borrow_mut().iter_mut().for_each(|half| half.room = self.node_room);
