@@ -177,7 +177,8 @@ impl<O: Outside> Host<O> {
                 link.with = With::Tool;
             }
             Who::Node(from) => {
-                let seat = hello.seat.change_of(from);
+                // Earlier versions greet with all that they know of their seat.
+                let seat = hello.seat.greeting(from);
                 if from == config.me || from as usize >= self.peers.len() {
                     return Err(Refusal::Malformed);
                 }
