@@ -208,9 +208,12 @@ pub fn rescale(
                 });
             }
         }
-        if seat.role == number {
+        // Of any role: new folders do not know what the old ones have met.
+        if store::may_lose(protocol, deployment, seat) {
             let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
             judged.map_err(|error| RescaleError::Open(deployment.seat_name(seat), Box::new(error)))?;
+        }
+        if seat.role == number {
             mine.push((seat, node(protocol, deployment, seat, Some(recovered))?, log));
         } else {
             others.push((seat, log));

@@ -604,6 +604,8 @@ pub(crate) struct Store {
     folder: Box<dyn Disk>,
     data_dir: PathBuf,
     contested: bool,
+    /// Whether an arbiter may yet take records from its last life.
+    unsettled: bool,
     /// Of all nodes, by number. Numbers are others when the deployment has grown.
     names: Vec<String>,
     /// What the file [`MET`] said at the start.
@@ -625,6 +627,7 @@ impl Store {
             return Err(StoreError::Rescaling(deployment.data_dir.clone()));
         }
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
+        let unsettled = read_note(&mut disk, ARBITER)?.is_some() && !is_settled(&mut disk);
         follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
         let contested = deployment.storage.is_some();
         let names = deployment.node_names();
@@ -665,6 +668,7 @@ impl Store {
             folder,
             data_dir: deployment.data_dir.clone(),
             contested,
+            unsettled,
             names,
             met,
             notes,
@@ -761,15 +765,11 @@ impl Store {
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
         let (names, before) = (self.names.join("\n"), self.notes.get(NUMBERS));
-        if speculates && before != Some(&names) {
-            if before.is_some() && recovered.is_uncertain() {
-                return Err(StoreError::Rebuild(RebuildError::Uncertain));
-            }
-            // The log's thread only warns if it cannot write a note, and without this one the next start may be refused.
-            if !self.contested {
-                write_note(&mut self.folder, NUMBERS, &names)?;
-            }
-            self.note(NUMBERS, names);
+        let renumbered = speculates && before != Some(&names);
+        // A cut may take the records that have made earlier ones certain.
+        let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.names_others();
+        if renumbered && before.is_some() && uncertain() {
+            return Err(StoreError::Rebuild(RebuildError::Uncertain));
         }
         let ends = recovered.ends.clone();
         let (dropped, past) = match speculates {
@@ -777,6 +777,13 @@ impl Store {
             false => recovered.rebuild(protocol, seat.role, node).map(|dropped| (dropped, None)),
         }
         .map_err(StoreError::Rebuild)?;
+        if renumbered {
+            // The log's thread only warns if it cannot write a note, and without this one the next start may be refused.
+            if !self.contested {
+                write_note(&mut self.folder, NUMBERS, &names)?;
+            }
+            self.note(NUMBERS, names);
+        }
         if !dropped.is_empty() {
             for what in dropped {
                 tracing::warn!("another version of the program wrote this folder: {what}");

@@ -290,8 +290,10 @@ fn rows_move_when_the_number_of_partitions_changes() {
     assert!(error.to_string().contains("worker.1.0 is a link or a mount point"), "{error}");
     // Nor do rows come from a folder of which others know that it lacks some.
     std::fs::remove_file(&own).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
-    let error = rescale(works::protocol(), &after, "worker", 3).expect_err("an old copy");
-    assert!(error.to_string().contains("worker.1.0 is not its last folder"), "{error}");
+    for role in ["worker", "counter"] {
+        let error = rescale(works::protocol(), &after, role, 3).expect_err("an old copy");
+        assert!(error.to_string().contains("worker.1.0 is not its last folder"), "{role}: {error}");
+    }
     std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&volume, &own)).expect("as before");
     let done = rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
     assert_eq!(done.partitions, (2, 3));
@@ -510,5 +512,35 @@ fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
         assert!(error.contains("rest on what other nodes may have lost"), "{error}");
     }
     start(2).expect("as before");
+    let _ = std::fs::remove_dir_all(&folder);
+}
+
+/// A cut may take the last record, and the one before it knows a node by its number.
+#[test]
+fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
+    use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
+    use anabranch::core::session::points::Point;
+    let folder = std::env::temp_dir().join(format!("anabranch-cut-numbers-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&folder);
+    let with = |counters| {
+        let mut cutting = deployment(counters, 2).durable_in(&folder);
+        cutting.durability = anabranch::deploy::Durability::Speculative;
+        cutting.syncs.cut_off = Some(Duration::from_secs(60));
+        cutting
+    };
+    LocalCluster::start(protocol(), with(2)).expect("start").stop();
+
+    let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
+    let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
+    let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
+    let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
+    let (mut batch, mut record) = (log.batch(), Vec::new());
+    push_note(&mut record, &Note::On(Point { node: 7, incarnation: 1, record: 1 }.into()));
+    batch.push(recovered.tick + 1, &mut record, log.stable());
+    batch.push(recovered.tick + 2, &mut Vec::new(), log.stable());
+    log.commit(&batch).and_then(|_| log.close()).expect("written");
+
+    let error = LocalCluster::start(protocol(), with(3)).map(drop).expect_err("refused").to_string();
+    assert!(error.contains("rest on what other nodes may have lost"), "{error}");
     let _ = std::fs::remove_dir_all(&folder);
 }

@@ -45,13 +45,16 @@ anabranch::protocol! {
         notes(String::from("shift"), x << y) <= calculate(_, x, y, _);
         notes(String::from("power"), x.pow(n)) <= calculate(_, x, y, _), let Some(n) = u32::try_from(y).ok();
         notes(String::from("place"), list[y as usize]) <= calculate(_, _, y, list);
-        notes(String::from("closure"), list.iter().map(|n| n - y).max().unwrap_or(0)) <= calculate(_, _, y, list);
+        notes(String::from("closure"), list.iter().map(|n| n - y).max().unwrap_or(0)) <=
+            calculate(_, _, y, list);
         notes(String::from("fold"), list.iter().fold(0, |sum, n| sum + n)) <= calculate(_, .., list);
         notes(String::from("range"), z) <= calculate(_, x, y, _), for z in y - 1..x.min(3);
-        notes(String::from("minus"), (-s).unsigned_abs()) <= calculate(_, x, _, _), let Some(s) = i64::try_from(x).ok();
+        notes(String::from("minus"), (-s).unsigned_abs()) <= calculate(_, x, _, _),
+            let Some(s) = i64::try_from(x).ok();
         notes(String::from("own") + "!", (Cents(x) + Cents(y)).0) <= calculate(_, x, y, _);
         notes(String::from("match"), 2 * 3) <= calculate(_, x, y, _), if matches!(x - y, 1 | 2);
-        notes(String::from("steps"), { let mut all = 0; for n in &list { all += n * 2; } all }) <= calculate(_, .., list);
+        notes(String::from("steps"), { let mut all = 0; for n in &list { all += n * 2; } all }) <=
+            calculate(_, .., list);
         view total(sum(n)) <= notes(_, n);
         reply calculate(req) <~ calculate(req, ..);
 
@@ -258,7 +261,7 @@ anabranch::protocol! {
     use crate::values::node;
     role node;
     param word: String = "hi";
-    param sizes: Vec<u64>=vec![1, 2];
+    param sizes: Vec<u64> = vec![1, 2];
     require sizes.into_iter().all(|n| n > 0);
     require sizes.len() == 2;
     request say(x: u64) -> (all: Vec<(String, Option<String>)>) at node;

@@ -174,6 +174,12 @@ impl Recovered {
         parts(&self.records).is_ok_and(|(all, _)| certain(&all) < all.len())
     }
 
+    /// Whether any of its records rests on other nodes, which it names by their numbers.
+    pub fn names_others(&self) -> bool {
+        let has_points = |one| parts(one).is_ok_and(|(all, _)| all.iter().any(|parts| !parts.on.is_empty()));
+        self.records.chunks(1).any(has_points)
+    }
+
     /// Brings a fresh node to this state. Gives what another version of the program wrote and this one has no place for, one
     /// text for each relation or column.
     pub fn rebuild(
