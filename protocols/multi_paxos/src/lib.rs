@@ -67,6 +67,9 @@
 //! **Proposers.** An acceptor promises a ballot once. If a proposer that forgot its ballots begins one again that led, it
 //! finds no majority; if that one never led, nothing was proposed in it.
 //!
+//! One history is not covered: a proposer and an acceptor lose their disks during one ballot, the proposer begins it again, and both disks of
+//! the acceptor promise it. If the second promise arrives, and differs, the proposer stops; so it must not be overtaken by what the acceptor says later, as over TCP it is not.
+//!
 //! # Reads
 //! Commands that change nothing may take no slot (`read`). The replica that takes them asks who leads. He names the slot of his next
 //! command, and has each acceptor tell the replica whether it still holds his ballot. Once a majority does, the replica answers from
@@ -294,7 +297,8 @@ anabranch::protocol! {
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
         stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
-        event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
+        // However many reasons there are, one ballot begins, and asks each acceptor once.
+        event campaign(max((m.0, t.1 + 1, me, majority(&m.1)))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
         on campaign(b), members(m) {
             top(b) <=;

@@ -225,7 +225,7 @@ anabranch::protocol! {
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
         stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
-        event campaign((m.0, t.1 + 1, me, majority(&m.1))) <= stand(t), members(m),
+        event campaign(max((m.0, t.1 + 1, me, majority(&m.1)))) <= stand(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
         on campaign(b), members(m) {
             top(b) <=;
