@@ -1086,3 +1086,45 @@ fn a_search_has_the_freedoms_of_the_language() {
         assert!(said.contains("VIOLATION"), "{said}");
     }
 }
+
+#[test]
+fn two_guests_ask_for_one_seat() {
+    let rules = "table t(seat: u64, guest: String); t(s, g) <= book(_, g, s); reply book(r) <~ book(r, ..);";
+    let outside = "request book(guest: String, seat: u64) -> () at a;
+        never double(s) <= t(s, g) at _, t(s, h) at _, if g != h;";
+    let said = searched("seat", "u64", [rules, outside, ""], "", 1);
+    assert!(said.contains(r#"book("a", 1); client.1 asks book("b", 1)"#), "{said}");
+}
+
+#[test]
+fn a_search_has_keys_at_different_nodes() {
+    for (ty, nodes) in [("Bytes", "--nodes b=2"), ("Id", "--nodes b=2"), ("u64", "--nodes b=3")] {
+        let outside = format!(
+            "role b; message m(x: {ty}) to b; at b {{ table t(x: {ty}); t(x) <= m(x); }}
+            never apart() <= t(_) at p, t(_) at q, if p != q;"
+        );
+        searched("apart", ty, ["m(x.clone()) @ b.of(x) <~ go(_, x);", &outside, ""], nodes, 1);
+    }
+}
+
+#[test]
+fn an_answer_tells_instances_apart() {
+    let [base, derived] = [("first_seat", "worker.at(0)"), ("first_heard", "w")].map(|(name, who)| {
+        let path = folder(name).join("rules.anabranch");
+        let text = format!(
+            "protocol {name}; role front; role worker; request place() -> (who: worker) at front;
+            message poll(req: Req, from: front) to worker; message free(req: Req, who: worker) to front;
+            at worker {{ free(r, me) @ f <~ poll(r, f); }}
+            at front {{
+                table heard(req: Req, who: worker); table first(req: Req, who: worker);
+                poll(r, me) @ w <~ place(r), worker(w); heard(r, w) <= free(r, w);
+                first(r, w) <= free(r, w), !old heard(r, _); view votes(r => count(w)) <= heard(r, w);
+                reply place(r, {who}) <~ new votes(r, 2), first(r, w);
+            }}"
+        );
+        std::fs::write(&path, text).unwrap();
+        path.display().to_string()
+    });
+    let said = check(&["verify", &derived, "--against", &base, "--ask", "place()", "--nodes", "worker=2"], 1);
+    assert!(said.contains("DIFFERENT"), "{said}");
+}

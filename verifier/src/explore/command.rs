@@ -15,7 +15,7 @@ use crate::world::local::SEEDS;
 use crate::world::{Call, Scope, System, World, flow, told};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Id;
-use anabranch_core::node::Layout;
+use anabranch_core::node::{Layout, instance_of, partition_of};
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
@@ -110,7 +110,11 @@ impl Wanted {
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };
-                let args = (0..request.args.len()).map(|place| arguments.value(&request.args, number, place));
+                let args = request.args.iter().enumerate().map(|(place, (_, schema))| {
+                    let value = arguments.value(&request.args, number, place);
+                    let moves = matches!(arguments, Arguments::Far(_)) && value == sample(schema, 1);
+                    if moves { elsewhere(schema, system) } else { value }
+                });
                 all.push(Call { request: request.name.clone(), at: ANY, args: args.collect() });
             }
             let deal = |all: &[Call], clients| dealt(all, clients, &system.protocol, &system.layout);
@@ -237,6 +241,9 @@ impl Wanted {
             let arguments = arguments.to_vec();
             choices(kinds.len(), requests).map(move |choice| (choice, arguments.clone()))
         };
+        let mixed = Arguments::mixed(kinds);
+        let near = [Two, Apart, Swapped].into_iter().chain(mixed.clone());
+        let far = Vec::from_iter(near.map(|near| Arguments::Far(Box::new(near))));
         let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
         for (number, (choice, arguments)) in with(&[Two, Equal])
             .chain(with(&[Heard]))
@@ -252,6 +259,8 @@ impl Wanted {
             ]))
             .chain(with(&[OneKeyFalling, Falling]))
             .chain(with(&[Apart, Swapped]))
+            .chain(with(&mixed))
+            .chain(with(&far))
             .chain(with(&Arguments::constants(kinds, &constants)))
             .chain(with(&Arguments::pairs(kinds, &system.layout)))
             .enumerate()
@@ -441,6 +450,10 @@ enum Arguments {
     Swapped,
     /// As `OneKey`, but this argument has these two values in turn.
     Given(Argument, [Value; 2]),
+    /// This argument alone is equal in all requests, or it alone is not.
+    Mixed(Argument, bool),
+    /// As those, but the second value of each type lies [`elsewhere`] than the first.
+    Far(Box<Arguments>),
 }
 
 type Argument = (String, Schema);
@@ -511,7 +524,13 @@ impl Arguments {
         varied(requests, &|leaf| finite(leaf, layout)).into_iter().flat_map(Arguments::each).collect()
     }
 
-    /// Any two of those in turn; the second may have other numbers and texts, too.
+    /// Each argument as the only one that requests share, and as the only one that they do not.
+    fn mixed(requests: &[workload::Request]) -> Vec<Arguments> {
+        let both = |argument: Argument| [true, false].map(|equal| Arguments::Mixed(argument.clone(), equal));
+        varied(requests, &|_| Vec::new()).into_iter().flat_map(|(argument, _)| both(argument)).collect()
+    }
+
+    /// Any two cases in turn; the second may have other numbers and texts, too.
     fn pairs(requests: &[workload::Request], layout: &Layout) -> Vec<Arguments> {
         let mut all = Vec::new();
         for (argument, cases) in varied(requests, &|leaf| finite(leaf, layout)) {
@@ -554,6 +573,10 @@ impl Arguments {
         match (self, schema, place) {
             (Arguments::Given(argument, values), ..) if *argument == all[place] => values[number % 2].clone(),
             (Arguments::Given(..), ..) => Arguments::OneKey.value(all, number, place),
+            (Arguments::Far(near), ..) => near.value(all, number, place),
+            (Arguments::Mixed(argument, equal), ..) => {
+                sample(schema, if (*argument == all[place]) == *equal { 0 } else { number })
+            }
             (Arguments::Apart, ..) => sample(schema, rank),
             (Arguments::Swapped, ..) => sample(schema, (rank + number) % 2),
             (Arguments::Absent(which), ..) => {
@@ -826,6 +849,21 @@ pub fn code(report: &Report) -> u8 {
         }
         (false, None) => 0,
     }
+}
+
+/// The sample that shares the fewest instances and partitions with the first one.
+fn elsewhere(schema: &Schema, system: &System) -> Value {
+    let places = |value: &Value| {
+        let route = value.route();
+        let by = u64::from(route >> system.parting);
+        let sizes = system.layout.roles.iter();
+        Vec::from_iter(
+            sizes.flat_map(|size| [instance_of(route, size.instances), partition_of(by, size.partitions)]),
+        )
+    };
+    let first = places(&sample(schema, 0));
+    let shared = |value: &Value| places(value).iter().zip(&first).filter(|(a, b)| a == b).count();
+    (1..26).map(|number| sample(schema, number)).min_by_key(shared).expect("there are some")
 }
 
 /// A small value of a type. Every second payload of bytes begins with `no`, which two-phase commit refuses.

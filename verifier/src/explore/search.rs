@@ -49,6 +49,17 @@ pub(super) struct Search<'w> {
 
 /// Searches a world from its first state.
 pub fn search(world: &mut World, options: &Options) -> Report {
+    // An instance keeps its name once an answer has told it. States that were taken for one before that may lead to other answers.
+    loop {
+        let pinned = world.facts.pinned_instances();
+        let report = search_once(world, options);
+        if !world.scope.histories || !options.symmetry || world.facts.pinned_instances() == pinned {
+            return report;
+        }
+    }
+}
+
+fn search_once(world: &mut World, options: &Options) -> Report {
     let properties =
         if options.without_properties { world.system.no_properties() } else { world.system.properties() };
     let of = |wanted: fn(PropertyKind) -> bool| {

@@ -113,6 +113,11 @@ impl Facts {
         self.pinned.extend(fact.atoms);
     }
 
+    /// How many instances keep their names.
+    pub fn pinned_instances(&self) -> usize {
+        self.pinned.iter().filter(|atom| matches!(self.atoms.get(**atom), Atom::Instance(..))).count()
+    }
+
     /// Whether anything may be renamed.
     pub fn renames(&self) -> bool {
         self.opaque || self.symmetric.iter().any(Option::is_some)
