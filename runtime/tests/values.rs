@@ -470,3 +470,50 @@ fn a_variable_that_was_a_table_has_a_row() {
         assert_eq!(upgraded(asked).expect("it fits").rows("owner"), [Value::tuple([Value::Int(who)])]);
     }
 }
+
+/// A key that counts how often it is compared.
+#[derive(Clone, Debug, Eq, PartialOrd, Ord, Data)]
+pub struct Counted(pub u64);
+
+static COMPARED: AtomicU64 = AtomicU64::new(0);
+
+impl PartialEq for Counted {
+    fn eq(&self, other: &Counted) -> bool {
+        COMPARED.fetch_add(1, Ordering::Relaxed);
+        self.0 == other.0
+    }
+}
+
+impl std::hash::Hash for Counted {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write_u64(self.0);
+    }
+}
+
+anabranch::protocol! {
+    protocol rising;
+    use crate::Counted;
+    role node;
+    request raise(keys: u64, to: u64) -> (rose: u64) at node;
+    at node {
+        table best(k: Counted => v: Max<u64>);
+        event put(k: Counted, v: u64);
+        put(Counted(k), v) <= raise(_, keys, v), for k in 0..keys;
+        best(k, v) <= put(k, v);
+        event rose(n: u64);
+        rose(count(k)) <= put(k, _), best(k, now), old best(k, before), if now > before;
+        reply raise(req, n) <~ raise(req, ..), rose(n);
+    }
+}
+
+#[test]
+fn an_old_row_is_found_by_its_key_however_many_have_changed() {
+    const KEYS: u64 = 2000;
+    let script = format!(
+        "> deploy node=1\n> request raise({KEYS}, 1) at node.0\n> request raise({KEYS}, 2) at node.0\n"
+    );
+    let told = anabranch::transcript::run(rising::protocol(), &script).expect("it runs");
+    assert!(told.contains(&format!("reply r2 ({KEYS})")), "{told}");
+    let compared = COMPARED.load(Ordering::Relaxed);
+    assert!(compared < 200 * KEYS, "{compared}");
+}

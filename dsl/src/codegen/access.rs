@@ -323,7 +323,15 @@ impl Cx<'_> {
         );
         let declare =
             quote!(let mut #olds: __core::store::Few<#row_ty> = ::core::default::Default::default(););
-        let fill = quote!(#first for __gone in self.#net.disappeared() { #push });
+        let disappeared = match &now.covered[..] {
+            [] => quote!(disappeared()),
+            columns => {
+                let all: Vec<_> = gone.iter().cloned().enumerate().collect();
+                let (key, of_row) = (key_of(known, columns), key_of(&all, columns));
+                quote!(disappeared_with(&[#(#columns),*], || #key, |__gone: &#row_ty| #of_row))
+            }
+        };
+        let fill = quote!(#first for __gone in self.#net.#disappeared { #push });
         let prelude = if known.is_empty() {
             // They are the same for every row of the pipeline: the first one that gets here collects them.
             let filled = self.fresh("filled");

@@ -1,5 +1,6 @@
 //! Net changes of a relation since some moment: what `new` and `old` read, and what timers go by.
 
+use super::event::EventIndex;
 use super::map::hash_of;
 use super::positions::{FEW, Positions};
 use std::hash::Hash;
@@ -13,13 +14,17 @@ pub struct Net<R> {
     /// All rows that changed, with +1, −1 or 0 (changed back).
     rows: Vec<(R, i8)>,
     index: Positions,
+    /// Positions of the rows whose first change was to disappear.
+    gone: Vec<usize>,
+    /// For some columns: places in `gone` by the hash of those.
+    by: Vec<(&'static [usize], EventIndex<u64>)>,
     /// Whether a row ever disappeared.
     lost: bool,
 }
 
 impl<R> Default for Net<R> {
     fn default() -> Self {
-        Net { rows: Vec::new(), index: Positions::default(), lost: false }
+        Net { rows: Vec::new(), index: Positions::default(), gone: Vec::new(), by: Vec::new(), lost: false }
     }
 }
 
@@ -55,7 +60,12 @@ impl<R: Hash + Eq + Clone> Net<R> {
                 self.rows[at].1 += sign;
                 debug_assert!(self.rows[at].1.abs() <= 1, "a row appeared or disappeared twice");
             }
-            None => self.rows.push((row.clone(), sign)),
+            None => {
+                if sign < 0 {
+                    self.gone.push(self.rows.len());
+                }
+                self.rows.push((row.clone(), sign));
+            }
         }
     }
     /// +1 if the row appeared, −1 if it disappeared, else 0.
@@ -81,9 +91,30 @@ impl<R: Hash + Eq + Clone> Net<R> {
     /// Rows that disappeared.
     #[inline]
     pub fn disappeared(&self) -> impl Iterator<Item = &R> {
-        // `old` asks at every look-up, and mostly rows have only appeared.
-        let rows = if self.lost { &self.rows[..] } else { &[] };
-        rows.iter().filter(|r| r.1 < 0).map(|r| &r.0)
+        self.gone.iter().map(|&at| &self.rows[at]).filter(|r| r.1 < 0).map(|r| &r.0)
+    }
+    /// Those of them that have a key in some columns, and perhaps a few others: `old` asks at every look-up.
+    #[inline]
+    pub fn disappeared_with<K: Hash>(
+        &mut self,
+        columns: &'static [usize],
+        key: impl FnOnce() -> K,
+        key_of: fn(&R) -> K,
+    ) -> impl Iterator<Item = &R> {
+        let (few, many) = match self.gone.len() {
+            few @ ..=FEW => (0..few, Vec::new()),
+            _ => (0..0, self.gone_with(columns, hash_of(&key()), &|row| hash_of(&key_of(row)))),
+        };
+        few.chain(many).map(|at| &self.rows[self.gone[at]]).filter(|r| r.1 < 0).map(|r| &r.0)
+    }
+    /// Places in `gone` of the rows whose columns have a hash.
+    fn gone_with(&mut self, columns: &'static [usize], hash: u64, of: &dyn Fn(&R) -> u64) -> Vec<usize> {
+        let index = match self.by.iter().position(|by| by.0 == columns) {
+            Some(at) => &mut self.by[at].1,
+            None => &mut self.by.push_mut((columns, EventIndex::default())).1,
+        };
+        self.gone[index.len()..].iter().for_each(|&at| index.push(of(&self.rows[at].0)));
+        index.group(&hash).collect()
     }
     /// Forgets the rows that disappeared: from here on they were not there.
     pub fn forget_disappeared(&mut self) {
@@ -102,7 +133,10 @@ impl<R: Hash + Eq + Clone> Net<R> {
     pub fn clear(&mut self) {
         self.index.clear();
         super::clear(&mut self.rows);
-        self.lost = false;
+        if std::mem::take(&mut self.lost) {
+            super::clear(&mut self.gone);
+            self.by.clear();
+        }
     }
 }
 
@@ -134,6 +168,7 @@ mod tests {
             for n in 0..40 {
                 let sign = i8::from(now.contains(&(n,))) - i8::from(before.contains(&(n,)));
                 assert_eq!(net.sign(&(n,)), sign);
+                assert_eq!(net.disappeared_with(&[0], || n, |row| row.0).any(|row| row.0 == n), sign < 0);
             }
             net.clear();
         }
