@@ -41,8 +41,9 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
     let mut by_txn: BTreeMap<usize, Vec<&Read>> = BTreeMap::new();
     for read in &facts.reads {
         by_txn.entry(read.by).or_default().push(read);
-        if let Some(from) = read.from {
-            let why = format!("it wrote the {} that the other read of {:?}", read.saw, read.key);
+        for &from in &read.writers {
+            let value = &facts.writes[from][&read.key];
+            let why = format!("it wrote the {value:?} that the other read of {:?}", read.key);
             graph.add(from, read.by, Reason { kind: 0, why, reader: read.by });
         }
     }

@@ -96,9 +96,12 @@ pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions
             (None, ..) => true,
             (Some(newer), Shape::Lists, _) => {
                 let order = &facts.orders[&d.key];
-                let at = |t| order.iter().position(|&o| o == t);
+                let last = |t| order.iter().rposition(|&o| o == t);
+                // Appends may interleave. A read has all of its version's; a write must follow with its first.
+                let place =
+                    if newer == d.witness { order.iter().position(|&o| o == newer) } else { last(newer) };
                 // Versions that nobody saw come last, in an order that nobody knows.
-                match (at(d.older), at(newer)) {
+                match (last(d.older), place) {
                     (Some(older), Some(newer)) => newer < older,
                     (None, Some(_)) => true,
                     _ => false,
