@@ -195,6 +195,12 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
                 .push(format!("several instances of `{name}`: `--nodes {name}={n}`, or `--deployment FILE`"));
         }
     }
+    let [answered, refused, _] = report.requests;
+    if refused > 2 * answered && answered < 5 * report.passed && report.failure.is_none() {
+        report
+            .untried
+            .insert(0, "much of what answers lead to, since most requests were refused or not done".into());
+    }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
     if let Some(first) = first_saved.get().filter(|first| Some(*first) != saved.as_ref()) {
         eprintln!(
@@ -604,16 +610,10 @@ fn tell(report: &Report, saved: Option<&Path>) {
     if report.untried.len() > SHOWN {
         println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
     }
-    let [answered, refused, _] = report.requests;
-    let mostly_refused = refused > 2 * answered && answered < 5 * report.passed && report.failure.is_none();
-    if mostly_refused {
-        println!("not tried: much of what answers lead to, since most requests were refused or not done");
-    }
-    if mostly_refused
-        || report
-            .untried
-            .iter()
-            .any(|what| !what.starts_with("nothing ever went from ") && !what.ends_with("`--param`"))
+    if report
+        .untried
+        .iter()
+        .any(|what| !what.starts_with("nothing ever went from ") && !what.ends_with("`--param`"))
     {
         println!(
             "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`"

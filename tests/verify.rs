@@ -1128,3 +1128,12 @@ fn an_answer_tells_instances_apart() {
     let said = check(&["verify", &derived, "--against", &base, "--ask", "place()", "--nodes", "worker=2"], 1);
     assert!(said.contains("DIFFERENT"), "{said}");
 }
+
+#[test]
+fn json_says_that_most_requests_were_refused() {
+    let mut line =
+        vec!["verify", "halves", "--seeds", "20", "--requests", "10", "--faults", "none", "--json"];
+    line.extend(["n=0", "n=0", "n=0", "n=0", "n=2"].into_iter().flat_map(|value| ["--arg", value]));
+    let report = json(&line, 0);
+    assert!(report["not_tried"].to_string().contains("most requests were refused"), "{report}");
+}
