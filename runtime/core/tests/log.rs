@@ -620,3 +620,22 @@ fn records_that_were_cut_off_outlive_no_end_that_denies_them() {
         }
     }
 }
+
+/// A node with nothing to lose is back in an old folder, and hears where a life in another one has ended.
+#[test]
+fn a_cut_below_the_snapshot_leaves_a_folder_that_opens() {
+    let disk = SimDisk::new();
+    let open = || Log::open(disk.clone(), &identity(), SMALL).expect("it opens");
+    let (_, mut log) = open();
+    for tick in 1..=7 {
+        let mut batch = log.batch();
+        batch.push(tick, &mut vec![7; 60], log.stable());
+        log.commit(&batch).expect("room");
+    }
+    log.snapshot_at(5, 5, &[]).expect("room");
+    drop(log);
+    open().1.end_at(0).expect("it ends");
+    let (recovered, _) = open();
+    assert!(recovered.records.is_empty());
+    assert_eq!(recovered.ends, [(1, 0), (2, 5)]);
+}

@@ -267,8 +267,11 @@ impl<D: Disk> Log<D> {
     /// written. Nothing more is written in this life. If it is interrupted, some of them may be there at the next start, whose ends then differ from the others' again.
     pub fn end_at(&mut self, last: u64) -> Result<(), LogError> {
         self.guard(|log| {
-            if last < log.next - 1 {
-                log.truncate(last)?;
+            // What a snapshot holds cannot be given up. A node with nothing to lose may be told an end that another folder had.
+            let names = log.disk.list()?;
+            let stays = names.iter().filter_map(|name| format::number(name, ".snap")).fold(last, u64::max);
+            if stays < log.next - 1 {
+                log.truncate(stays)?;
             }
             // Last, since ends that agree with the others' say that nothing is left to give up.
             let own = log.life.ends.iter_mut().filter(|(_, record)| *record != WHOLE);
