@@ -11,6 +11,11 @@ use crate::syntax::cursor::is_member;
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
+/// Whether a text can name something that is generated: one word, no keyword, and no raw identifier.
+pub fn is_name(text: &str) -> bool {
+    !text.starts_with("r#") && syn::parse_str::<Ident>(text).is_ok_and(|name| name == text)
+}
+
 /// The names of a protocol, and those that were given out since.
 #[derive(Clone, Debug)]
 pub struct Names {
@@ -38,7 +43,7 @@ impl Names {
 
     /// Whether a name can be given to a relation or a role.
     pub fn is_free(&self, name: &str) -> bool {
-        syn::parse_str::<Ident>(name).is_ok() && !name.starts_with("__") && !self.meant.contains(name)
+        is_name(name) && !name.starts_with("__") && !self.meant.contains(name)
     }
 
     /// Whether it stands nowhere yet: a role can be called so, since no variable is.
@@ -161,11 +166,8 @@ mod tests {
         assert_eq!(names.fresh("w"), "w_2");
         assert_eq!(names.fresh("kv.done"), "kv_done");
         assert_eq!(names.stem("ase"), "ase_4");
-        assert!(
-            !names.is_free("kv_done")
-                && !names.is_free("me")
-                && !names.is_free("fn")
-                && !names.is_free("a b")
-        );
+        for name in ["kv_done", "me", "fn", "a b", " a", "r#fn", "r#a"] {
+            assert!(!names.is_free(name), "{name}");
+        }
     }
 }

@@ -30,7 +30,7 @@ use crate::analysis::{Against, sides, walk};
 use crate::obligations::{Deeds, commute};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
-use anabranch_dsl::fresh::Names;
+use anabranch_dsl::fresh::{Names, is_name};
 use anabranch_dsl::ir::{
     AggregateFn, Atom, Column, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
     RelationKind, RoleId, Rule, RuleId, Tokens, Var, Version,
@@ -108,6 +108,9 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             format!("no rule of `{}` sends `{}`, or answers it", wanted.role, wanted.head),
         )
         .help("an event is given to what a message or an answer says"));
+    }
+    if !is_name(&wanted.event) {
+        return Err(Against::new("sends", place, format!("`{}` is no name for an event", wanted.event)));
     }
     if !Names::of(p).is_free(&wanted.event) {
         return Err(Against::new("sends", place, format!("the name `{}` is taken", wanted.event)));

@@ -19,12 +19,11 @@
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Against, Crossing, Fate, Side, Sides, Way, local_head, sides};
 use crate::cut::Cut;
-use anabranch_dsl::fresh::Names;
+use anabranch_dsl::fresh::{Names, is_name};
 use anabranch_dsl::ir::{
     Atom, Column, Delivery, Expr, Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind,
     Role, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
-use proc_macro2::Ident;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Splits a role as `sides` says. With `once`, what crosses does so once.
@@ -56,7 +55,7 @@ pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_dsl::diag::Diagnosti
 
 /// Whether a part can be called so.
 pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Against> {
-    if syn::parse_str::<Ident>(part).is_err() {
+    if !is_name(part) {
         return Err(Against::new("cut", place, format!("`{part}` is no name for a role")));
     }
     if !names.is_new(part) {

@@ -198,7 +198,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     return Err(Against::new(
                         "negation",
                         m.place,
-                        format!("`{name}` may be on its way, so its absence says nothing"),
+                        format!("`{name}` may still change while rows are on their way, so its absence says nothing"),
                     )
                     .here("negated here")
                     .label(rule.place, "in this rule")
