@@ -843,7 +843,7 @@ pub struct Verify {
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
     pub speculative: bool,
     /// How many nodes, which params, and whether they speculate; if absent three of each role, but one of a role that takes requests unless its
-    /// instances talk to each other or are chosen `by` a key
+    /// instances talk to each other or are chosen `by` a key. Not with --exhaustive or --against, which take --nodes and --param
     #[arg(long, value_name = "FILE", conflicts_with_all = ["exhaustive", "against"])]
     pub deployment: Option<PathBuf>,
     /// How many nodes of a role, such as participant=3
@@ -861,7 +861,7 @@ pub struct Verify {
     /// Requests in each run, of all clients together; 60, or 2 in a search, or one to four with --against
     #[arg(long, value_name = "N")]
     pub requests: Option<u32>,
-    /// Threads; as many as there are cores if absent
+    /// Threads; as many as there are cores if absent. Not with --exhaustive or --against
     #[arg(long, value_name = "N", conflicts_with = "search")]
     pub threads: Option<usize>,
     /// Compare every so many runs with the reference interpreter, tick by tick; 0 for none
