@@ -140,7 +140,7 @@ fn streams(dice: &mut Dice) -> Outcome {
             }
             1 => stream.release_all(),
             2 => {
-                let len = stream.unwritten().len();
+                let len = stream.unwritten();
                 stream.wrote(dice.below(len + 1));
             }
             3 | 4 => {
@@ -164,7 +164,7 @@ fn streams(dice: &mut Dice) -> Outcome {
             7 => fate.give_up(&mut stream, boot.filter(|_| dice.one_in(2)), Default::default()),
             _ => assert!(stream.beat(false).ack == before),
         }
-        assert!(stream.unwritten().len() <= stream.queued());
+        assert!(stream.unwritten() <= stream.queued());
     }
     if refused { Outcome::Refused } else { Outcome::Accepted }
 }
