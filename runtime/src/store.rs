@@ -234,6 +234,9 @@ const VERSION: &str = "version";
 /// In the folder of a node that speculates: the names of all nodes, in the order in which its records number them.
 const NUMBERS: &str = "numbers";
 
+/// In a node's folder, during a start with other [`NUMBERS`]: the last life that served was settled. One that fails to start is not.
+const RENUMBERING: &str = "renumbering";
+
 /// In the list of nodes: an origin with which a node was refused by others.
 const REFUSED: &str = "refused";
 
@@ -627,10 +630,16 @@ impl Store {
             return Err(StoreError::Rescaling(deployment.data_dir.clone()));
         }
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
-        let unsettled = read_note(&mut disk, ARBITER)?.is_some() && !is_settled(&mut disk);
-        follow_arbiter(&mut disk, deployment.arbiter_of(protocol, seat))?;
-        let contested = deployment.storage.is_some();
-        let names = deployment.node_names();
+        let (contested, names) = (deployment.storage.is_some(), deployment.node_names());
+        let unsettled = read_note(&mut disk, ARBITER)?.is_some()
+            && !is_settled(&mut disk)
+            && read_note(&mut disk, RENUMBERING)?.is_none();
+        let renumbered = read_note(&mut disk, NUMBERS)?.is_some_and(|before| before != names.join("\n"));
+        let arbiter = deployment.arbiter_of(protocol, seat);
+        if renumbered && arbiter.is_some() && !unsettled && !contested {
+            write_note(&mut disk, RENUMBERING, "")?;
+        }
+        follow_arbiter(&mut disk, arbiter)?;
         let mut notes = BTreeMap::new();
         for name in [MET, ARBITER, VERSION, NUMBERS] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
@@ -783,6 +792,9 @@ impl Store {
                 write_note(&mut self.folder, NUMBERS, &names)?;
             }
             self.note(NUMBERS, names);
+        }
+        if !self.contested && read_note(&mut self.folder, RENUMBERING)?.is_some() {
+            self.folder.remove(RENUMBERING).and_then(|()| self.folder.sync_dir())?;
         }
         if !dropped.is_empty() {
             for what in dropped {

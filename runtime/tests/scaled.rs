@@ -515,32 +515,63 @@ fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// A cut may take the last record, and the one before it knows a node by its number.
+/// A version of `works` that cannot read the workers' folders.
+mod unfit {
+    anabranch::protocol! {
+        protocol works;
+        role leader;
+        role counter of leader, partitioned;
+        role worker, partitioned;
+        request keep(work: bool) -> (before: bool) at worker routed by work;
+        at worker {
+            durable table kept(work: bool => payload: bool) routed by work;
+            kept(work, true) <+ keep(_, work);
+            reply keep(req, kept[work].is_some()) <~ keep(req, work);
+        }
+    }
+}
+
+/// A cut may take the last record, and the one before it knows a node by its number. A start that fails does not bring that danger back.
 #[test]
 fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
     let folder = std::env::temp_dir().join(format!("anabranch-cut-numbers-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
     let with = |counters| {
         let mut cutting = deployment(counters, 2).durable_in(&folder);
         cutting.durability = anabranch::deploy::Durability::Speculative;
         cutting.syncs.cut_off = Some(Duration::from_secs(60));
         cutting
     };
-    LocalCluster::start(protocol(), with(2)).expect("start").stop();
+    let refused =
+        |protocol| LocalCluster::start(protocol, with(3)).map(drop).expect_err("refused").to_string();
+    for settled in [false, true] {
+        let _ = std::fs::remove_dir_all(&folder);
+        LocalCluster::start(protocol(), with(2)).expect("start").stop();
 
-    let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
-    let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
-    let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
-    let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
-    let (mut batch, mut record) = (log.batch(), Vec::new());
-    push_note(&mut record, &Note::On(Point { node: 7, incarnation: 1, record: 1 }.into()));
-    batch.push(recovered.tick + 1, &mut record, log.stable());
-    batch.push(recovered.tick + 2, &mut Vec::new(), log.stable());
-    log.commit(&batch).and_then(|_| log.close()).expect("written");
+        let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
+        let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
+        let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
+        let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
+        let (mut batch, mut record) = (log.batch(), Vec::new());
+        push_note(&mut record, &Note::On(Point { node: 7, incarnation: 1, record: 1 }.into()));
+        batch.push(recovered.tick + 1, &mut record, log.stable());
+        batch.push(recovered.tick + 2, &mut Vec::new(), log.stable());
+        log.commit(&batch).expect("written");
+        if settled {
+            log.settle(log.stable()).expect("written");
+        }
+        log.close().expect("written");
 
-    let error = LocalCluster::start(protocol(), with(3)).map(drop).expect_err("refused").to_string();
-    assert!(error.contains("rest on what other nodes may have lost"), "{error}");
+        if settled {
+            let error = refused(Arc::new(unfit::works::protocol()));
+            assert!(error.contains("`kept`"), "{error}");
+            LocalCluster::start(protocol(), with(3)).expect("start").stop();
+            assert!(!folder.join("worker.0.0/renumbering").exists());
+        } else {
+            let error = refused(protocol());
+            assert!(error.contains("rest on what other nodes may have lost"), "{error}");
+        }
+    }
     let _ = std::fs::remove_dir_all(&folder);
 }
