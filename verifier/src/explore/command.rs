@@ -259,10 +259,10 @@ impl Wanted {
             ]))
             .chain(with(&[OneKeyFalling, Falling]))
             .chain(with(&[Apart, Swapped]))
-            .chain(with(&mixed))
-            .chain(with(&far))
             .chain(with(&Arguments::constants(kinds, &constants)))
             .chain(with(&Arguments::pairs(kinds, &system.layout)))
+            .chain(with(&mixed))
+            .chain(with(&far))
             .enumerate()
         {
             let mut scripts = self.scripts(kinds, &choice, &arguments, system)?;
