@@ -266,6 +266,9 @@ pub(crate) fn driver(
         Some(options) => Some(Traces::new(protocol, &deployment.name, &name, &options.dir)?),
         None => None,
     };
+    if let Some(store) = &mut opened {
+        store.keep_numbers(own).map_err(failed)?;
+    }
     let setting = Setting {
         protocol: protocol.clone(),
         seat,

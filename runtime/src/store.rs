@@ -773,11 +773,10 @@ impl Store {
         speculates: bool,
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
-        let (names, before) = (self.names.join("\n"), self.notes.get(NUMBERS));
-        let renumbered = speculates && before != Some(&names);
+        let renumbered = self.notes.get(NUMBERS).is_some_and(|before| *before != self.names.join("\n"));
         // A cut may take the records that have made earlier ones certain.
         let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.names_others();
-        if renumbered && before.is_some() && uncertain() {
+        if speculates && renumbered && uncertain() {
             return Err(StoreError::Rebuild(RebuildError::Uncertain));
         }
         let ends = recovered.ends.clone();
@@ -786,7 +785,20 @@ impl Store {
             false => recovered.rebuild(protocol, seat.role, node).map(|dropped| (dropped, None)),
         }
         .map_err(StoreError::Rebuild)?;
-        if renumbered {
+        if !dropped.is_empty() {
+            for what in dropped {
+                tracing::warn!("another version of the program wrote this folder: {what}");
+            }
+            // It replaces what the other version wrote.
+            self.wal.want_snapshot();
+        }
+        Ok(past.map(|past| (past, ends)))
+    }
+
+    /// Notes the numbers that nodes have from now on. This is a start's last step, so that one which is refused leaves the way back open.
+    pub fn keep_numbers(&mut self, speculates: bool) -> Result<(), StoreError> {
+        let names = self.names.join("\n");
+        if speculates && self.notes.get(NUMBERS) != Some(&names) {
             // The log's thread only warns if it cannot write a note, and without this one the next start may be refused.
             if !self.contested {
                 write_note(&mut self.folder, NUMBERS, &names)?;
@@ -796,14 +808,7 @@ impl Store {
         if !self.contested && read_note(&mut self.folder, RENUMBERING)?.is_some() {
             self.folder.remove(RENUMBERING).and_then(|()| self.folder.sync_dir())?;
         }
-        if !dropped.is_empty() {
-            for what in dropped {
-                tracing::warn!("another version of the program wrote this folder: {what}");
-            }
-            // It replaces what the other version wrote.
-            self.wal.want_snapshot();
-        }
-        Ok(past.map(|past| (past, ends)))
+        Ok(())
     }
 
     /// Appends a round's record, and gives its number.
