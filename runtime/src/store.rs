@@ -609,6 +609,8 @@ pub(crate) struct Store {
     contested: bool,
     /// Whether an arbiter may yet take records from its last life.
     unsettled: bool,
+    /// Whether nodes had other numbers when it last speculated.
+    renumbered: bool,
     /// Of all nodes, by number. Numbers are others when the deployment has grown.
     names: Vec<String>,
     /// What the file [`MET`] said at the start.
@@ -678,6 +680,7 @@ impl Store {
             data_dir: deployment.data_dir.clone(),
             contested,
             unsettled,
+            renumbered,
             names,
             met,
             notes,
@@ -773,10 +776,9 @@ impl Store {
         speculates: bool,
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
-        let renumbered = self.notes.get(NUMBERS).is_some_and(|before| *before != self.names.join("\n"));
         // A cut may take the records that have made earlier ones certain.
         let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.names_others();
-        if speculates && renumbered && uncertain() {
+        if speculates && self.renumbered && uncertain() {
             return Err(StoreError::Rebuild(RebuildError::Uncertain));
         }
         let ends = recovered.ends.clone();

@@ -24,11 +24,27 @@ pub enum Versions {
     ByValue,
 }
 
-#[derive(Clone)]
-struct Reason {
-    kind: u8,
-    why: String,
-    reader: usize,
+/// Why a writer precedes another transaction: a read has its version.
+#[derive(Clone, Copy)]
+struct Reason<'a> {
+    read: &'a Read,
+    /// The same reader's read of the other's version, of a key that both wrote. Without it the other is the reader.
+    beside: Option<&'a Read>,
+}
+
+impl Reason<'_> {
+    fn tell(self, facts: &Facts, writer: usize) -> String {
+        let (Reason { read, beside }, wrote) = (self, &facts.writes[writer]);
+        match beside {
+            None => format!("it wrote the {:?} that the other read of {:?}", wrote[&read.key], read.key),
+            Some(Read { key, saw, .. }) => format!(
+                "{} read {:?} from it and {key:?} from the other, so its {:?} is older than {saw}",
+                facts.name(read.by),
+                read.key,
+                wrote[key]
+            ),
+        }
+    }
 }
 
 /// Checks that no read is fractured.
@@ -37,14 +53,12 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
         Ok(facts) => facts,
         Err(verdict) => return verdict,
     };
-    let mut graph = Graph::new(facts.txns.len(), |r: &Reason| r.kind);
+    let mut graph = Graph::new(facts.txns.len(), |r: &Reason| r.beside.is_some().into());
     let mut by_txn: BTreeMap<usize, Vec<&Read>> = BTreeMap::new();
     for read in &facts.reads {
         by_txn.entry(read.by).or_default().push(read);
         for &from in &read.writers {
-            let value = &facts.writes[from][&read.key];
-            let why = format!("it wrote the {value:?} that the other read of {:?}", read.key);
-            graph.add(from, read.by, Reason { kind: 0, why, reader: read.by });
+            graph.add(from, read.by, Reason { read, beside: None });
         }
     }
     for reads in by_txn.values() {
@@ -56,14 +70,7 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
                     (Some(w), Shape::Lists, _) => position(&facts, b, w) < position(&facts, b, v),
                     (Some(w), Shape::Registers, Versions::ByValue) => facts.writes[w][&b.key] < *written,
                     (Some(w), Shape::Registers, Versions::Inferred) => {
-                        let why = format!(
-                            "{} read {:?} from it and {:?} from the other, so its {written:?} is older than {}",
-                            facts.name(a.by),
-                            a.key,
-                            b.key,
-                            b.saw
-                        );
-                        graph.add(v, w, Reason { kind: 1, why, reader: a.by });
+                        graph.add(v, w, Reason { read: a, beside: Some(b) });
                         false
                     }
                 };
@@ -74,16 +81,16 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
         }
     }
     let Some(cycle) = graph.cycle(|_| true) else { return Verdict::Ok };
-    let txns: BTreeSet<usize> = cycle.iter().flat_map(|(t, reason)| [*t, reason.reader]).collect();
+    let txns: BTreeSet<usize> = cycle.iter().flat_map(|(t, reason)| [*t, reason.read.by]).collect();
     let because = cycle
         .iter()
         .enumerate()
         .map(|(i, (from, reason))| {
             let to = cycle[(i + 1) % cycle.len()].0;
-            format!("{} precedes {}: {}", facts.name(*from), facts.name(to), reason.why)
+            format!("{} precedes {}: {}", facts.name(*from), facts.name(to), reason.tell(&facts, *from))
         })
         .collect();
-    let fractured = cycle.iter().any(|(_, reason)| reason.kind == 1);
+    let fractured = cycle.iter().any(|(_, reason)| reason.beside.is_some());
     facts.violation(
         if fractured { "fractured read" } else { "G1c circular information flow" },
         &txns,

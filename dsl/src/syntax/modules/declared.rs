@@ -326,7 +326,7 @@ fn param(tokens: &[TokenTree], outer: Span) -> Result<Param, Diagnostic> {
 /// Refuses names that are words of the language.
 pub(super) fn named(name: &Ident) -> Result<(), Diagnostic> {
     let text = name.to_string();
-    let of_rust = syn::parse_str::<Ident>(&text).is_err() || text.starts_with("r#");
+    let of_rust = !crate::fresh::is_name(&text);
     if of_rust || WORDS.contains(&text.as_str()) || crate::resolve::WORDS.contains(&text.as_str()) {
         let text =
             format!("`{text}` is a word of the language, or of Rust: nothing in a module is called so");
