@@ -214,6 +214,10 @@ impl NodeStats {
             let text = "its program has broken its own rules in a state that may be void: it works on nothing until the nodes that it rests on say";
             say("its program", text.into());
         }
+        if let Some(name) = self.arbiter.as_ref().filter(|arbiter| self.absent.contains(arbiter)) {
+            let text = "the arbiter, has left, and answers that rest on changes of nodes which speculate wait for it: let it join again";
+            say(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
+        }
         // Then no log counts, however well its disk works.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
@@ -433,6 +437,9 @@ mod tests {
             stats.peers[0] = PeerStats { silent_ms: 5000, connected: false, arbiter: true, ..peer("b.0") };
         };
         check(&unvouched, &[("b.0", "it is the arbiter")]);
+        let left =
+            |stats: &mut NodeStats| (stats.arbiter, stats.absent) = (Some("c.0".into()), vec!["c.0".into()]);
+        check(&left, &[("c.0", "the arbiter, has left")]);
         check(&|stats| stats.alarms = vec!["no leader".into()], &[("no more \"no leader\"", "no leader")]);
     }
 

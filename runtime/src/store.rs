@@ -65,6 +65,8 @@ pub enum StoreError {
     NameTaken(String),
     /// It last ran under this arbiter, which may have cut it off, and is to run without.
     Unsettled(String),
+    /// It is to run under this arbiter, which has left.
+    NoArbiter(String),
     /// Rows of a role were on their way from folder to folder.
     Rescaling(PathBuf),
     /// The role ran with another number of instances or partitions.
@@ -141,6 +143,11 @@ impl fmt::Display for StoreError {
                  on without them\n  help: start all nodes once more with `durability` and `cut_off` as this one last had them, stop them at once when \
                  all are ready, and change the file then. The arbiter is of the first role that speculates, so the order of roles counts, too\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
                  and there is no `storage`, remove the file `{ARBITER}` in this node's folder"
+            ),
+            StoreError::NoArbiter(arbiter) => write!(
+                f,
+                "with `cut_off` its answers would wait for {arbiter}, the arbiter, which has left the deployment\n  help: start all nodes \
+                 without `cut_off`, and let it join again (`anabranch replace`, `anabranch member add`); then stop all, and set `cut_off`"
             ),
             StoreError::Rescaling(data) => write!(
                 f,
@@ -633,11 +640,16 @@ impl Store {
         }
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
         let (contested, names) = (deployment.storage.is_some(), deployment.node_names());
-        let unsettled = read_note(&mut disk, ARBITER)?.is_some()
-            && !is_settled(&mut disk)
-            && read_note(&mut disk, RENUMBERING)?.is_none();
+        let (before, arbiter) = (read_note(&mut disk, ARBITER)?, deployment.arbiter_of(protocol, seat));
+        // One that follows it already has to run, so that the arbiter can join.
+        if let Some(arbiter) = arbiter.as_ref().filter(|_| arbiter != before)
+            && !deployment.present_nodes().iter().any(|node| names[node.0 as usize] == *arbiter)
+        {
+            return Err(StoreError::NoArbiter(arbiter.clone()));
+        }
+        let unsettled =
+            before.is_some() && !is_settled(&mut disk) && read_note(&mut disk, RENUMBERING)?.is_none();
         let renumbered = read_note(&mut disk, NUMBERS)?.is_some_and(|before| before != names.join("\n"));
-        let arbiter = deployment.arbiter_of(protocol, seat);
         if renumbered && arbiter.is_some() && !unsettled && !contested {
             write_note(&mut disk, RENUMBERING, "")?;
         }

@@ -124,6 +124,24 @@ fn no_node_moves_within_reach_of_others_unencrypted() {
     assert!(error.to_string().contains("nothing is encrypted"), "{error}");
 }
 
+/// No answer would leave, and no node could do without `cut_off` afterwards.
+#[test]
+fn no_node_begins_to_follow_an_arbiter_that_has_left() {
+    let folder = super::durable::Folder::new("no-arbiter");
+    let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
+    let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(&folder.0);
+    let cluster = LocalCluster::start(protocol.clone(), deployment.clone()).expect("cluster");
+    change(protocol.as_ref(), cluster.deployment(), NodeIndex(0), Change::Remove, PATIENCE).expect("leaves");
+    until("a file says so", || deployment.directory().is_ok_and(|known| known.is_absent(0)));
+    drop(cluster);
+    let mut cutting = deployment.clone();
+    cutting.durability = crate::deploy::Durability::Speculative;
+    cutting.syncs.cut_off = Some(Duration::from_secs(600));
+    let error = LocalCluster::start(protocol.clone(), cutting).err().expect("refused");
+    assert!(error.to_string().contains("front.0, the arbiter, which has left"), "{error}");
+    LocalCluster::start(protocol, deployment).expect("the way back is open");
+}
+
 /// Without the arbiter its last changes do not become certain.
 #[test]
 fn a_removal_that_waits_is_not_told_as_done() {
