@@ -59,8 +59,8 @@ impl Store {
         if let Some(password) = password {
             store.next.push(&[b"AUTH", password]);
         }
-        // So it says at once if it wants a password.
-        store.next.push(&[b"PING"]);
+        // So it says at once if it wants a password, or is a Redis, whose usual port is ours, too.
+        store.next.push(&[b"SHARD"]);
         store.settle()?;
         Ok(store)
     }
@@ -305,6 +305,11 @@ fn unexpected(line: &str) -> Error {
     let help = match line.trim_start_matches('-') {
         NO_COPY => {
             "\n  help: begin again; the replicas have restarted, this has paused for a minute, or four later backups have begun"
+        }
+        line if line.starts_with("ERR unknown command 'SHARD'") => {
+            return Error::other(
+                "it is another server than `anabranch kv`\n  help: name the store's `--port`",
+            );
         }
         line if line.starts_with("NOAUTH") => "\n  help: name its `--password-file`",
         _ => "",

@@ -347,11 +347,10 @@ impl Session {
             _ => {
                 let shard = op.map_or(Ok(0), |op| self.shard(op, args, true));
                 let reply = if op.is_none() { self.aside(name, args) } else { None };
+                // What else is wrong with these two than their length, Redis finds only when it carries them out.
+                let later = || matches!(own(name), Some(("ping" | "select", arity)) if commands::fits(*arity, args.len()));
                 let (op, args) = match &reply {
-                    // What is wrong with these two, Redis finds only when it carries them out.
-                    Some(error)
-                        if error.starts_with(b"-") && !matches!(own(name), Some(("ping" | "select", _))) =>
-                    {
+                    Some(error) if error.starts_with(b"-") && !later() => {
                         self.transaction.as_mut()?.broken = true;
                         self.out.bytes.extend_from_slice(error);
                         return None;
