@@ -336,6 +336,8 @@ impl World {
         let only_chooses = self.scope.histories && !drawing && !random;
         let args = |tick: usize| {
             let seed = match only_chooses {
+                // A rewrite may rename what is chosen among, and then the few seeds may all give the base one order.
+                true if choice >= SEEDS * SEEDS => mix(tick as u64, u64::from(choice)),
                 // Further choices vary one tick against the others.
                 true => {
                     let turn = u64::from(choice) + tick as u64 * u64::from(1 + choice / SEEDS);

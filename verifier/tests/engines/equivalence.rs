@@ -423,6 +423,25 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
     }
 }
 
+/// With each of these constants, the few usual seeds all give two requests of a tick one order.
+#[test]
+fn an_order_that_few_seeds_do_not_give_is_no_difference() {
+    use check::{Judgement, Wanted, of_sources};
+    let program = |constant: u64| {
+        let text = format!(
+            "protocol p; role n; request q() -> (i: u64) at n;
+             at n {{ event e(r: Req, s: u64); e(r, {constant}) <= q(r); reply q(r, index() + s - s) <~ e(r, s); }}"
+        );
+        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+    };
+    for constant in [4, 5, 10] {
+        let wanted = Wanted { budget: 20_000, ..Wanted::default() };
+        let compared =
+            of_sources(&program(constant), &program(0), &Default::default(), &wanted).expect("two programs");
+        assert!(compared.judgement() == Judgement::Matched, "{compared}");
+    }
+}
+
 #[test]
 fn constants_are_found_in_products_and_in_the_rust_around() {
     use check::{Judgement, Wanted, of_sources};
