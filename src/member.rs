@@ -26,7 +26,13 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (MemberVerb::Add { who, .. } | MemberVerb::Remove { who } | MemberVerb::Move { who, .. }) =
         &args.verb;
     let (protocol, deployment) = running(&who.deployment, protocols)?;
-    let node = nodes(&deployment, Some(&who.node))?[0];
+    let node = nodes(&deployment, Some(&who.node)).map_err(|error| match args.verb {
+        MemberVerb::Add { .. } => {
+            let help = "only seats of the deployment file can be taken: `spare` there, or `--spare` of a new `kv`, makes empty ones";
+            CommandError::usage(format!("{}\n  help: {help}", error.message))
+        }
+        _ => error,
+    })?[0];
     let mut survey = Survey::take(protocol, &deployment);
     let deployment = survey.deployment().clone();
     // To the protocol an instance is one, however many nodes a rewrite has made of it. Each of them may move by itself.

@@ -137,7 +137,10 @@ impl<S: Sock> Client<S> {
             (false, Phase::Up) if !remote.waiting.is_empty() => {
                 CallError::NotSent(format!("{name} has not taken the requests before it"))
             }
-            (false, Phase::Up) => CallError::NotSent(format!("redirected {tries} times, at last to {name}")),
+            // The last one is seldom the cause.
+            (false, phase) if tries > 0 || phase == Phase::Up => CallError::NotSent(format!(
+                "no node took it, and `anabranch status` may say why: redirected {tries} times, at last to {name}{away}"
+            )),
             (false, _) => {
                 let problem = remote.problem.as_deref().unwrap_or("not connected");
                 CallError::NotSent(format!("{name} could not be reached: {problem}"))
