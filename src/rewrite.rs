@@ -226,7 +226,10 @@ fn check(
         params.into_iter().flatten().filter_map(|(name, value)| deployed(base, name, value)).collect();
     let wanted =
         Wanted { defaults, budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
-    let _comparing = crate::verify::after_a_while(format!("still comparing the result with `{}`", base.name));
+    let _comparing = crate::verify::after_a_while(format!(
+        "still comparing the result with `{}`. That takes longer the more one request sets off, as with large params; `--check none` does without",
+        base.name
+    ));
     keys(derivation, items, &wanted)?;
     let checked = of_sources(base, derived, items, &wanted).map_err(|what| CommandError {
         exit: Exit::Vacuous,

@@ -232,18 +232,12 @@ pub fn runs_out(world: &mut World, state: &State, dice: &mut Dice) -> bool {
 
 /// Whether all that must still happen in a state leaves its history as it is; at most `most` states are looked at.
 pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
-    let mut seen = BTreeSet::new();
     let mut words = Vec::new();
+    state.words(&mut words);
+    let mut seen = BTreeSet::from([words.clone()]);
     let mut work = vec![state.clone()];
     let mut moves = Vec::new();
     while let Some(at) = work.pop() {
-        at.words(&mut words);
-        if !seen.insert(words.clone()) {
-            continue;
-        }
-        if seen.len() > most {
-            return false;
-        }
         world.moves(&at, &mut moves);
         for chosen in &moves {
             if chosen.is_fault() {
@@ -252,10 +246,13 @@ pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
             let Some(moved) = world.make(&at, chosen) else { continue };
             match moved.state {
                 Ok(to) if moved.must => {
-                    if to.history != state.history {
+                    // States count when they are found: one with hundreds of messages leads to as many.
+                    to.words(&mut words);
+                    let new = seen.insert(words.clone());
+                    if to.history != state.history || seen.len() > most {
                         return false;
                     }
-                    work.push(to);
+                    work.extend(new.then_some(to));
                 }
                 // It stops there.
                 Err(_) if moved.must => return false,
