@@ -731,15 +731,17 @@ impl World {
         for number in 0..64 {
             if lost >> number & 1 == 1 {
                 state.history = self.histories.change(state.history, |h| h.lose(number));
-                // The client asked again only after the crash, so that request is not at risk.
+                // The client asked again only after the crash, so that request is not at risk. One that it gave up before still is.
                 let client = self.offsets.partition_point(|first| *first <= number) - 1;
-                let me = self.client(client);
+                let (me, lost) = (self.client(client), (number - self.offsets[client]) as u32);
                 for flight in &mut state.net {
-                    flight.risk &= self.messages.get(flight.message).from != me;
+                    let message = self.messages.get(flight.message);
+                    let before = matches!(self.facts.get(message.fact).row.first(),
+                        Some(Value::Req(req)) if self.op_of((req.number as u32).saturating_sub(1)) < lost);
+                    flight.risk &= message.from != me || before;
                 }
                 state.net.sort_unstable();
                 state.clients[client].doubt = false;
-                let lost = (number - self.offsets[client]) as u32;
                 state.clients[client].told.retain(|(operation, _)| *operation != lost);
                 if self.waits_on(client, lost as usize) {
                     self.wait_again(state, client, number);
