@@ -200,7 +200,7 @@ pub struct Explain {
     /// Only this role, with the reasons and steps of each way that holds
     #[arg(value_name = "ROLE")]
     pub role: Option<String>,
-    /// Only this key for partitions: a column, `relation.column` or `relation by expression`
+    /// Only this key for partitions: a column, `(one, other)`, `relation.column` or `relation by expression`
     #[arg(long, value_name = "KEY", requires = "role")]
     pub key: Option<String>,
     /// Say of every way why it is right, or what prevents it

@@ -47,6 +47,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if args.protocol.contains(['.', '/']) {
         return from_source(args);
     }
+    if !args.rust.is_empty() {
+        return Err(CommandError::usage("`--rust` is for a protocol in a file: a compiled one has its Rust"));
+    }
     let protocol = named(protocols, &args.protocol)?;
     let unfit = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
     unfit.iter().for_each(|problem| eprintln!("warning: its nodes would not start: {problem}"));
@@ -269,7 +272,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Resul
         return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed)));
     }
     let params = params(args, &[protocol], BTreeMap::new())?;
-    let mut layout = usual_layout(protocol, &numbers(rules, &args.nodes)?, &params);
+    let mut layout = usual_layout(protocol, &instances(rules, args)?, &params);
     let infos = protocol.role_infos();
     let partitions = partitions(rules, args)?;
     for (role, info) in infos.iter().enumerate() {
@@ -365,7 +368,19 @@ fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     Ok(all)
 }
 
-/// The same for `--partitions`.
+/// Those of `--nodes`.
+fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
+    let all = numbers(rules, &args.nodes)?;
+    let mut named = rules.roles.iter().filter(|role| all.contains_key(&role.name));
+    match named.find_map(|role| Some((&role.name, &rules.role(role.part_of?).name))) {
+        Some((part, whole)) => Err(CommandError::usage(format!(
+            "`{part}` is a part of `{whole}`, and has as many instances\n  help: write `--nodes {whole}=N`, or `--partitions {part}=N`"
+        ))),
+        None => Ok(all),
+    }
+}
+
+/// Those of `--partitions`.
 fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let all = numbers(rules, &args.partitions)?;
     match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
@@ -477,7 +492,7 @@ fn small(
     explore: impl FnOnce(Wanted) -> std::result::Result<Told, String>,
 ) -> Result {
     let wanted = Wanted {
-        instances: numbers(rules, &args.nodes)?,
+        instances: instances(rules, args)?,
         partitions: partitions(rules, args)?,
         requests: args.requests.unwrap_or(args.clients.unwrap_or(2).max(2)) as usize,
         asks: args.ask.clone(),
@@ -523,7 +538,7 @@ fn against(
         budget: args.max_states.unwrap_or(check::USUAL),
         seed: args.first_seed,
         scripts: args.seeds.map(|n| n as usize),
-        instances: numbers(rules, &args.nodes)?,
+        instances: instances(rules, args)?,
         partitions: partitions(rules, args)?,
         requests: args.requests.map(|n| n as usize),
         clients: clients(args)?,

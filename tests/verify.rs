@@ -776,6 +776,10 @@ fn a_search_asks_what_it_is_told_to() {
 
 #[test]
 fn what_cannot_be_asked() {
+    assert!(check(&["verify", "sound", "--exhaustive", "--rust", "more.rs"], 2).contains("`--rust` is for"));
+    let part =
+        ["verify", "protocols/two_pc/src/two_pc_scaled.rs", "--exhaustive", "--nodes", "broadcaster=5"];
+    assert!(check(&part, 2).contains("is a part of `coordinator`"));
     assert!(check(&["verify", "nothing"], 2).contains("nothing"));
     assert!(check(&["verify", "sound", "--faults", "flood"], 2).contains("no kind of fault `flood`"));
     assert!(check(&["verify", "sound", "--nodes", "client=2"], 2).contains("no role `client`"));
@@ -1085,6 +1089,48 @@ fn a_search_has_the_freedoms_of_the_language() {
         );
         assert!(said.contains("VIOLATION"), "{said}");
     }
+}
+
+#[test]
+fn a_counterexample_tells_what_is_lost_and_no_second_verdict() {
+    let path = folder("lost").join("rules.rs");
+    let text = "anabranch::protocol! { protocol p; role a; request go() -> () at a; message m() to a;
+        at a { durable table open(n: u64); open(1) <= go(_); m() @ me <~ go(_); open(_) <- m(); }
+        eventually always quiet() within 9s <= a(_), !open(_) at _; }";
+    std::fs::write(&path, text).unwrap();
+    let line = [
+        "verify",
+        path.to_str().unwrap(),
+        "--exhaustive",
+        "--requests",
+        "1",
+        "--crashes",
+        "1",
+        "--nodes",
+        "a=1",
+    ];
+    let said = check(&line, 1);
+    assert!(said.contains("which may lose m() to a.0") && !said.contains("VACUOUS"), "{said}");
+}
+
+/// The part's crash loses an answer and, with it, a request that the same client gave up earlier. So may that of the base.
+#[test]
+fn a_lost_answer_leaves_earlier_requests_at_risk() {
+    let folder = folder("abandoned");
+    let (base, plan) = (folder.join("rules.rs"), folder.join("plan.toml"));
+    let text = "anabranch::protocol! { protocol p; role desk;
+        request wait(topic: String) -> () at desk by topic; request wake(topic: String) -> () at desk by topic;
+        at desk {
+            table waiting(topic: String, req: Req);
+            waiting(topic, req) <= wait(req, topic); waiting(topic, req) <- wait.gone(req, topic);
+            on wake(_, topic), waiting(topic, req) { reply wait(req) <~; waiting(topic, req) <-; }
+            reply wake(req) <~ wake(req, _);
+        } }";
+    std::fs::write(&base, text).unwrap();
+    let steps = r#"name = "q"
+        step = [{ rewrite = "functional", role = "desk", part = "part", move = ["wake"] }]"#;
+    std::fs::write(&plan, steps).unwrap();
+    check(&["rewrite", base.to_str().unwrap(), "--plan", plan.to_str().unwrap()], 0);
 }
 
 #[test]

@@ -174,7 +174,7 @@ pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result
 }
 
 fn can_run(obstacles: Vec<String>) -> Result<(), String> {
-    let help = "in a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
+    let help = "`--rust FILE` names further declarations. In a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
     match obstacles.is_empty() {
         true => Ok(()),
         false => Err(format!(

@@ -221,9 +221,11 @@ impl fmt::Display for Report {
         if self.divided > 0 {
             writeln!(f, "in {} states one key's moves were followed alone", self.divided)?;
         }
+        // What did not happen matters only if all else is well: other lists may have had it, and it leads away from what was found.
+        let well = self.violations.is_empty() && self.not_reached.is_empty() && self.cut_short.is_empty();
         match self.stopped {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
-            None if self.is_empty() => writeln!(
+            None if well && self.is_empty() => writeln!(
                 f,
                 "VACUOUS: no request is ever answered in this scope, unless by a refusal: name others by --ask"
             )?,
@@ -241,9 +243,7 @@ impl fmt::Display for Report {
                 "in some runs a request is never answered, and what its client would ask next is not tried"
             )?;
         }
-        for name in
-            self.never_held.iter().filter(|_| self.violations.is_empty() && self.not_reached.is_empty())
-        {
+        for name in self.never_held.iter().filter(|_| well && self.stopped.is_none()) {
             writeln!(
                 f,
                 "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"

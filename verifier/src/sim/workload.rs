@@ -94,7 +94,7 @@ impl Workload {
         };
         for ((_, place), given) in self.given.iter().filter(|((tag, _), _)| *tag == request.tag) {
             values[*place] = dice.pick(given).clone();
-            after.iter_mut().for_each(|after| after.takes.retain(|(arg, _)| arg != place));
+            after.iter_mut().for_each(|after| after.spare(*place));
         }
         Ask { tag: request.tag, args: encoded(request, &values), after, think_us: 0 }
     }

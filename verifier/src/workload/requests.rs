@@ -300,6 +300,12 @@ impl After {
     pub fn all(&self) -> impl Iterator<Item = &After> {
         std::iter::once(self).chain(&self.also)
     }
+
+    /// Leaves an argument as it is.
+    pub fn spare(&mut self, place: usize) {
+        self.takes.retain(|(arg, _)| *arg != place);
+        self.also.iter_mut().for_each(|other| other.spare(place));
+    }
 }
 
 /// Draws requests.

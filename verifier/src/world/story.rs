@@ -132,6 +132,13 @@ impl World {
                     }
                 }
             }
+            if let (Move::Crash { .. }, Ok(next)) = (chosen, &moved.state) {
+                for flight in state.net.iter().filter(|flight| !flight.risk && !next.net.contains(flight)) {
+                    let message = *self.messages.get(flight.message);
+                    let (fact, to) = (self.show_fact(message.fact), self.system.node_name(message.to));
+                    let _ = writeln!(out, "       which may lose {fact} to {to}");
+                }
+            }
             match moved.state {
                 Ok(next) => state = next,
                 Err(message) => {
