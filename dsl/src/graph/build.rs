@@ -238,7 +238,9 @@ impl Builder<'_> {
 
 /// `name(columns)`, the key before `⇒`.
 fn signature(relation: &Relation) -> String {
-    let names: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
+    // The compiler's own columns come last.
+    let names = relation.columns.iter().map(|c| c.name.as_str()).take_while(|name| !name.starts_with("__"));
+    let names: Vec<&str> = names.collect();
     let skip = usize::from(matches!(relation.kind, RelationKind::Request(_)));
     match relation.key.filter(|k| *k < names.len() && relation.columns[*k].lattice.is_none()) {
         Some(k) if k > 0 => {
