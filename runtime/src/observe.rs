@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 /// A row that a node tells.
 #[derive(Clone, Debug)]
@@ -82,18 +83,21 @@ impl Telling {
 
 /// Appends rows to a file as text, one a line: `applied(#0.100000001, b"payload")`.
 pub(crate) struct EventFile {
-    file: File,
+    file: Arc<File>,
     roles: Vec<&'static str>,
     lines: String,
 }
 
 impl EventFile {
     pub fn open(path: &Path, protocol: &dyn Protocol) -> io::Result<EventFile> {
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)?;
-        }
-        let file = File::options().create(true).append(true).open(path)?;
+        let file = Arc::new(crate::storage::open_lines(path)?);
+        File::open(path.with_file_name("."))?.sync_all()?;
         Ok(EventFile { file, roles: protocol.roles().to_vec(), lines: String::new() })
+    }
+
+    /// What has to be synced before the node forgets rows. A pipe has nothing of the kind.
+    pub fn unsynced(&self) -> Option<Arc<File>> {
+        self.file.metadata().is_ok_and(|it| it.is_file()).then(|| self.file.clone())
     }
 }
 

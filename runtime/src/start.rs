@@ -238,7 +238,11 @@ pub(crate) fn driver(
     let observer = match (observer, &deployment.events_dir) {
         (None, Some(folder)) => {
             let path = folder.join(format!("{name}.events"));
-            Some(Box::new(EventFile::open(&path, protocol.as_ref())?) as Box<dyn Observer>)
+            let events = EventFile::open(&path, protocol.as_ref())?;
+            if let (Some(store), Some(file)) = (&mut opened, events.unsynced()) {
+                store.sync_before_snapshots(file);
+            }
+            Some(Box::new(events) as Box<dyn Observer>)
         }
         (observer, _) => observer,
     };

@@ -14,9 +14,10 @@ use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -74,6 +75,8 @@ pub struct Wal {
     snapshotting: bool,
     /// A snapshot that waits until its record is stable.
     due: Option<(u64, u64, Image)>,
+    /// See [`Wal::sync_before_snapshots`].
+    told: Option<Arc<File>>,
     stable: u64,
     /// Records up to this one are written as soon as the disk is free.
     wanted: u64,
@@ -91,6 +94,7 @@ enum Job {
         record: u64,
         tick: u64,
         image: Image,
+        told: Option<Arc<File>>,
     },
     /// From the snapshot's thread: the image's length, if it is on the disk.
     Written(Snapshot, Result<u64, DiskError>),
@@ -149,6 +153,7 @@ impl Wal {
             under_way: None,
             snapshotting: false,
             due: None,
+            told: None,
             stable,
             wanted: stable,
             failed: None,
@@ -286,6 +291,11 @@ impl Wal {
         self.no_snapshot.as_ref()
     }
 
+    /// Has records stay until what was written of them to this file is on its disk.
+    pub(crate) fn sync_before_snapshots(&mut self, told: Arc<File>) {
+        self.told = Some(told);
+    }
+
     /// Makes a snapshot due.
     pub fn want_snapshot(&mut self) {
         self.since_snapshot = u64::MAX / 2;
@@ -304,7 +314,7 @@ impl Wal {
 
     fn begin_snapshot(&mut self) {
         if let Some((record, tick, image)) = self.due.take_if(|(record, ..)| *record <= self.stable) {
-            self.give(Job::Snapshot { record, tick, image });
+            self.give(Job::Snapshot { record, tick, image, told: self.told.clone() });
         }
     }
 
@@ -379,12 +389,12 @@ impl Server {
                     // Nobody waits for it.
                     self.log.mark();
                 }
-                Job::Snapshot { record, tick, image } => {
+                Job::Snapshot { record, tick, image, told } => {
                     let snapshot = self.log.begin_snapshot(record, tick);
                     let started = self
                         .log
                         .beside()
-                        .and_then(|disk| write_beside(disk, snapshot, image, self.jobs.clone()));
+                        .and_then(|disk| write_beside(disk, snapshot, image, told, self.jobs.clone()));
                     match started {
                         Ok(thread) => self.snapshot = Some(thread),
                         Err(error) => self.written(Err(error)),
@@ -440,10 +450,13 @@ fn write_beside(
     mut disk: Box<dyn Disk>,
     snapshot: Snapshot,
     image: Image,
+    told: Option<Arc<File>>,
     jobs: Sender<Job>,
 ) -> Result<JoinHandle<()>, DiskError> {
     let write = move || {
-        let written = snapshot.write(&mut disk, image);
+        let synced = told.map_or(Ok(()), |file| file.sync_data());
+        let synced = synced.map_err(|error| fs::fault("sync", "the file of events", &error));
+        let written = synced.and_then(|()| snapshot.write(&mut disk, image));
         // The folder's lock goes with the handle.
         drop(disk);
         let _ = jobs.send(Job::Written(snapshot, written));
@@ -478,6 +491,28 @@ pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
     new.sync_all()?;
     std::fs::rename(path, file)?;
     File::open(file.with_file_name("."))?.sync_all()
+}
+
+/// Opens a file of lines for appending, and makes it if it is not there. What a crash has left of a last line goes: the next one would
+/// become a part of it.
+pub(crate) fn open_lines(path: &Path) -> io::Result<File> {
+    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
+    let file = File::options().create(true).append(true).open(path)?;
+    let (length, mut piece) = (file.metadata()?.len(), [0; 4096]);
+    let mut whole = length;
+    while whole > 0 {
+        let piece = &mut piece[..whole.min(4096) as usize];
+        whole -= piece.len() as u64;
+        File::open(path)?.read_exact_at(piece, whole)?;
+        if let Some(last) = piece.iter().rposition(|byte| *byte == b'\n') {
+            whole += last as u64 + 1;
+            break;
+        }
+    }
+    if whole < length {
+        file.set_len(whole)?;
+    }
+    Ok(file)
 }
 
 /// A text behind a line with its checksum: for files of which a wrong line would have healthy nodes refused.

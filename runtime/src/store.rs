@@ -171,9 +171,9 @@ impl fmt::Display for StoreError {
             ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
-                "{} is not its last folder, or not all of it: {by} has seen the node with more than is in it, and what it promised then is missing. \
-                 Bring the whole folder; if this is it, remove the file `{SUPERSEDED}` in it, and the others judge again; if it is lost, \
-                 run `anabranch replace DEPLOYMENT {node}`",
+                "{} is not its last folder, or not all of it: {by} has seen the node with more than is in it, or knows that it was moved or removed since, so what it \
+                 promised may be missing. Bring the whole folder; if this is it, remove the file `{SUPERSEDED}` in it, and the others judge again; if it is lost, \
+                 or there never was one, run `anabranch replace DEPLOYMENT {node}`",
                 folder.display()
             ),
             StoreError::Rerouted { table, role, partitions } => write!(
@@ -853,6 +853,11 @@ impl Store {
     /// What there is to say if the last snapshot failed.
     pub fn warning(&self) -> Option<String> {
         self.wal.no_snapshot().map(|error| format!("no snapshot, so its log grows on: {error}"))
+    }
+
+    /// The file that is told its durable events.
+    pub fn sync_before_snapshots(&mut self, told: std::sync::Arc<File>) {
+        self.wal.sync_before_snapshots(told);
     }
 
     /// Whether the log has grown enough for a snapshot, and none is under way.

@@ -115,8 +115,7 @@ fn append(path: &Path, open: &mut Option<(File, u64)>, line: &str) -> io::Result
     let (file, length) = match open {
         Some(open) => open,
         None => {
-            std::fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
-            let file = File::options().create(true).append(true).open(path)?;
+            let file = crate::storage::open_lines(path)?;
             let length = file.metadata()?.len();
             open.insert((file, length))
         }

@@ -186,3 +186,38 @@ fn a_folder_that_takes_the_place_of_an_open_one_stays_untouched() {
     assert_eq!(texts, ["right", "right"]);
     [path, aside].iter().for_each(|folder| std::fs::remove_dir_all(folder).expect("removed"));
 }
+
+#[test]
+fn a_torn_line_does_not_spoil_the_next() {
+    let folder = Folder::new("lines");
+    let path = folder.0.join("lines");
+    let long = "x".repeat(10_000);
+    for (left, stays) in
+        [("", ""), ("a\n", "a\n"), ("a\nb", "a\n"), (&long, ""), (&format!("a\n{long}"), "a\n")]
+    {
+        drop(open_lines(&path).expect("opens"));
+        std::fs::write(&path, left).expect("written");
+        open_lines(&path).and_then(|mut file| file.write_all(b"c\n")).expect("appended");
+        assert_eq!(std::fs::read_to_string(&path).expect("read"), format!("{stays}c\n"));
+    }
+}
+
+/// A pipe cannot be synced.
+#[test]
+fn records_stay_until_their_events_are_on_the_disk() {
+    let folder = Folder::new("told");
+    let (_, mut wal) = folder.open().expect("opens");
+    let (_reader, writer) = io::pipe().expect("a pipe");
+    wal.sync_before_snapshots(Arc::new(File::from(std::os::fd::OwnedFd::from(writer))));
+    wal.append(1, &mut vec![1]);
+    wal.flush().expect("flushes");
+    wal.snapshot(wal.last(), 1, Box::new(|put| put(b"image")));
+    while wal.snapshotting {
+        let news = wal.news.recv().expect("the thread runs");
+        wal.hear(news);
+    }
+    assert!(wal.no_snapshot().is_some_and(|error| error.to_string().contains("the file of events")));
+    wal.close().expect("closes");
+    let (recovered, _) = folder.open().expect("opens");
+    assert!(recovered.snapshot.is_none() && recovered.records.len() == 1);
+}
