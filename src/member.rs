@@ -155,7 +155,7 @@ fn admit(
         if Instant::now() >= until {
             return Err(CommandError::failure(format!(
                 "{} has its seat, and is not made to count, since {} does not run{}\n  help: start it, after `anabranch replace` if the seat had \
-                 a node before, and run this again; `member move` mends a wrong address",
+                 a node before, and run this again; `member move` and then `replace` mend a wrong address",
                 deployment.node_name(node),
                 deployment.node_name(*away),
                 in_file(survey.deployment(), *away).map_or(String::new(), |at| format!(" at {at}"))

@@ -631,7 +631,7 @@ fn tell(report: &Report, saved: Option<&Path>) {
         .any(|what| !what.starts_with("nothing ever went from ") && !what.ends_with("`--param`"))
     {
         println!(
-            "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`"
+            "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`, without speculation"
         );
     }
     for reason in &report.vacuous {
