@@ -137,9 +137,11 @@ fn no_node_begins_to_follow_an_arbiter_that_has_left() {
     let mut cutting = deployment.clone();
     cutting.durability = crate::deploy::Durability::Speculative;
     cutting.syncs.cut_off = Some(Duration::from_secs(600));
-    let error = LocalCluster::start(protocol.clone(), cutting).err().expect("refused");
+    let seat = deployment.find_seat("front.1").expect("a node");
+    let open = |deployment| crate::store::Store::open(protocol.as_ref(), deployment, seat, || {}).map(drop);
+    let error = open(&cutting).expect_err("refused");
     assert!(error.to_string().contains("front.0, the arbiter, which has left"), "{error}");
-    LocalCluster::start(protocol, deployment).expect("the way back is open");
+    open(&deployment).expect("the way back is open");
 }
 
 /// Without the arbiter its last changes do not become certain.

@@ -10,6 +10,10 @@ use crate::random::Dice;
 use crate::world::{History, Move, STEP, State, World};
 use std::collections::BTreeSet;
 
+/// The most macro-steps, as [`World::effort`] counts them, for a random run, or for telling whether it is complete. Each is kept, and
+/// where one request sets off hundreds of messages, each move tries them all.
+const STEPS: usize = 30_000;
+
 /// How random runs go.
 #[derive(Clone, Copy, Debug)]
 pub struct Runs {
@@ -35,8 +39,11 @@ pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State
     let mut dice = Dice::new(seed);
     let mut state = world.first();
     let (mut way, mut moves) = (Vec::new(), Vec::new());
-    let mut idle = 0;
+    let (mut idle, most) = (0, world.effort().0 + STEPS);
     for step in 0.. {
+        if world.effort().0 > most {
+            return (way, state, false);
+        }
         let free = step < runs.moves;
         world.moves(&state, &mut moves);
         let faulty = free && dice.percent(runs.crashes);
@@ -236,8 +243,11 @@ pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
     state.words(&mut words);
     let mut seen = BTreeSet::from([words.clone()]);
     let mut work = vec![state.clone()];
-    let mut moves = Vec::new();
+    let (mut moves, steps) = (Vec::new(), world.effort().0 + STEPS);
     while let Some(at) = work.pop() {
+        if world.effort().0 > steps {
+            return false;
+        }
         world.moves(&at, &mut moves);
         for chosen in &moves {
             if chosen.is_fault() {
