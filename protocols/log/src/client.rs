@@ -210,11 +210,17 @@ impl Logs {
         self.may_change(log)?;
         let (mut epoch, mut end, mut wait) = (1, 0, FIRST_TRY);
         let until = Instant::now() + PATIENCE;
-        let last = || LogError::NotDone("the log is in the last epoch, which none follows".into());
-        let after = |epoch: u64| epoch.checked_add(1).ok_or_else(last);
+        let mut failed: fn(String) -> LogError = LogError::NotDone;
         loop {
-            match self.leader().with_timeout(wait).append(log.to_string(), epoch, Some(end), Vec::new()).await
-            {
+            let leader = self.leader().with_timeout(wait);
+            let asked = leader.append(log.to_string(), epoch, Some(end), Vec::new()).await;
+            // That attempt may yet fence others, whatever becomes of later ones.
+            if matches!(asked, Ok(None) | Err(CallError::Unknown(_))) {
+                failed = LogError::Unknown;
+            }
+            let last = || failed("the log is in the last epoch, which none follows".into());
+            let after = |epoch: u64| epoch.checked_add(1).ok_or_else(last);
+            match asked {
                 Ok(Some(offset)) => {
                     let (logs, log) = (self.clone(), log.to_string());
                     return Ok(Writer {
@@ -236,8 +242,7 @@ impl Logs {
                     (epoch, wait) = (after(epoch)?, longer(wait));
                     tokio::time::sleep(PAUSE).await;
                 }
-                Err(CallError::Unknown(why)) => return Err(LogError::Unknown(why)),
-                Err(CallError::NotSent(why)) => return Err(LogError::NotDone(why)),
+                Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(failed(why)),
             }
         }
     }
