@@ -150,11 +150,18 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
     let mut compared = Compared::default();
     let mut known: BTreeSet<(bool, Shown)> = BTreeSet::new();
     for seed in (0..runs.count as u64).map(|i| runs.seed.wrapping_add(i)) {
+        let most = derived.effort().0 + STEPS;
         let (moves, state, ended) = random_run(derived, runs, seed);
         compared.states.1 += moves.len();
         let shown = Shown::of(derived, derived.history(state.history));
         let complete = ended || settled(derived, &state, 2000);
         compared.looked += moves.len();
+        // Further ones would be as large.
+        if derived.effort().0 > most {
+            compared.undecided += 1;
+            compared.verdict = Verdict::NotMatched { why: format!("run {seed} is too large") };
+            break;
+        }
         if !known.insert((complete, shown.clone())) {
             continue;
         }
