@@ -38,7 +38,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let name = deployment.node_name(index);
     // The lock of its folder tells only of this machine.
     if survey.runs(index) {
-        let help = "if its state is to be given up, stop it, and run this on its machine";
+        let help = "if its state is to be given up, stop it (where it is started again at once: move its folder away), and run this on its machine";
         return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
     }
     if let Some(other) = survey.survivor(index) {

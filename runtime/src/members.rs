@@ -45,7 +45,7 @@ impl fmt::Display for ChangeError {
             ChangeError::Unheard(error) => write!(f, "no node took the change: {error}"),
             ChangeError::Pending => f.write_str(
                 "no node knows of the change yet, which may still be made\n  help: keep the node running, mend what `status` says, and run \
-                 this again. A node that speculates leaves once its last changes are certain",
+                 this again. A node that speculates may have to wait for its disk and the arbiter before it leaves",
             ),
             ChangeError::Otherwise(Some(address)) => {
                 write!(f, "somebody else has let it be at {address}, at the same time")

@@ -11,7 +11,7 @@ use anabranch_core::wire::{Reader, WireError};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A row that a node tells.
@@ -83,6 +83,7 @@ impl Telling {
 
 /// Appends rows to a file as text, one a line: `applied(#0.100000001, b"payload")`.
 pub(crate) struct EventFile {
+    path: PathBuf,
     file: Arc<File>,
     roles: Vec<&'static str>,
     lines: String,
@@ -90,15 +91,20 @@ pub(crate) struct EventFile {
 
 impl EventFile {
     pub fn open(path: &Path, protocol: &dyn Protocol) -> io::Result<EventFile> {
-        let file = Arc::new(crate::storage::open_lines(path)?);
-        File::open(path.with_file_name("."))?.sync_all()?;
-        Ok(EventFile { file, roles: protocol.roles().to_vec(), lines: String::new() })
+        let file = Arc::new(crate::storage::open_lines(path).map_err(unwritten(path))?);
+        File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all()).map_err(unwritten(path))?;
+        Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles().to_vec(), lines: String::new() })
     }
 
     /// What has to be synced before the node forgets rows. A pipe has nothing of the kind.
     pub fn unsynced(&self) -> Option<Arc<File>> {
         self.file.metadata().is_ok_and(|it| it.is_file()).then(|| self.file.clone())
     }
+}
+
+/// Names the file: its disk may be another than that of the log.
+fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
 }
 
 impl Observer for EventFile {
@@ -111,7 +117,7 @@ impl Observer for EventFile {
     }
     fn settle(&mut self) -> io::Result<()> {
         if !self.lines.is_empty() {
-            self.file.write_all(self.lines.as_bytes())?;
+            self.file.write_all(self.lines.as_bytes()).map_err(unwritten(&self.path))?;
             self.lines.clear();
         }
         Ok(())

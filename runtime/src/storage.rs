@@ -14,7 +14,7 @@ use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
@@ -98,6 +98,8 @@ enum Job {
     },
     /// From the snapshot's thread: the image's length, if it is on the disk.
     Written(Snapshot, Result<u64, DiskError>),
+    /// From the same: events may be lost. Another sync would succeed without them, so the node ends, and tells them again.
+    Untold(DiskError),
     Note {
         name: &'static str,
         text: String,
@@ -291,7 +293,7 @@ impl Wal {
         self.no_snapshot.as_ref()
     }
 
-    /// Has records stay until what was written of them to this file is on its disk.
+    /// Has records stay until what was written of them to this file is on its disk. The log fails if that cannot be.
     pub(crate) fn sync_before_snapshots(&mut self, told: Arc<File>) {
         self.told = Some(told);
     }
@@ -406,6 +408,7 @@ impl Server {
                     }
                     self.written(written);
                 }
+                Job::Untold(error) => self.tell(News::Failed(error.into())),
                 Job::Note { name, text } => {
                     if let Err(error) =
                         self.log.beside().and_then(|mut disk| write_note(&mut disk, name, &text))
@@ -454,15 +457,29 @@ fn write_beside(
     jobs: Sender<Job>,
 ) -> Result<JoinHandle<()>, DiskError> {
     let write = move || {
-        let synced = told.map_or(Ok(()), |file| file.sync_data());
-        let synced = synced.map_err(|error| fs::fault("sync", "the file of events", &error));
-        let written = synced.and_then(|()| snapshot.write(&mut disk, image));
+        let done = match told.map_or(Ok(()), |file| sync_linked(&file)) {
+            Ok(()) => {
+                let written = snapshot.write(&mut disk, image);
+                Job::Written(snapshot, written)
+            }
+            Err(error) => Job::Untold(fs::fault("sync its file in", "events_dir", &error)),
+        };
         // The folder's lock goes with the handle.
         drop(disk);
-        let _ = jobs.send(Job::Written(snapshot, written));
+        let _ = jobs.send(done);
     };
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(write);
     thread.map_err(|error| fs::fault("start", "the snapshot's thread", &error))
+}
+
+/// Syncs a file, unless nobody could open it any more.
+fn sync_linked(file: &File) -> io::Result<()> {
+    match file.metadata()?.nlink() {
+        0 => Err(io::Error::other(
+            "it was removed; a start writes the rows since the last snapshot to a new one",
+        )),
+        _ => file.sync_data(),
+    }
 }
 
 /// A small file beside the log.

@@ -202,22 +202,26 @@ fn a_torn_line_does_not_spoil_the_next() {
     }
 }
 
-/// A pipe cannot be synced.
 #[test]
-fn records_stay_until_their_events_are_on_the_disk() {
+fn records_stay_unless_their_events_are_on_the_disk() {
     let folder = Folder::new("told");
     let (_, mut wal) = folder.open().expect("opens");
-    let (_reader, writer) = io::pipe().expect("a pipe");
-    wal.sync_before_snapshots(Arc::new(File::from(std::os::fd::OwnedFd::from(writer))));
-    wal.append(1, &mut vec![1]);
-    wal.flush().expect("flushes");
-    wal.snapshot(wal.last(), 1, Box::new(|put| put(b"image")));
-    while wal.snapshotting {
-        let news = wal.news.recv().expect("the thread runs");
-        wal.hear(news);
-    }
-    assert!(wal.no_snapshot().is_some_and(|error| error.to_string().contains("the file of events")));
-    wal.close().expect("closes");
+    let path = folder.0.join("events/a.events");
+    wal.sync_before_snapshots(Arc::new(open_lines(&path).expect("opens")));
+    let mut snapshot = |tick: u64| {
+        wal.append(tick, &mut vec![1]);
+        wal.flush().expect("flushes");
+        wal.snapshot(wal.last(), tick, Box::new(|put| put(b"image")));
+        while wal.snapshotting && wal.failed.is_none() {
+            let news = wal.news.recv().expect("the thread runs");
+            wal.hear(news);
+        }
+        wal.poll()
+    };
+    snapshot(1).expect("written");
+    std::fs::remove_file(&path).expect("removed");
+    assert!(snapshot(2).is_err_and(|error| error.to_string().contains("`events_dir`: it was removed")));
+    drop(wal);
     let (recovered, _) = folder.open().expect("opens");
-    assert!(recovered.snapshot.is_none() && recovered.records.len() == 1);
+    assert!(recovered.snapshot.is_some() && recovered.records.iter().map(|(tick, _)| *tick).eq([2]));
 }
