@@ -10,10 +10,6 @@ use crate::random::Dice;
 use crate::world::{History, Move, STEP, State, World};
 use std::collections::BTreeSet;
 
-/// The most macro-steps, as [`World::effort`] counts them, for a random run, or for telling whether it is complete. Each is kept, and
-/// where one request sets off hundreds of messages, each move tries them all.
-const STEPS: usize = 30_000;
-
 /// How random runs go.
 #[derive(Clone, Copy, Debug)]
 pub struct Runs {
@@ -39,11 +35,8 @@ pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State
     let mut dice = Dice::new(seed);
     let mut state = world.first();
     let (mut way, mut moves) = (Vec::new(), Vec::new());
-    let (mut idle, most) = (0, world.effort().0 + STEPS);
+    let mut idle = 0;
     for step in 0.. {
-        if world.effort().0 > most {
-            return (way, state, false);
-        }
         let free = step < runs.moves;
         world.moves(&state, &mut moves);
         let faulty = free && dice.percent(runs.crashes);
@@ -150,18 +143,11 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
     let mut compared = Compared::default();
     let mut known: BTreeSet<(bool, Shown)> = BTreeSet::new();
     for seed in (0..runs.count as u64).map(|i| runs.seed.wrapping_add(i)) {
-        let most = derived.effort().0 + STEPS;
         let (moves, state, ended) = random_run(derived, runs, seed);
         compared.states.1 += moves.len();
         let shown = Shown::of(derived, derived.history(state.history));
         let complete = ended || settled(derived, &state, 2000);
         compared.looked += moves.len();
-        // Further ones would be as large.
-        if derived.effort().0 > most {
-            compared.undecided += 1;
-            compared.verdict = Verdict::NotMatched { why: format!("run {seed} is too large") };
-            break;
-        }
         if !known.insert((complete, shown.clone())) {
             continue;
         }
@@ -250,11 +236,8 @@ pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
     state.words(&mut words);
     let mut seen = BTreeSet::from([words.clone()]);
     let mut work = vec![state.clone()];
-    let (mut moves, steps) = (Vec::new(), world.effort().0 + STEPS);
+    let mut moves = Vec::new();
     while let Some(at) = work.pop() {
-        if world.effort().0 > steps {
-            return false;
-        }
         world.moves(&at, &mut moves);
         for chosen in &moves {
             if chosen.is_fault() {
