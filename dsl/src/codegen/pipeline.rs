@@ -4,9 +4,10 @@ use super::access::field_ref;
 use super::context::{Cx, begin, slot, slot_span, sure_type};
 use super::heads::Mode;
 use super::storage::{Accumulator, Door, Kind, Shape, event_field, field};
+use crate::plan::lower::is_event;
 use crate::plan::{
-    Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, Source, Start, Tail, Variable,
-    Version,
+    Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Tail,
+    Variable, Version,
 };
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
@@ -20,7 +21,13 @@ impl Cx<'_> {
             Start::Unit => None,
         });
         self.weighted.set(mode == Mode::Delta);
-        let out = self.whole_pipeline(p, mode);
+        let mut p = p.clone();
+        // A pipeline with one head has all its operations in one place.
+        if let [tail] = &mut p.tails[..] {
+            tail.ops.splice(0..0, p.ops.drain(..));
+        }
+        let outer = if mode == Mode::Step { take_invariant(self.plan, &mut p) } else { Vec::new() };
+        let out = self.ops(&p.vars, &outer, &[], self.whole_pipeline(&p, mode));
         self.weighted.set(false);
         self.start.set(None);
         self.direct.set(false);
@@ -75,17 +82,6 @@ impl Cx<'_> {
         let columns: Vec<TokenStream> = match &p.start {
             Start::Unit => vec![],
             Start::Rows { cols, .. } => (0..cols.len()).map(|i| field_ref(&start, i)).collect(),
-        };
-        // A pipeline with one head has all its operations in one place.
-        let merged;
-        let p = match &p.tails[..] {
-            [tail] if !p.ops.is_empty() => {
-                let mut tail = tail.clone();
-                tail.ops.splice(0..0, p.ops.iter().cloned());
-                merged = Pipeline { ops: vec![], tails: vec![tail], ..p.clone() };
-                &merged
-            }
-            _ => p,
         };
         let tails = p.tails.iter().map(|tail| {
             self.blamed.set(tail.rule.or(p.rule));
@@ -388,6 +384,31 @@ impl Cx<'_> {
             _ => Accumulator::None,
         }
     }
+}
+
+/// Takes the accesses out of a pipeline that give the same for each row of its start, and one match at most: `next(n)` of a variable,
+/// `!leader(_)`. They are made once, around the loop. None passes an expression, which may have something to report or to draw.
+fn take_invariant(plan: &RolePlan, p: &mut Pipeline) -> Vec<Op> {
+    let is_plain =
+        |cols: &[Col]| !cols.iter().any(|col| matches!(col, Col::Check(e) if !matches!(e, PExpr::Var(_))));
+    if !matches!(&p.start, Start::Rows { cols, source: Source::All | Source::New, .. } if is_plain(cols)) {
+        return Vec::new();
+    }
+    let ops = if let [tail] = &mut p.tails[..] { &mut tail.ops } else { &mut p.ops };
+    let plain =
+        ops.iter().take_while(|op| matches!(op, Op::Probe(a) | Op::Absent(a) if is_plain(&a.cols))).count();
+    // Old rows are collected, all of them: that waits until some row asks.
+    let is_free = |a: &Access| {
+        (a.unique || a.version == Version::Now)
+            && a.cols.iter().all(|col| matches!(col, Col::Skip | Col::Bind(_)))
+    };
+    let is_invariant = |op: &mut Op| match op {
+        // The list of an event may hold its one row twice.
+        Op::Probe(a) => (a.once || a.unique && !is_event(&plan.relation(a.rel).class)) && is_free(a),
+        Op::Absent(a) => is_free(a),
+        Op::If(_) | Op::Let(..) | Op::For(..) => false,
+    };
+    ops.extract_if(..plain, is_invariant).collect()
 }
 
 /// Notes that a rule gives something, for traces: a store without a question costs next to nothing.
