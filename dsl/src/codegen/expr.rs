@@ -243,8 +243,36 @@ pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
     quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
 }
 
-/// The tokens without the `&` before a variable, if each use of it is an argument `&x`, or `x.as_ref()`: then a reference to the value
-/// serves as well as a copy. `None` if some use is another one.
+/// Whether these tokens, behind a variable, call a method that takes `&self` by convention: of the variable, or of a field of it.
+fn only_reads(behind: &[TokenTree]) -> bool {
+    const READ: [&str; 12] = [
+        "as_ref",
+        "len",
+        "is_empty",
+        "iter",
+        "contains",
+        "contains_key",
+        "starts_with",
+        "ends_with",
+        "is_some",
+        "is_none",
+        "is_ok",
+        "is_err",
+    ];
+    match behind {
+        [dot, ..] if !is_punct(Some(dot), '.') => false,
+        [_, TokenTree::Ident(method), TokenTree::Group(args), ..]
+            if args.delimiter() == Delimiter::Parenthesis =>
+        {
+            READ.iter().any(|known| method == known)
+        }
+        [_, TokenTree::Ident(_) | TokenTree::Literal(_), rest @ ..] => only_reads(rest),
+        _ => false,
+    }
+}
+
+/// The tokens without the `&` before a variable, if each use of it is an argument `&x` or [only reads](only_reads) it: then a reference to
+/// the value serves as well as a copy. `None` if some use is another one.
 fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
     let is = |at: usize, sign: char| matches!(all.get(at), Some(TokenTree::Punct(p)) if p.as_char() == sign);
@@ -257,23 +285,16 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
                 let alone = at == 0 || is(at - 1, ',');
                 let ends = at + 2 >= all.len() || is(at + 2, ',');
                 let of = matches!(all.get(at + 1), Some(TokenTree::Ident(i)) if i == name);
-                if !(of && alone && ends) {
-                    out.push(token.clone());
-                }
-                if of && !(alone && ends) {
-                    return None;
-                }
-                if of {
-                    out.push(all[at + 1].clone());
-                    at += 1;
-                }
+                at += usize::from(of && alone && ends);
+                out.push(all[at].clone());
             }
-            TokenTree::Ident(i) if i == name => match all.get(at + 2) {
-                Some(TokenTree::Ident(method)) if is(at + 1, '.') && method == "as_ref" => {
-                    out.push(token.clone())
-                }
-                _ => return None,
-            },
+            TokenTree::Ident(i) if i == name && !only_reads(&all[at + 1..]) => return None,
+            // Macros may make of it what they like.
+            TokenTree::Ident(_)
+                if is(at + 1, '!') && matches!(all.get(at + 2), Some(TokenTree::Group(_))) =>
+            {
+                return None;
+            }
             TokenTree::Group(group) => {
                 let mut inner = Group::new(group.delimiter(), borrowed(&group.stream(), name)?);
                 inner.set_span(group.span());
@@ -283,9 +304,7 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
         }
         at += 1;
     }
-    // Macros may make of it what they like.
-    let macros = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == '!');
-    (!all.iter().any(macros)).then(|| out.into_iter().collect())
+    Some(out.into_iter().collect())
 }
 
 #[cfg(test)]
@@ -313,9 +332,24 @@ mod tests {
         assert_eq!(borrowed("f(&x)").as_deref(), Some("f(x)"));
         assert_eq!(borrowed("a.f(1, &x, &x) && g(&y)").as_deref(), Some("a.f(1,x,x)&&g(&y)"));
         assert_eq!(borrowed("x.as_ref().map(f)").as_deref(), Some("x.as_ref().map(f)"));
-        for other in
-            ["f(x)", "f(&x.len())", "f(&x[1])", "&x == y", "f(&mut x)", "x", "f(&x) + x", "h!(&x)", "f(&&x)"]
-        {
+        for same in ["!x.is_empty()&&x.len()!=y", "x.1.names.contains(&y)", "f(&x.len())"] {
+            assert_eq!(borrowed(same).as_deref(), Some(same));
+        }
+        for other in [
+            "f(x)",
+            "x.0",
+            "x.len",
+            "x.f().len()",
+            "x..y.len()",
+            "f(|x| x.len())",
+            "f(&x[1])",
+            "&x == y",
+            "f(&mut x)",
+            "x",
+            "f(&x) + x",
+            "h!(&x)",
+            "f(&&x)",
+        ] {
             assert_eq!(borrowed(other), None, "{other}");
         }
     }
