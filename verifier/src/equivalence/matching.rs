@@ -3,7 +3,7 @@
 //! States whose history can no longer become the wanted one are not followed: a wrong answer, or an operation taken
 //! before one has ended that it must come after. First some random walks, then depth first with memory.
 
-use super::sample::{runs_out, settled};
+use super::sample::{ROOM, SETTLING, runs_out};
 use super::shown::{Shown, holds_id};
 use crate::explore::canon::plain;
 use crate::random::Dice;
@@ -12,6 +12,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Random walks before everything is gone through.
 const WALKS: u64 = 600;
+/// Beyond [`ROOM`], a search may keep so many rows for each state of its budget.
+const ROWS_A_STATE: usize = 20;
 
 /// What a search for a match came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,10 +53,10 @@ pub fn find(world: &mut World, goal: &Shown, complete: bool, seed: u64, budget: 
             (compatible(&here, goal, plainly, complete, crashes), here.permits(goal, complete))
         })
     };
-    let mut looked = 0;
+    let (mut looked, full) = (0, budget.saturating_mul(ROWS_A_STATE).saturating_add(world.kept() + ROOM));
     let mut moves: Vec<Move> = Vec::new();
     let done = |world: &mut World, state: &State| {
-        !complete || runs_out(world, state, &mut Dice::part(seed, 99)) || settled(world, state, 2000)
+        !complete || runs_out(world, state, full, &mut Dice::part(seed, 99))
     };
     for walk in 0..WALKS {
         let mut dice = Dice::part(seed, 100 + walk);
@@ -66,7 +68,10 @@ pub fn find(world: &mut World, goal: &Shown, complete: bool, seed: u64, budget: 
             if judge(world, &state).1 && done(world, &state) {
                 return (Matched::Yes, looked);
             }
-            world.moves(&state, &mut moves);
+            if world.kept() > full {
+                return (Matched::NotFound, looked);
+            }
+            world.some_moves(&state, &mut dice, &mut moves);
             let mut next = None;
             while next.is_none() && !moves.is_empty() {
                 let chosen = moves.swap_remove(dice.below(moves.len()));
@@ -91,7 +96,8 @@ pub fn find(world: &mut World, goal: &Shown, complete: bool, seed: u64, budget: 
         if judge(world, &state).1 && done(world, &state) {
             return (Matched::Yes, looked);
         }
-        if looked > budget {
+        // Of a wider state nobody could tell whether a run ends there.
+        if looked.max(work.len()) > budget || world.kept() > full || world.is_wider(&state, SETTLING) {
             return (Matched::NotFound, looked);
         }
         world.moves(&state, &mut moves);

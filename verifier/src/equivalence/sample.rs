@@ -10,6 +10,11 @@ use crate::random::Dice;
 use crate::world::{History, Move, STEP, State, World};
 use std::collections::BTreeSet;
 
+/// The most states that are looked at to tell whether a run has [`settled`].
+pub(super) const SETTLING: usize = 2000;
+/// By how many rows one question about a run may let what a world [keeps](World::kept) grow.
+pub(super) const ROOM: usize = 400_000;
+
 /// How random runs go.
 #[derive(Clone, Copy, Debug)]
 pub struct Runs {
@@ -38,7 +43,7 @@ pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State
     let mut idle = 0;
     for step in 0.. {
         let free = step < runs.moves;
-        world.moves(&state, &mut moves);
+        world.some_moves(&state, &mut dice, &mut moves);
         let faulty = free && dice.percent(runs.crashes);
         let mut some: Vec<&Move> = moves.iter().filter(|m| m.is_fault() == faulty).collect();
         if some.is_empty() {
@@ -91,7 +96,7 @@ pub(super) fn whole_run(world: &mut World, length: usize, dice: &mut Dice) -> Wh
     loop {
         let faulty = run.moves.len() >= crash && run.state.crashes < world.scope.crashes;
         world.brief = !faulty;
-        world.moves(&run.state, &mut moves);
+        world.some_moves(&run.state, dice, &mut moves);
         world.brief = false;
         // Where nodes crash only while nothing is under way, the moment may be yet to come.
         let faulty = faulty && moves.iter().any(Move::is_fault);
@@ -125,7 +130,7 @@ pub(super) fn whole_run(world: &mut World, length: usize, dice: &mut Dice) -> Wh
         }
         // Timers may go on for ever: enough is when a long stretch shows nothing new.
         if idle > 300 {
-            run.ended = settled(world, &run.state, 2000);
+            run.ended = settled(world, &run.state, SETTLING);
             return run;
         }
     }
@@ -146,7 +151,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
         let (moves, state, ended) = random_run(derived, runs, seed);
         compared.states.1 += moves.len();
         let shown = Shown::of(derived, derived.history(state.history));
-        let complete = ended || settled(derived, &state, 2000);
+        let complete = ended || settled(derived, &state, SETTLING);
         compared.looked += moves.len();
         if !known.insert((complete, shown.clone())) {
             continue;
@@ -207,11 +212,12 @@ fn endings(world: &mut World, complete: bool, max_states: usize) -> Option<Vec<S
     report.stopped.is_none().then(|| all.iter().map(|h| Shown::of(world, h)).collect())
 }
 
-/// Whether a run that goes on by what must happen comes to an end, with the history as it is: then it is complete.
-pub fn runs_out(world: &mut World, state: &State, dice: &mut Dice) -> bool {
+/// Whether a run that goes on by what must happen comes to an end, with the history as it is: then it is complete. False, too, once the world
+/// keeps more rows than `full`.
+pub(super) fn runs_out(world: &mut World, state: &State, full: usize, dice: &mut Dice) -> bool {
     let (mut at, mut moves) = (state.clone(), Vec::new());
     for _ in 0..1000 {
-        world.moves(&at, &mut moves);
+        world.some_moves(&at, dice, &mut moves);
         moves.retain(|m| !m.is_fault());
         let mut next = None;
         while !moves.is_empty() && next.is_none() {
@@ -223,21 +229,29 @@ pub fn runs_out(world: &mut World, state: &State, dice: &mut Dice) -> bool {
         }
         match next {
             None => return true,
-            Some(to) if to.history != state.history => return false,
+            Some(to) if to.history != state.history || world.kept() > full => return false,
             Some(to) => at = to,
         }
     }
-    false
+    // Timers may go on for ever.
+    settled_within(world, state, SETTLING, full)
 }
 
 /// Whether all that must still happen in a state leaves its history as it is; at most `most` states are looked at.
 pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
+    settled_within(world, state, most, world.kept() + ROOM)
+}
+
+fn settled_within(world: &mut World, state: &State, most: usize, full: usize) -> bool {
     let mut words = Vec::new();
     state.words(&mut words);
     let mut seen = BTreeSet::from([words.clone()]);
     let mut work = vec![state.clone()];
     let mut moves = Vec::new();
     while let Some(at) = work.pop() {
+        if world.kept() > full || world.is_wider(&at, most) {
+            return false;
+        }
         world.moves(&at, &mut moves);
         for chosen in &moves {
             if chosen.is_fault() {

@@ -264,6 +264,10 @@ impl Search<'_> {
                 Order::Depth => work.pop_back(),
             };
             let Some((number, state, depth)) = next else { return };
+            if self.world.is_wider(&state, self.options.max_states.min(self.world.patience / STEP)) {
+                self.report.stopped = Some(Bound::States);
+                return;
+            }
             self.world.moves(&state, &mut moves);
             if depth >= self.options.max_depth {
                 if !moves.is_empty() {

@@ -22,6 +22,8 @@ pub(crate) const ENDLESS: usize = 200;
 const FEW_ROWS: usize = 200;
 /// So many further rows cost as much as another one.
 const ROWS_A_RUN: usize = 10;
+/// A state without rows takes about as much memory as so many.
+const EMPTY_ROWS: usize = 10;
 
 /// What is said of such a one.
 pub(crate) fn endless() -> String {
@@ -133,6 +135,8 @@ pub(crate) struct Locals {
     timers: Vec<Vec<Vec<RelId>>>,
     /// Macro-steps that an engine ran; one that leaves many rows counts as several.
     pub runs: usize,
+    /// See [`World::kept`].
+    pub kept: usize,
 }
 
 impl Locals {
@@ -153,6 +157,7 @@ impl Locals {
             starting: roles().map(|r| flow::reads_start(p, r) || flow::stands(p, r)).collect(),
             timers: roles().map(|r| flow::timers(p, r)).collect(),
             runs: 0,
+            kept: 0,
         }
     }
 
@@ -239,6 +244,7 @@ impl World {
             return *number;
         }
         let number = self.locals.all.len() as u32;
+        self.locals.kept += EMPTY_ROWS + key.rows.len();
         self.locals.numbers.insert(key.clone(), number);
         self.locals.all.push(Local { engine, key, crashed: None, view: None });
         number

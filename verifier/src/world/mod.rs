@@ -196,6 +196,11 @@ impl World {
         (self.locals.runs, self.locals.len())
     }
 
+    /// How many rows all those states have together. None is ever forgotten, and a row takes some hundred bytes.
+    pub(crate) fn kept(&self) -> usize {
+        self.locals.kept
+    }
+
     /// The operation that an attempt of a client is for: one less than the number of its `Req`.
     pub(crate) fn op_of(&self, attempt: u32) -> u32 {
         attempt / self.attempts

@@ -4,11 +4,16 @@ use super::local::{Given2, Step, TickOut};
 use super::outside::WAYS;
 use super::state::{Asking, Flight, State};
 use super::{World, system::Scope};
+use crate::random::Dice;
 use crate::workload::BEGIN_MS;
 use anabranch_core::node::instance_of;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Call, Head, Relation, RelationKind, Request, RoleId, Rule};
 use std::rc::Rc;
+
+/// With more inputs than this at a node, a random run is offered only a [`SAMPLE`] of its messages, and of its timer rows.
+const CROWD: usize = 16;
+const SAMPLE: usize = 2;
 
 /// Something that may happen.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -131,22 +136,62 @@ impl World {
             && (asking.doubt || self.system.protocol.watched().any(watched))
     }
 
+    /// What a node may take: different messages, timer rows, and how many of those may fire.
+    fn inputs(&self, state: &State, node: usize, quiet: bool) -> (Vec<Flight>, Vec<u32>, u32) {
+        let mut flights: Vec<Flight> = Vec::new();
+        for flight in &state.net {
+            let own = self.messages.get(flight.message).to == node as u32;
+            if own && flights.last() != Some(flight) && !self.early(state, *flight) {
+                flights.push(*flight);
+            }
+        }
+        let Scope { timers, quiet_timers, .. } = self.scope;
+        let left = if quiet && quiet_timers { u32::MAX } else { timers.saturating_sub(state.firings) };
+        let may_fire = |row: &u32| left > 0 && self.spend(&mut state.spent.clone(), state.crashes, &[*row]);
+        let waiting = self.locals.key(state.locals[node]).waiting.iter().copied().filter(may_fire);
+        (flights, waiting.collect(), left)
+    }
+
+    /// Whether a node with a crowd of inputs can take them in more than so many ways. [`World::moves`] runs and keeps a macro-step for each,
+    /// and a thousand messages are half a million pairs: so a search with a budget asks this first.
+    pub(crate) fn is_wider(&mut self, state: &State, most: usize) -> bool {
+        let waiting = state.locals.iter().map(|local| self.locals.key(*local).waiting.len());
+        if state.net.len() + waiting.max().unwrap_or(0) <= CROWD {
+            return false;
+        }
+        let quiet = self.quiet(state);
+        (0..state.locals.len()).any(|node| {
+            let (flights, mut waiting, left) = self.inputs(state, node, quiet);
+            // Rows that can only fire alone do not multiply.
+            waiting.retain(|row| left > 1 && self.spend(&mut state.spent.clone(), state.crashes, &[*row; 2]));
+            let items = flights.len() + waiting.len();
+            items > CROWD && count_subsets(items, self.scope.together.max(1)) > most
+        })
+    }
+
     /// All that may happen in a state, in a fixed order.
     pub fn moves(&mut self, state: &State, out: &mut Vec<Move>) {
+        self.offer(state, None, out);
+    }
+
+    /// The same for a random run, which makes one of them: of a crowd of inputs only some are offered. If a node has anything that it must
+    /// take, such a move is among them.
+    pub(crate) fn some_moves(&mut self, state: &State, dice: &mut Dice, out: &mut Vec<Move>) {
+        self.offer(state, Some(dice), out);
+    }
+
+    fn offer(&mut self, state: &State, mut dice: Option<&mut Dice>, out: &mut Vec<Move>) {
         out.clear();
         let quiet = self.quiet(state);
-        let Scope { timers, quiet_timers, together, crashes, .. } = self.scope;
+        let Scope { together, crashes, .. } = self.scope;
         for node in 0..state.locals.len() {
             let local = state.locals[node];
-            let mut flights: Vec<Flight> = Vec::new();
-            for flight in &state.net {
-                let own = self.messages.get(flight.message).to == node as u32;
-                if own && flights.last() != Some(flight) && !self.early(state, *flight) {
-                    flights.push(*flight);
-                }
+            let (mut flights, mut waiting, left) = self.inputs(state, node, quiet);
+            if let Some(dice) = dice.as_deref_mut().filter(|_| flights.len() + waiting.len() > CROWD) {
+                let (at_risk, sure) = flights.into_iter().partition(|flight| flight.risk);
+                flights = [sample(at_risk, dice), sample(sure, dice)].concat();
+                waiting = sample(waiting, dice);
             }
-            let left = if quiet && quiet_timers { u32::MAX } else { timers.saturating_sub(state.firings) };
-            let waiting = if left > 0 { self.locals.key(local).waiting.clone() } else { Vec::new() };
             let choices = self.choices(node);
             if self.restless(local) {
                 self.tick(node, Vec::new(), Vec::new(), choices, state, out);
@@ -771,4 +816,17 @@ fn subsets(n: usize, most: usize, chosen: &mut Vec<usize>, each: &mut dyn FnMut(
         }
     }
     go(0, n, most, chosen, each);
+}
+
+/// How many those are, or a vast number.
+fn count_subsets(n: usize, most: usize) -> usize {
+    let sizes = (0..most.min(n)).scan(1usize, |sets, k| {
+        *sets = sets.saturating_mul(n - k) / (k + 1);
+        Some(*sets)
+    });
+    sizes.fold(0, usize::saturating_add)
+}
+
+fn sample<T>(mut all: Vec<T>, dice: &mut Dice) -> Vec<T> {
+    (0..all.len().min(SAMPLE)).map(|_| all.swap_remove(dice.below(all.len()))).collect()
 }
