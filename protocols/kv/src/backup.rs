@@ -293,7 +293,10 @@ fn unique() -> String {
 }
 
 fn gone(error: Error) -> Error {
-    Error::new(error.kind(), "the connection to the store has ended")
+    Error::new(
+        error.kind(),
+        "the connection to the store has ended: it has stopped, or its nodes did not answer; its log says which, and `anabranch status` why",
+    )
 }
 
 /// The number behind this mark.

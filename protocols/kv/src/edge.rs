@@ -141,7 +141,11 @@ pub async fn serve(
     durable: bool,
     password: Option<Arc<[u8]>>,
 ) {
-    let stores: Arc<[Store]> = shards.into_iter().map(Store::new).collect();
+    let several = shards.len() > 1;
+    let store = |(number, lanes)| {
+        Store::new(lanes, if several { format!(" in group {number}") } else { String::new() })
+    };
+    let stores: Arc<[Store]> = shards.into_iter().enumerate().map(store).collect();
     let (mut clients, room) = (0, Arc::new(Room { most: most_clients(stores.len()), ..Room::default() }));
     loop {
         match listener.accept().await {
@@ -234,6 +238,8 @@ impl Drop for Share {
 
 /// Where units go.
 struct Store {
+    /// For messages: which group it is, if there are several. Their nodes have the same names.
+    place: String,
     log: Arc<Queue>,
     reads: Option<Arc<Queue>>,
     /// What is left of [`LONG_BYTES`].
@@ -245,8 +251,9 @@ struct Store {
 }
 
 impl Store {
-    fn new(lanes: Lanes<impl Lane>) -> Store {
+    fn new(lanes: Lanes<impl Lane>, place: String) -> Store {
         let store = Store {
+            place,
             reads: (!lanes.reads.is_empty()).then(Arc::default),
             log: Arc::default(),
             room: Semaphore::new(LONG_BYTES),
@@ -254,10 +261,10 @@ impl Store {
             failed: AtomicUsize::new(0),
         };
         for lane in lanes.log {
-            tokio::spawn(work(store.log.clone(), lane));
+            tokio::spawn(work(store.log.clone(), lane, store.place.clone()));
         }
         for (queue, lane) in store.reads.iter().cycle().zip(lanes.reads) {
-            tokio::spawn(work(queue.clone(), lane));
+            tokio::spawn(work(queue.clone(), lane, store.place.clone()));
         }
         store
     }
@@ -394,7 +401,7 @@ impl Queue {
 }
 
 /// What a lane does all its life.
-async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
+async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
     let mut taken = 0;
     loop {
         let jobs = queue.next(taken).await;
@@ -403,11 +410,13 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane) {
         let outcome = lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await;
         if let Err(CallError::Unknown(why) | CallError::NotSent(why)) = &outcome {
             if !queue.fails.swap(true, Relaxed) {
-                tracing::warn!("the store does not answer, so commands fail: {why}; see `anabranch status`");
+                tracing::warn!(
+                    "the store does not answer{place}, so commands fail: {why}; see `anabranch status`"
+                );
             }
             queue.fail_backlog();
         } else if queue.fails.swap(false, Relaxed) {
-            tracing::info!("the store answers again");
+            tracing::info!("the store answers again{place}");
         }
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {
@@ -460,13 +469,16 @@ async fn converse(
             Next::Submit => {
                 share.hold(input.len() + session.bytes())?;
                 let unit = session.unit();
-                match stores[unit.shard].submit(unit).await {
+                let store @ Store { place, .. } = &stores[unit.shard];
+                match store.submit(unit).await {
                     Ok(replies) => session.done(&replies),
-                    Err(CallError::NotSent(why)) => session.not_done(&why),
-                    Err(CallError::Refused(_)) => session.not_done("the log refuses it"),
+                    Err(CallError::NotSent(why)) => session.not_done(place, &why),
+                    Err(CallError::Refused(_)) => session.not_done(place, "the log refuses it"),
                     Err(CallError::Unknown(why)) => {
                         // An error would say that it was not done. What came before has its replies.
-                        tracing::warn!("a client's connection is closed, since an outcome is unknown: {why}");
+                        tracing::warn!(
+                            "a client's connection is closed, since an outcome is unknown{place}: {why}"
+                        );
                         return send(&mut socket, &mut session, &mut input, &mut share).await;
                     }
                 }

@@ -253,13 +253,13 @@ impl Session {
         self.out.ok();
     }
 
-    /// The unit was not carried out, and will not be.
-    pub fn not_done(&mut self, why: &str) {
+    /// The unit was not carried out, and will not be. `place` names its group, if that is needed.
+    pub fn not_done(&mut self, place: &str, why: &str) {
         if !std::mem::take(&mut self.watching).is_empty() {
             self.watch_failed();
         }
         let mut errors = Replies::default();
-        (0..self.owed).for_each(|_| errors.error(&format!("TRYAGAIN not done: {why}")));
+        (0..self.owed).for_each(|_| errors.error(&format!("TRYAGAIN not done{place}: {why}")));
         self.merge(&errors.bytes);
     }
 

@@ -134,6 +134,13 @@ fn an_unknown_outcome_closes_the_connection_without_a_word() {
     Client::new(address).ask("GET b\r\n", "$-1\r\n");
 }
 
+#[test]
+fn a_failure_names_its_group() {
+    let mut client = Client::new(stores(2));
+    client.ask("SET a refuse\r\n", "-TRYAGAIN not done in group 1: nobody leads\r\n");
+    client.ask("SET b refuse\r\n", "-TRYAGAIN not done in group 0: nobody leads\r\n");
+}
+
 /// A lane that never answers what has `hang` in it, and says when it has got that.
 struct Hanging(KvStore, std::sync::mpsc::Sender<()>);
 

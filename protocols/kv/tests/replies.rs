@@ -122,7 +122,7 @@ fn a_transaction_outlives_the_unit_before_it() {
     let mut talk = Talk::new();
     assert_eq!(talk.session.take(b"INCR a\nMULTI\nINCR a\n").1, Next::Submit);
     talk.session.unit();
-    talk.session.not_done("no");
+    talk.session.not_done("", "no");
     assert_eq!(talk.say(b"EXEC\n").0, b"-TRYAGAIN not done: no\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
 }
 
@@ -200,7 +200,7 @@ fn a_transaction_behind_a_watch_that_failed_is_not_carried_out() {
     let mut talk = Talk::new();
     assert_eq!(talk.session.take(b"WATCH a\r\n").1, Next::Submit);
     talk.session.unit();
-    talk.session.not_done("nobody leads");
+    talk.session.not_done("", "nobody leads");
     let transaction = b"MULTI\r\nSET a 1\r\nEXEC\r\n";
     assert!(talk.say(transaction).0.ends_with(b"+QUEUED\r\n*-1\r\n"));
     assert!(talk.say(transaction).0.ends_with(b"*1\r\n+OK\r\n"), "the next one is");
@@ -212,7 +212,7 @@ fn what_was_not_done_is_said_once_for_each_command() {
     let two = [request(&[b"INCR", b"a"]), request(&[b"GET", b"a"])].concat();
     assert_eq!(session.take(&two), (two.len(), Next::Submit));
     assert_eq!(session.unit().count, 2);
-    session.not_done("nobody leads");
+    session.not_done("", "nobody leads");
     assert_eq!(String::from_utf8_lossy(&session.out.bytes), "-TRYAGAIN not done: nobody leads\r\n".repeat(2));
 }
 
