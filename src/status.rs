@@ -297,7 +297,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             // It may be somebody else who has its port.
             (State::Silent(_), Some(how)) => {
                 say(format!(
-                    "no answer, perhaps since a disk hangs, and it has not been ready since it last ended: {how}"
+                    "no answer, perhaps since a disk hangs or another program has its port, and it has not been ready since it last ended: {how}"
                 ));
             }
             (State::Silent(since), None) => {

@@ -4,6 +4,7 @@
 //! after a crash those of records behind the last snapshot: at least once. An observer that returns has taken them
 //! over: the node may then forget them.
 
+use crate::storage::{open_lines, unwritten};
 use anabranch_core::data::Schema;
 use anabranch_core::node::{Batch, Protocol, Seat};
 use anabranch_core::value::Value;
@@ -91,7 +92,7 @@ pub(crate) struct EventFile {
 
 impl EventFile {
     pub fn open(path: &Path, protocol: &dyn Protocol) -> io::Result<EventFile> {
-        let file = Arc::new(crate::storage::open_lines(path).map_err(unwritten(path))?);
+        let file = Arc::new(open_lines(path).map_err(unwritten(path))?);
         File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all()).map_err(unwritten(path))?;
         Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles().to_vec(), lines: String::new() })
     }
@@ -100,11 +101,6 @@ impl EventFile {
     pub fn unsynced(&self) -> Option<Arc<File>> {
         self.file.metadata().is_ok_and(|it| it.is_file()).then(|| self.file.clone())
     }
-}
-
-/// Names the file: its disk may be another than that of the log.
-fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
 }
 
 impl Observer for EventFile {

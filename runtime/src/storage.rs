@@ -510,6 +510,11 @@ pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }
 
+/// Names the file: its disk may be another than that of the log.
+pub(crate) fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
+}
+
 /// Opens a file of lines for appending, and makes it if it is not there. What a crash has left of a last line goes: the next one would
 /// become a part of it.
 pub(crate) fn open_lines(path: &Path) -> io::Result<File> {

@@ -117,10 +117,7 @@ pub(crate) struct DirectoryFile {
 impl DirectoryFile {
     /// Writes it, durably when this returns. Readers see the old one or the new one.
     pub fn keep(&self, directory: &Directory) -> io::Result<()> {
-        let named = |error: io::Error| {
-            io::Error::new(error.kind(), format!("{} cannot be written: {error}", self.path.display()))
-        };
-        self.write(directory).map_err(named)
+        self.write(directory).map_err(crate::storage::unwritten(&self.path))
     }
 
     fn write(&self, directory: &Directory) -> io::Result<()> {

@@ -119,7 +119,7 @@ impl Closed {
         let symbols = closed.symbols().into_iter().filter(|symbol| !is_told(symbol));
         all.extend(
             symbols
-                .map(|name| format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it")),
+                .map(|name| format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; `--rust FILE` names another file")),
         );
         all.extend(closed.unsupported.clone());
         all.extend(p.machines.iter().map(|machine| format!("the machine `{}`", machine.name)));
@@ -174,7 +174,7 @@ pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result
 }
 
 fn can_run(obstacles: Vec<String>) -> Result<(), String> {
-    let help = "`--rust FILE` names further declarations. In a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
+    let help = "in a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
     match obstacles.is_empty() {
         true => Ok(()),
         false => Err(format!(

@@ -138,9 +138,13 @@ impl<S: Sock> Client<S> {
                 CallError::NotSent(format!("{name} has not taken the requests before it"))
             }
             // The last one is seldom the cause.
-            (false, phase) if tries > 0 || phase == Phase::Up => CallError::NotSent(format!(
-                "no node took it, and `anabranch status` may say why: redirected {tries} times, at last to {name}{away}"
-            )),
+            (false, phase) if tries > 0 || phase == Phase::Up => {
+                let problem = remote.problem.as_ref().filter(|_| phase != Phase::Up);
+                let problem = problem.map_or(String::new(), |problem| format!(" ({problem})"));
+                CallError::NotSent(format!(
+                    "no node took it, and `anabranch status` may say why: redirected {tries} times, at last to {name}{problem}{away}"
+                ))
+            }
             (false, _) => {
                 let problem = remote.problem.as_deref().unwrap_or("not connected");
                 CallError::NotSent(format!("{name} could not be reached: {problem}"))
