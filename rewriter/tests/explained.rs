@@ -6,6 +6,9 @@ use anabranch_rewriter::explain::{outlook, table};
 use std::fs;
 use std::path::Path;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[test]
 fn the_first_page() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -25,6 +25,9 @@ use anabranch_verifier::sim::{CheckMaker, End, Faults, Kind, RunEnd, Runtime, Sh
 use anabranch_verifier::world::{Call, Scope, System, World};
 use std::sync::Arc;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A protocol in its scope, with what is asked of it.
 struct Case {
     protocol: &'static dyn Protocol,

@@ -9,6 +9,9 @@ use anabranch_verifier::campaign::script::{Script, Step};
 use anabranch_verifier::campaign::{Options, campaign, executor, plant};
 use anabranch_verifier::engine::{ROWS, is_endless};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Constructs that must have derived something in a campaign of this size; one that did not is not a pass.
 const MUST_DERIVE: &[&str] = &[
     "!new",

@@ -13,7 +13,6 @@ use anabranch_verifier::sim::{
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-// As in the command. With the C library's, runs take a fifth longer.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -4,6 +4,9 @@ use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::sim::campaign::{Options, must_pass};
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn passes(protocol: &'static dyn Protocol, instances: &[u32], seeds: u64, faults: Faults) {
     let make = || Tester::new(protocol, Layout::of(instances), Default::default());
     let workload = Workload::random(protocol, make().unwrap().layout);

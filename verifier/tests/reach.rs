@@ -10,6 +10,9 @@ use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workloa
 use anabranch_verifier::world::System;
 use std::sync::Arc;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn shape(faults: Faults) -> Shape {
     Shape { clients: 4, requests: 40, faults, ..Shape::default() }
 }

@@ -25,6 +25,9 @@ mod counter;
 #[path = "../../src/template/src/lib.rs.in"]
 mod template;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 mod arithmetic {
     anabranch::protocol! {
         /// Arithmetic that often has no value, wherever a rule may calculate.

@@ -5,6 +5,9 @@ use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 anabranch::protocol! {
     /// What one node may have depends on what another has: properties must see both at one moment.
     protocol drawn;

@@ -10,6 +10,9 @@ use anabranch_verifier::sim::{Faults, Kind, Outcome, RunEnd, Runtime, Shape, Tes
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 anabranch::protocol! {
     /// A leader gives out numbers, each once, and its replicas hear of them before it has written them down.
     protocol numbers;

@@ -20,6 +20,9 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const COUNTS: Table<String, i64> = Table::new("counts");
 const COUNT: Workflow<(), i64> = Workflow::new("count");
 const ADD: Workflow<String, i64> = Workflow::new("add");

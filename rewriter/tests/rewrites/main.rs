@@ -20,6 +20,9 @@ use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
 use anabranch_rewriter::{Outcome, Rewritten};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The checked protocol of a text.
 pub(crate) fn parse(text: &str) -> Protocol {
     let outcome = anabranch_dsl::parse_str(text);

@@ -10,3 +10,6 @@ mod explore;
 mod property;
 mod random;
 mod soundness;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -3,3 +3,6 @@
 mod cases;
 mod linear;
 mod serial;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
