@@ -281,7 +281,11 @@ fn check(
         (Judgement::Different, _) => {
             (Exit::Violation, format!("`{}` is not `{}`: nothing is written", derived.name, base.name))
         }
-        (Judgement::Vacuous | Judgement::Incomplete, _) => {
+        (Judgement::Incomplete, _) => (
+            Exit::Incomplete,
+            format!("not all requests could be compared, so nothing is written\n  help: {UNCHECKED}"),
+        ),
+        (Judgement::Vacuous, _) => {
             (Exit::Vacuous, format!("nothing could be compared, so nothing is written\n  help: {UNCHECKED}"))
         }
     };

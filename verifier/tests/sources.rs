@@ -293,14 +293,16 @@ fn planted_ends_quietly_when_its_reader_has_gone() {
     assert_eq!(out.status.code(), Some(141), "{}", String::from_utf8_lossy(&out.stderr));
 }
 
-/// All ways to take three of 60 messages in a tick are 36,000 macro-steps for each move, and each is kept.
+/// All ways to take three of 60 messages in a tick are 36,000 macro-steps for each move, and each is kept. That `ping` is answered alike must not pass
+/// for a match where `go` is too large.
 #[test]
 fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
     let parse = |jobs: usize, answer: &str| {
         let text = format!(
             "protocol p; role s; role w; require s.len() == 1 && w.len() == 1;
             request go() -> (n: u64) at s; message job(req: Req, i: u64) to w; message done(req: Req, n: u64) to s;
-            at s {{ job(req, i) @ w.at(0) <~ go(req), for i in 0..{jobs}u64; reply go(req, {answer}) <~ done(req, n); }}
+            request ping() -> () at s;
+            at s {{ reply ping(req) <~ ping(req); job(req, i) @ w.at(0) <~ go(req), for i in 0..{jobs}u64; reply go(req, {answer}) <~ done(req, n); }}
             at w {{
                 table seen(req: Req, i: u64); seen(req, i) <= job(req, i);
                 view all(req => count(i)) <= seen(req, i);
@@ -311,9 +313,11 @@ fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
         parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
     };
     let wanted = Wanted { budget: 50_000, ..Wanted::default() };
-    for (jobs, answer, judgement) in
-        [(60, "n", Judgement::Matched), (60, "n + 1", Judgement::Different), (1000, "n", Judgement::Vacuous)]
-    {
+    for (jobs, answer, judgement) in [
+        (60, "n", Judgement::Matched),
+        (60, "n + 1", Judgement::Different),
+        (1000, "n + 1", Judgement::Incomplete),
+    ] {
         let checked =
             of_sources(&parse(jobs, "n"), &parse(jobs, answer), &Items::default(), &wanted).expect("it runs");
         assert_eq!(checked.judgement(), judgement, "{jobs}, {answer}: {checked}");

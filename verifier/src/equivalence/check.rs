@@ -145,6 +145,8 @@ pub struct Checked {
     pub missed: Vec<String>,
     /// Requests that were answered in long runs which stayed undecided. That compares nothing, but they are not withheld.
     uncompared: BTreeSet<String>,
+    /// Requests after which a long run was too large to go on.
+    too_large: BTreeSet<String>,
     /// Of the others: why the first was not.
     pub open: Option<String>,
     /// States of base and derived protocol.
@@ -230,7 +232,7 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
-    /// Requests were named, and not all that may come of them was seen.
+    /// Requests were named, and not all that may come of them was seen; or one sets off too much to be compared at all.
     Incomplete,
 }
 
@@ -254,11 +256,16 @@ impl Checked {
             () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
             () if !self.new_panics.is_empty() || self.stops_alone().is_some() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
-            () if self.named && self.open.is_some() => Judgement::Incomplete,
+            () if self.is_too_large() || self.named && self.open.is_some() => Judgement::Incomplete,
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
             () if !self.missed.is_empty() => Judgement::Vacuous,
             () => Judgement::Matched,
         }
+    }
+
+    /// Whether the size of runs is why no answer to some request was compared.
+    fn is_too_large(&self) -> bool {
+        self.unanswered().iter().any(|name| self.too_large.contains(*name))
     }
 
     /// What was asked for by number, and never happened.
@@ -373,6 +380,7 @@ impl Checked {
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
             "never_answered": self.unanswered(),
             "never_from_two_clients": self.unmet,
+            "too_large": self.too_large,
             "only_refused": self.refused(),
             "answered_by_base_alone": self.withheld(),
             "base_answers_twice": self.contradicts,
@@ -450,6 +458,7 @@ impl Checked {
         self.count(pair.derived.scope.clients[0].iter().map(|call| call.request.clone()), &outcome.answered);
         self.saw(pair);
         self.long += 1;
+        self.too_large.extend(outcome.too_large);
         self.undecided += usize::from(outcome.undecided);
         self.looked += outcome.looked + FIXED;
         if let Some((found, runs)) = outcome.different {
@@ -573,6 +582,10 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
                 }
             },
+            Judgement::Incomplete if self.is_too_large() => writeln!(
+                f,
+                "INCOMPLETE: a request sets off too much to be compared: let a param say how much, and make it small"
+            )?,
             Judgement::Incomplete => writeln!(
                 f,
                 "INCOMPLETE: these requests have too many orders of events, so only a few were compared: raise `--max-states`, or bound timers by `--firings`"
@@ -613,6 +626,10 @@ impl fmt::Display for Checked {
                 writeln!(f, "  partitions: {}", each.join(", "))?;
             }
             self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
+            if !self.too_large.is_empty() {
+                let requests = Vec::from_iter(self.too_large.iter().cloned()).join(", ");
+                writeln!(f, "  runs were cut off at {} rows or messages, after: {requests}", long::ROWS)?;
+            }
             if !self.unmet.is_empty() {
                 let some = Vec::from_iter(self.unmet.iter().take(8).map(|(a, b)| format!("{a} with {b}")));
                 let more = self.unmet.len() - some.len();

@@ -33,7 +33,9 @@ const AGAIN: usize = 2;
 const TRIES: usize = 24;
 /// A run of more moves is not judged, nor one with more rows at a node, in flight, or values in a row: each state is kept.
 const MOVES: usize = 6000;
-const ROWS: usize = 500;
+pub(super) const ROWS: usize = 500;
+/// Once a world [keeps](World::kept) so many rows, the next run begins without the states of earlier ones. Few of those come again.
+const KEPT: usize = 1_000_000;
 /// Macro-steps that it may take to make sure of a difference.
 const STEPS: usize = 150_000;
 /// To show again that a client waits, the derived protocol gets so many times as long as the base had.
@@ -161,6 +163,7 @@ struct Run {
     ending: Ending,
     /// Up to shortly after the last thing that the client saw.
     moves: Vec<Move>,
+    /// The states of its nodes may be forgotten when the next run begins.
     state: State,
     /// See [`Turns::stalled`].
     stalled: bool,
@@ -172,6 +175,8 @@ pub(super) struct Outcome {
     /// With the number of runs of the base that it was held against.
     pub different: Option<(Difference, usize)>,
     pub undecided: bool,
+    /// If the run grew too large: the last request that was taken.
+    pub too_large: Option<String>,
     /// Requests that the derived protocol answered, and whether by more than refusals.
     pub answered: BTreeMap<String, bool>,
     /// Moves that were made, as [`super::Compared::looked`] counts them.
@@ -321,6 +326,10 @@ fn judge(worlds: &mut Worlds, outline: &Outline, dice: &mut Dice) -> Outcome {
     let Worlds { base, derived } = worlds;
     let ours = run(derived, outline, 1, dice, &mut outcome.looked);
     derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
+    if is_large(derived, &ours.state) {
+        let last = derived.history(ours.state.history).0.iter().rposition(|operation| operation.taken);
+        outcome.too_large = last.map(|last| derived.scope.clients[0][last].request.clone());
+    }
     let mut held = hold(base, derived, outline, &ours.ending, dice, &mut outcome.looked);
     // With one seed the base chooses alike in all runs.
     if matches!(held, Held::Odd(..))
@@ -525,8 +534,15 @@ fn size(values: &[Value]) -> usize {
     values.len() + values.iter().map(inside).sum::<usize>()
 }
 
+fn is_large(world: &World, state: &State) -> bool {
+    state.net.len() > ROWS || state.locals.iter().any(|local| world.locals.key(*local).rows.len() > ROWS)
+}
+
 /// One run: of all that may happen, what is due first. It may take `times` as long as usual.
 fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, looked: &mut usize) -> Run {
+    if world.kept() > KEPT {
+        world.locals.forget_states();
+    }
     let mut state = world.first();
     let (mut way, mut moves) = (Vec::new(), Vec::new());
     let mut agenda: FxHashMap<Move, Option<usize>> = FxHashMap::default();
@@ -555,10 +571,9 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
             let known = history.0.iter().all(|operation| operation.told.is_some());
             break if known { Ending::Answered(Shown::of(world, history)) } else { Ending::Unknown };
         }
-        let large = |local: &u32| world.locals.key(*local).rows.len() > ROWS;
         let swollen = world.facts.all()[known..].iter().any(|fact| size(&fact.row) > ROWS);
         known = world.facts.all().len();
-        if way.len() == times * MOVES || swollen || state.net.len() > ROWS || state.locals.iter().any(large) {
+        if way.len() == times * MOVES || swollen || is_large(world, &state) {
             break Ending::Unfinished;
         }
         world.brief = true;

@@ -167,6 +167,15 @@ impl Locals {
         self.steps.clear();
     }
 
+    /// Forgets all states. Their numbers mean nothing from now on.
+    pub fn forget_states(&mut self) {
+        self.forget_steps();
+        self.numbers.clear();
+        self.fresh.clear();
+        self.all.clear();
+        self.kept = 0;
+    }
+
     pub fn len(&self) -> usize {
         self.all.len()
     }

@@ -196,7 +196,7 @@ impl World {
         (self.locals.runs, self.locals.len())
     }
 
-    /// How many rows all those states have together. None is ever forgotten, and a row takes some hundred bytes.
+    /// How many rows all those states have together. A row takes some hundred bytes.
     pub(crate) fn kept(&self) -> usize {
         self.locals.kept
     }
