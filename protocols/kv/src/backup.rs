@@ -79,12 +79,16 @@ impl Store {
     fn write(&mut self, mut out: File) -> io::Result<u64> {
         out.write_all(MARK)?;
         let mut sum = crc32fast::Hasher::new();
-        for group in 0..number(&self.ask(&[b"SHARD"])?, ':')? {
+        let groups = number(&self.ask(&[b"SHARD"])?, ':')?;
+        for group in 0..groups {
             self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
             // Its length comes first, and is known last.
             let at = out.metadata()?.len();
             out.write_all(&[0; 8])?;
-            let of_group = self.write_group(&mut out)?;
+            let of_group = self.write_group(&mut out).map_err(|error| match groups {
+                1 => error,
+                _ => Error::new(error.kind(), format!("group {group}: {error}")),
+            })?;
             let length = (out.metadata()?.len() - at - 8).to_le_bytes();
             out.write_all_at(&length, at)?;
             sum.update(&length);

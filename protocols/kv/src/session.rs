@@ -111,7 +111,7 @@ impl Session {
         op.has_room(args)?;
         // Each knows what time it is.
         if self.shards <= 1 || op == Op::Time {
-            return Ok(0);
+            return Ok(self.chosen.unwrap_or(0));
         }
         let mut slots = op.keys(args).map(slot);
         let Some(first) = slots.next() else {

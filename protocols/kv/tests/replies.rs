@@ -308,3 +308,11 @@ fn each_field_and_member_counts_as_a_change() {
         assert_eq!(head, Ok((1_700_000_000_000_u64, changes as u64)), "{command}");
     }
 }
+
+/// Group 0 may be down.
+#[test]
+fn the_chosen_group_is_asked_for_the_time() {
+    let mut session = Session::new(1, false).with_shards(2);
+    assert_eq!(session.take(b"SHARD 1\nTIME\n").1, Next::Submit);
+    assert_eq!(session.unit().shard, 1);
+}
