@@ -361,6 +361,7 @@ impl<O: Outside> Host<O> {
     /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
     fn repeated_cuts(&self) -> impl Iterator<Item = String> {
         let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
+        let times = times.filter(|(node, _)| !self.peers[**node as usize].absent);
         times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, _)| {
             format!(
                 "it has cut off {} more than once: see that node's log, and whether its disk or its pauses take longer than `cut_off`, as a start may, which waits 2 s for a node that is away",

@@ -125,6 +125,7 @@ impl<S: Sock> Client<S> {
         // Another node than the one that was asked may have had the answer.
         let away = self.remotes.iter().flatten().filter(|remote| remote.phase != Phase::Up && !remote.absent);
         let away: Vec<&str> = away.map(|remote| &remote.name[..]).collect();
+        let several = away.len() > 1;
         let away =
             if away.is_empty() { String::new() } else { format!("; out of reach: {}", away.join(", ")) };
         let remote = self.remote(node);
@@ -147,7 +148,8 @@ impl<S: Sock> Client<S> {
             }
             (false, _) => {
                 let problem = remote.problem.as_deref().unwrap_or("not connected");
-                CallError::NotSent(format!("{name} could not be reached: {problem}"))
+                let away = if several { &away } else { "" };
+                CallError::NotSent(format!("{name} could not be reached: {problem}{away}"))
             }
         };
         self.complete(number, Err(outcome));
