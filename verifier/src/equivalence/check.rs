@@ -458,7 +458,6 @@ impl Checked {
         self.count(pair.derived.scope.clients[0].iter().map(|call| call.request.clone()), &outcome.answered);
         self.saw(pair);
         self.long += 1;
-        self.too_large.extend(outcome.too_large);
         self.undecided += usize::from(outcome.undecided);
         self.looked += outcome.looked + FIXED;
         if let Some((found, runs)) = outcome.different {
@@ -488,6 +487,7 @@ impl Checked {
 
     /// Notes the size of a pair that has been compared, and what was sent.
     fn saw(&mut self, Worlds { base, derived }: &Worlds) {
+        self.too_large.extend(base.too_large.union(&derived.too_large).cloned());
         self.pause = self.pause.max(base.scope.pause);
         self.params.clone_from(&base.system.params);
         self.params.extend(derived.system.params.clone());

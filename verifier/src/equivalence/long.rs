@@ -175,8 +175,6 @@ pub(super) struct Outcome {
     /// With the number of runs of the base that it was held against.
     pub different: Option<(Difference, usize)>,
     pub undecided: bool,
-    /// If the run grew too large: the last request that was taken.
-    pub too_large: Option<String>,
     /// Requests that the derived protocol answered, and whether by more than refusals.
     pub answered: BTreeMap<String, bool>,
     /// Moves that were made, as [`super::Compared::looked`] counts them.
@@ -326,10 +324,6 @@ fn judge(worlds: &mut Worlds, outline: &Outline, dice: &mut Dice) -> Outcome {
     let Worlds { base, derived } = worlds;
     let ours = run(derived, outline, 1, dice, &mut outcome.looked);
     derived.answered_in(derived.history(ours.state.history), &mut outcome.answered);
-    if is_large(derived, &ours.state) {
-        let last = derived.history(ours.state.history).0.iter().rposition(|operation| operation.taken);
-        outcome.too_large = last.map(|last| derived.scope.clients[0][last].request.clone());
-    }
     let mut held = hold(base, derived, outline, &ours.ending, dice, &mut outcome.looked);
     // With one seed the base chooses alike in all runs.
     if matches!(held, Held::Odd(..))
@@ -534,10 +528,6 @@ fn size(values: &[Value]) -> usize {
     values.len() + values.iter().map(inside).sum::<usize>()
 }
 
-fn is_large(world: &World, state: &State) -> bool {
-    state.net.len() > ROWS || state.locals.iter().any(|local| world.locals.key(*local).rows.len() > ROWS)
-}
-
 /// One run: of all that may happen, what is due first. It may take `times` as long as usual.
 fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, looked: &mut usize) -> Run {
     if world.kept() > KEPT {
@@ -571,9 +561,15 @@ fn run(world: &mut World, outline: &Outline, times: usize, dice: &mut Dice, look
             let known = history.0.iter().all(|operation| operation.told.is_some());
             break if known { Ending::Answered(Shown::of(world, history)) } else { Ending::Unknown };
         }
+        let large = |local: &u32| world.locals.key(*local).rows.len() > ROWS;
+        if state.net.len() > ROWS || state.locals.iter().any(large) {
+            let last = world.history(state.history).0.iter().rposition(|operation| operation.taken);
+            world.too_large.extend(last.map(|last| world.scope.clients[0][last].request.clone()));
+            break Ending::Unfinished;
+        }
         let swollen = world.facts.all()[known..].iter().any(|fact| size(&fact.row) > ROWS);
         known = world.facts.all().len();
-        if way.len() == times * MOVES || swollen || is_large(world, &state) {
+        if way.len() == times * MOVES || swollen {
             break Ending::Unfinished;
         }
         world.brief = true;

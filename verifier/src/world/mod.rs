@@ -69,6 +69,7 @@ use history::Histories;
 use intern::{Facts, Interner};
 use local::Locals;
 use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 
 /// What running a macro-step costs, in moves whose steps are known.
 pub const STEP: usize = 50;
@@ -100,6 +101,8 @@ pub struct World {
     pub(crate) brief: bool,
     /// A request that some run answered when it had been answered otherwise.
     pub contradicted: Option<String>,
+    /// Requests after which a long run was too large to go on.
+    pub(crate) too_large: BTreeSet<String>,
     /// A search here stops after so many moves, a macro-step that an engine has to run counting as [`STEP`].
     pub patience: usize,
     checked: FxHashMap<Vec<u32>, Option<usize>>,
@@ -143,6 +146,7 @@ impl World {
             frail: Vec::new(),
             brief: false,
             contradicted: None,
+            too_large: BTreeSet::new(),
             patience: usize::MAX,
             checked: FxHashMap::default(),
             matched: Vec::new(),
