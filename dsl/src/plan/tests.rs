@@ -217,6 +217,22 @@ fn events_that_feed_each_other_are_a_fixpoint() {
     );
 }
 
+/// Else sixty steps would make 2⁶⁰ copies of the last one.
+#[test]
+fn a_loop_over_ticks_keeps_no_copies() {
+    let text = plan(
+        "protocol p; role a; message m(x: u64) to a;
+        at a {
+            table t(x: u64); table seen(n: u64); event first(n: u64); event step(n: u64); event next(n: u64);
+            t(x) <= m(x); first(0) <= m(_); step(n) <+ first(n); seen(n) <= step(n);
+            next(n + 1) <= step(n), t(x), if n < 60 + x; step(n) <+ next(n);
+        }",
+    );
+    for line in ["first(n): event", "step(n): event; dedup Always", "next(n): event; dedup Always"] {
+        assert!(text.lines().any(|l| l == line), "{line}\n{text}");
+    }
+}
+
 #[test]
 fn blocks_share_their_prefix() {
     check(

@@ -7,6 +7,8 @@
 //!
 //! A plain message may leave as often as a tick has ways to give it. Rules and events on the way to it may repeat it as they
 //! like; only what they all start from, the messages taken, must be there once each: equal ones are one fact.
+//!
+//! An event that follows from itself, within a tick or by `<+`, is always a set: its copies could double in each round.
 
 use super::closure::{Body, visible};
 use crate::ir;
@@ -85,6 +87,9 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         }
     }
 
+    let events = writers.keys().filter_map(|t| if let Target::Event(rel) = t { Some(*rel) } else { None });
+    recursive.extend(events.filter(|rel| follows_from_itself(&writers, *rel)));
+
     // From the outside inwards: first what must not repeat at all, then what may as often as it has ways, up to where
     // nothing repeats anyway.
     let by_ways = |t: &Target| matches!(t, Target::Send(rel) if !protocol.relation(*rel).delivery.is_once());
@@ -156,6 +161,15 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
             _ => {}
         }
     }
+}
+
+fn follows_from_itself(writers: &BTreeMap<Target, Vec<Writer>>, event: RelIx) -> bool {
+    let (mut open, mut seen) = (vec![event], BTreeSet::new());
+    while let Some(rel) = open.pop() {
+        let reads = writers.get(&Target::Event(rel)).into_iter().flatten().flat_map(|w| &w.reads);
+        open.extend(reads.filter(|read| seen.insert(**read)));
+    }
+    seen.contains(&event)
 }
 
 fn by_writers(own: &[Writer], sources: usize, apart: bool) -> (Dedup, bool) {
