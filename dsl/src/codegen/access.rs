@@ -385,7 +385,10 @@ impl Cx<'_> {
     /// Whether an access has a match, as an expression.
     pub fn exists(&self, vars: &[Variable], access: &Access, start: &[TokenStream]) -> TokenStream {
         let label = self.label();
+        // Nothing is inserted while the row is borrowed, so it need not be copied.
+        let direct = self.direct.replace(false);
         let looped = self.access(vars, access, start, quote!(break #label true;));
+        self.direct.set(direct);
         quote!(#label: { #looped false })
     }
 

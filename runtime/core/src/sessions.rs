@@ -174,7 +174,12 @@ impl<M: Machine> Machine for Sessions<M> {
             return None;
         }
         let outcome = self.machine.apply(slot, command);
-        outcomes.insert(at, (req.number, Some(outcome.clone())));
+        let record = (req.number, Some(outcome.clone()));
+        if at == outcomes.len() {
+            outcomes.push_back(record)
+        } else {
+            outcomes.insert(at, record)
+        }
         let oldest = newest.max(req.number).saturating_sub(REMEMBERED);
         while outcomes.front().is_some_and(|(n, _)| *n < oldest) {
             outcomes.pop_front();

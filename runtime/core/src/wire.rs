@@ -49,6 +49,15 @@ impl<'a> Reader<'a> {
     /// Takes n bytes as a payload.
     #[inline]
     pub fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
+        if n <= Bytes::IN_PLACE
+            && let Some(place) = self.rest.first_chunk()
+        {
+            self.rest = &self.rest[n..];
+            return Ok(Bytes::beginning_of(place, n));
+        }
+        self.take_any_bytes(n)
+    }
+    fn take_any_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
         let part = self.take(n)?;
         Ok(match self.shared {
             Some((whole, short)) if n > short => whole.slice_ref(part),

@@ -67,6 +67,29 @@ impl Bytes {
         }
     }
 
+    /// The first `n` bytes of these, which must not be all. Masks in the place of branches: lengths are hard to predict.
+    #[inline]
+    pub(crate) fn beginning_of(bytes: &[u8; Bytes::IN_PLACE + 1], n: usize) -> Bytes {
+        const MASKS: [[u64; 3]; 24] = {
+            let (mut masks, mut n) = ([[0; 3]; 24], 1);
+            while n < masks.len() {
+                masks[n] = masks[n - 1];
+                masks[n][(n - 1) / 8] |= 0xff << (8 * ((n - 1) % 8));
+                n += 1;
+            }
+            masks
+        };
+        let word = |at: usize| u64::from_le_bytes(bytes.as_chunks::<8>().0[at]) & MASKS[n][at];
+        Bytes::of_words([word(0), word(1), word(2)], n)
+    }
+
+    /// A short string of `n` bytes, behind which the words have zeros.
+    #[inline]
+    fn of_words([a, b, c]: [u64; 3], n: usize) -> Bytes {
+        let words = [a.to_le_bytes(), b.to_le_bytes(), (c | (n as u64) << 56).to_le_bytes()];
+        Bytes(Repr::Short(Short(words.as_flattened().try_into().expect("three words"))))
+    }
+
     /// A part of this string, given as a slice of it: it shares memory if it is long. Panics if `part` is not
     /// within it.
     #[inline]
@@ -105,8 +128,7 @@ impl Bytes {
             None if at == whole.len() => rest,
             None => 0,
         };
-        let words = [word(0), word(1), word(2) | (bytes.len() as u64) << 56].map(u64::to_le_bytes);
-        Some(Bytes(Repr::Short(Short(words.as_flattened().try_into().expect("three words")))))
+        Some(Bytes::of_words([word(0), word(1), word(2)], bytes.len()))
     }
 
     #[inline]
@@ -272,6 +294,8 @@ mod tests {
                 Bytes::from_static(part),
                 part.to_vec().into(),
                 whole.slice_ref(&whole[..len]),
+                crate::wire::Reader::new(text).take_bytes(len).unwrap(),
+                crate::wire::Reader::new(part).take_bytes(len).unwrap(),
             ];
             let found: HashMap<Bytes, ()> = HashMap::from([(all[0].clone(), ())]);
             for bytes in &all {

@@ -134,6 +134,7 @@ impl<T: Data> Data for Option<T> {
 /// As an enum with the variants `Ok` and `Err`, as it is one.
 impl<T: Data, E: Data> Data for Result<T, E> {
     const NOT_RECURSIVE: () = <(T, E)>::NOT_RECURSIVE;
+    #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Ok(value) => {
@@ -146,6 +147,7 @@ impl<T: Data, E: Data> Data for Result<T, E> {
             }
         }
     }
+    #[inline]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
         match input.varint()? {
             0 => T::decode(input).map(Ok),

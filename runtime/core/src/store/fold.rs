@@ -148,38 +148,80 @@ impl<T: Ord + Clone> Bag<T> {
 /// which they come: from several partitions, say, which a [`Bag`] would keep one by one in its tree.
 #[derive(Clone, Debug, Default)]
 pub struct Ends {
-    /// Which numbers are there, by sixty-fours; no word is 0.
-    words: BTreeMap<u64, u64>,
+    /// Which numbers are there, by sixty-fours, from the word `first` on. No word at an end is 0.
+    run: VecDeque<u64>,
+    first: u64,
+    /// Words that were far from the run when they came; none is 0. A number is in one of the two.
+    rest: BTreeMap<u64, u64>,
     /// How often, where that is not once.
     times: BTreeMap<u64, i64>,
 }
 
 impl Ends {
+    /// The most words in the run.
+    const LONGEST: u64 = 1 << 12;
+
     /// Adds `sign` times x.
     #[inline]
     pub fn add(&mut self, x: u64, sign: i64) {
-        // Mostly the greatest come and the least go.
-        let word = match if sign > 0 { self.words.last_entry() } else { self.words.first_entry() } {
-            Some(end) if *end.key() == x / 64 => end.into_mut(),
-            _ => self.words.entry(x / 64).or_default(),
-        };
         let bit = 1 << (x % 64);
+        if let Some(word) =
+            usize::try_from((x / 64).wrapping_sub(self.first)).ok().and_then(|at| self.run.get_mut(at))
+            && self.times.is_empty()
+            && *word != bit
+            && sign == if *word & bit == 0 { 1 } else { -1 }
+        {
+            *word ^= bit;
+        } else {
+            self.add_slowly(x, sign);
+        }
+    }
+    fn add_slowly(&mut self, x: u64, sign: i64) {
+        let (at, bit) = (x / 64, 1 << (x % 64));
+        let word = match self.reach(at) {
+            true => &mut self.run[(at - self.first) as usize],
+            false => self.rest.entry(at).or_default(),
+        };
         let times = sign + if *word & bit == 0 { 0 } else { self.times.remove(&x).unwrap_or(1) };
         *word = if times == 0 { *word & !bit } else { *word | bit };
         if *word == 0 {
-            self.words.remove(&(x / 64));
+            self.rest.remove(&at);
+        }
+        while self.run.pop_back_if(|word| *word == 0).is_some() {}
+        while self.run.pop_front_if(|word| *word == 0).is_some() {
+            self.first += 1;
         }
         if !matches!(times, 0 | 1) {
             self.times.insert(x, times);
         }
     }
+    /// Lets the run grow up to a word, if that is near; says whether it has it then.
+    fn reach(&mut self, at: u64) -> bool {
+        if self.run.is_empty() {
+            self.first = at;
+        }
+        let end = self.first + self.run.len() as u64;
+        // The run is bounded, since numbers may leave from its middle, where their words stay.
+        let room = Ends::LONGEST.saturating_sub(self.run.len() as u64).min(NEAR as u64);
+        if at + room < self.first || at >= end + room {
+            return false;
+        }
+        (end..=at).for_each(|at| self.run.push_back(self.rest.remove(&at).unwrap_or(0)));
+        (at..self.first).rev().for_each(|at| self.run.push_front(self.rest.remove(&at).unwrap_or(0)));
+        self.first = self.first.min(at);
+        true
+    }
     /// The least.
     pub fn least(&self) -> Option<u64> {
-        self.words.first_key_value().map(|(at, word)| at * 64 + u64::from(word.trailing_zeros()))
+        let words =
+            self.run.front().map(|word| (&self.first, word)).into_iter().chain(self.rest.first_key_value());
+        words.map(|(at, word)| at * 64 + u64::from(word.trailing_zeros())).min()
     }
     /// The greatest.
     pub fn greatest(&self) -> Option<u64> {
-        self.words.last_key_value().map(|(at, word)| at * 64 + u64::from(word.ilog2()))
+        let run = self.run.back().map(|word| (self.first + self.run.len() as u64 - 1, *word));
+        let words = run.into_iter().chain(self.rest.last_key_value().map(|(at, word)| (*at, *word)));
+        words.map(|(at, word)| at * 64 + u64::from(word.ilog2())).max()
     }
 }
 
@@ -358,13 +400,21 @@ mod tests {
     fn ends_are_those_of_a_bag() {
         let mut dice = Dice::new(17);
         let (mut ends, mut bag, mut added) = (Ends::default(), Bag::<u64>::default(), Vec::new());
-        for _ in 0..20_000 {
+        for step in 0..60_000 {
+            // Within few words; then on both sides of what is near the run; then counting up, past numbers that stay.
+            let (stride, from) = [(21, 0), (1500, 0), (40, step * 30)][step as usize / 20_000];
+            if step == 40_000 {
+                for x in (from..).step_by(3000).take(4) {
+                    ends.add(x, 1);
+                    bag.add(x, 1);
+                }
+            }
             let (x, sign) = match dice.below(12) < added.len() as u64 {
                 true => added.swap_remove(dice.below(added.len() as u64) as usize),
                 false => {
                     // Retractions may come first.
-                    let (x, sign) =
-                        ((dice.below(9) * 21).wrapping_sub(64), [1, 1, 2, -1][dice.below(4) as usize]);
+                    let x = (from + dice.below(9) * stride).wrapping_sub(64);
+                    let sign = [1, 1, 1, 1, 1, 1, 2, -1][dice.below(8) as usize];
                     added.push((x, -sign));
                     (x, sign)
                 }
@@ -372,6 +422,7 @@ mod tests {
             ends.add(x, sign);
             bag.add(x, sign);
             assert_eq!((ends.least(), ends.greatest()), (bag.least(), bag.greatest()));
+            assert!(ends.run.len() as u64 <= Ends::LONGEST);
         }
     }
 

@@ -79,6 +79,7 @@ impl<M: Machine> Runner<M> {
         &self.machine
     }
     /// Takes a command.
+    #[inline]
     pub fn feed(&mut self, slot: u64, command: M::Command) -> Result<(), Unfed> {
         if !M::knows(&command) {
             return Err(Unfed::Later);
@@ -99,7 +100,7 @@ impl<M: Machine> Runner<M> {
         }
         let ahead = ahead as usize;
         if ahead >= self.window.len() {
-            self.window.resize_with(ahead, || None);
+            (self.window.len()..ahead).for_each(|_| self.window.push_back(None));
             self.window.push_back(Some(command));
             return true;
         }
@@ -131,10 +132,9 @@ impl<M: Machine> Runner<M> {
             if !self.early.is_empty() {
                 self.advance();
             }
-            let Some(Some(command)) = self.window.front_mut().map(Option::take) else { break };
+            let Some(Some(command)) = self.window.front() else { break };
+            done(self.next, self.machine.apply(self.next, command));
             self.window.pop_front();
-            let output = self.machine.apply(self.next, &command);
-            done(self.next, output);
             self.next += 1;
         }
         self.coming.take_if(|coming| coming.next <= self.next);

@@ -24,10 +24,11 @@ impl<R: Hash + Eq + Clone> Pending<R> {
     #[inline]
     pub fn add(&mut self, row: R, derivations: i64) {
         debug_assert!(derivations.abs() == 1, "a change is one derivation");
-        if derivations > 0 {
-            self.plus.push(row);
-        } else {
+        if derivations < 0 {
             self.minus.push(row);
+        // A count that grows beyond a quorum retracts the row and derives it again at once: that need not be searched for later.
+        } else if self.minus.pop_if(|last| *last == row).is_none() {
+            self.plus.push(row);
         }
     }
     /// Whether anything may have changed.
