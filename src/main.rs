@@ -1,6 +1,8 @@
 //! The `anabranch` command with the protocols of the library; without the feature `protocols` it has none.
 
 #[cfg(feature = "protocols")]
+use anabranch_allocator as _;
+#[cfg(feature = "protocols")]
 use anabranch_protocols::micro::{
     cohash, cohash_scaled, dependencies, dependencies_scaled, functional, functional_scaled, independent,
     independent_scaled, monotone, monotone_scaled, partial, partial_scaled, state_machine,
@@ -8,11 +10,6 @@ use anabranch_protocols::micro::{
 };
 #[cfg(feature = "protocols")]
 use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
-
-/// Rules copy rows, and calls hand them to other threads: with the C library's allocator a third of a service's CPU time goes there.
-#[cfg(feature = "protocols")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[cfg(not(feature = "protocols"))]
 anabranch_cli::main!();

@@ -1,12 +1,10 @@
 //! Printing and reading again gives the same, also for programs that were changed after reading.
 
+use anabranch_allocator as _;
 use anabranch_dsl::diag::Severity;
 use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId};
 use anabranch_dsl::print::{normalize, print, settle};
 use anabranch_dsl::{fmt, parse_str};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TWO_PC: &str = include_str!("../testdata/two_pc.anabranch");
 const MULTI_PAXOS: &str = include_str!("../testdata/multi_paxos.anabranch");

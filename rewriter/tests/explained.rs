@@ -1,13 +1,11 @@
 //! What `anabranch explain` says of the library's protocols, in `tests/explained/`. `UPDATE=1` writes it anew, to be read in the
 //! diff.
 
+use anabranch_allocator as _;
 use anabranch_dsl::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};
 use std::fs;
 use std::path::Path;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[test]
 fn the_first_page() {

@@ -14,6 +14,7 @@ mod split;
 #[path = "bite/tally.rs"]
 mod tally;
 
+use anabranch_allocator as _;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::value::Value;
 use anabranch_verifier::explore::search::search;
@@ -24,9 +25,6 @@ use anabranch_verifier::sim::shrink::shrink;
 use anabranch_verifier::sim::{CheckMaker, End, Faults, Kind, RunEnd, Runtime, Shape, Tester, Workload};
 use anabranch_verifier::world::{Call, Scope, System, World};
 use std::sync::Arc;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A protocol in its scope, with what is asked of it.
 struct Case {

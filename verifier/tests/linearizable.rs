@@ -1,6 +1,7 @@
 //! MultiPaxos as shipped is linearizable and answers every request under all faults. Broken variants are in `verifier/paxos`.
 //! `SEEDS=1000` tries more, `SEEDS=1000..2000` others.
 
+use anabranch_allocator as _;
 use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch_core::value::Value;
 use anabranch_verifier::random::Dice;
@@ -12,9 +13,6 @@ use anabranch_verifier::sim::{
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Few slots are kept, so that laggards need images, which take several pieces. Few are executed at once.

@@ -1,11 +1,9 @@
 //! The library's modules, each in a small protocol, with crashes and partitions.
 
+use anabranch_allocator as _;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::sim::campaign::{Options, must_pass};
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn passes(protocol: &'static dyn Protocol, instances: &[u32], seeds: u64, faults: Faults) {
     let make = || Tester::new(protocol, Layout::of(instances), Default::default());

@@ -1,5 +1,6 @@
 //! What a campaign must reach and must ask: programs that a campaign once called fine without having looked.
 
+use anabranch_allocator as _;
 use anabranch_core::node::{Layout, Protocol, Seat, Setup};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
@@ -9,9 +10,6 @@ use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workload};
 use anabranch_verifier::world::System;
 use std::sync::Arc;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn shape(faults: Faults) -> Shape {
     Shape { clients: 4, requests: 40, faults, ..Shape::default() }

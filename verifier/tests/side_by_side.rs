@@ -24,9 +24,7 @@ use std::sync::Arc;
 mod counter;
 #[path = "../../src/template/src/lib.rs.in"]
 mod template;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use anabranch_allocator as _;
 
 mod arithmetic {
     anabranch::protocol! {

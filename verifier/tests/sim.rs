@@ -1,12 +1,10 @@
 //! The simulator on two-phase commit as shipped: determinism, survival, vacuity, the interpreter beside it.
 
+use anabranch_allocator as _;
 use anabranch_core::node::Layout;
 use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 anabranch::protocol! {
     /// What one node may have depends on what another has: properties must see both at one moment.

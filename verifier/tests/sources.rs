@@ -1,6 +1,7 @@
 //! Any source file can be interpreted without compiling it: the library's protocols, the examples, and programs that others
 //! wrote from the documentation alone.
 
+use anabranch_allocator as _;
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::Protocol;
@@ -9,9 +10,6 @@ use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::{Call, told};
 use std::path::{Path, PathBuf};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn files(folder: &Path, out: &mut Vec<PathBuf>) {
     let mut entries: Vec<PathBuf> =

@@ -1,6 +1,7 @@
 //! Speculative durability in the simulator: what was said stands, what survives fits together, and a runtime that gets it wrong is
 //! caught.
 
+use anabranch_allocator as _;
 use anabranch_core::host::Breach;
 use anabranch_core::node::Layout;
 use anabranch_verifier::equivalence::speculative::against_group_commit;
@@ -9,9 +10,6 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Kind, Outcome, RunEnd, Runtime, Shape, Tester, Workload};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 anabranch::protocol! {
     /// A leader gives out numbers, each once, and its replicas hear of them before it has written them down.

@@ -11,6 +11,7 @@ use anabranch::core::host::Breach;
 use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::kept;
+use anabranch_allocator as _;
 use anabranch_verifier::random::Dice;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, Report, campaign};
 use anabranch_verifier::sim::{RunEnd, Runtime, Shape, Tester, Workload};
@@ -19,9 +20,6 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const COUNTS: Table<String, i64> = Table::new("counts");
 const COUNT: Workflow<(), i64> = Workflow::new("count");

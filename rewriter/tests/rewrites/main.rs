@@ -16,12 +16,10 @@ mod plan;
 mod state_machine;
 mod two_pc;
 
+use anabranch_allocator as _;
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
 use anabranch_rewriter::{Outcome, Rewritten};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The checked protocol of a text.
 pub(crate) fn parse(text: &str) -> Protocol {

@@ -10,6 +10,4 @@ mod explore;
 mod property;
 mod random;
 mod soundness;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use anabranch_allocator as _;

@@ -3,6 +3,4 @@
 mod cases;
 mod linear;
 mod serial;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use anabranch_allocator as _;
