@@ -117,10 +117,10 @@ impl Closed {
             doubts.keys().any(|name| name.rsplit("::").next() == Some(symbol.trim_start_matches('.')))
         };
         let symbols = closed.symbols().into_iter().filter(|symbol| !is_told(symbol));
-        all.extend(
-            symbols
-                .map(|name| format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; `--rust FILE` names another file")),
-        );
+        all.extend(symbols.map(|name| {
+            let whose = if name.starts_with('.') { "if the method is yours, " } else { "" };
+            format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; {whose}`--rust FILE` names another file")
+        }));
         all.extend(closed.unsupported.clone());
         all.extend(p.machines.iter().map(|machine| format!("the machine `{}`", machine.name)));
         let is_guessed = |r: &&Relation| {

@@ -661,7 +661,7 @@ impl Parser<'_> {
         }
         let arguments: Vec<&syn::Expr> = e.args.iter().collect();
         self.run_path(&segments, &arguments, frame)
-            .unwrap_or_else(|| Err(format!("the function in `{}`", text(e))))
+            .unwrap_or_else(|| Err(format!("a call that cannot be run, `{}`", text(e))))
     }
 
     /// `Default::default()`.

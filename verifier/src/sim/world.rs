@@ -476,7 +476,16 @@ impl<'a> World<'a> {
         let resting = |number: usize| self.homes[number].life.as_ref().map(|life| life.node());
         let nodes = 0..self.homes.len();
         let nodes = nodes.map(|n| if n == node as usize { working.or(resting(n)) } else { resting(n) });
-        if let Some(violation) = self.checks.look(&view, nodes) {
+        if let Some(mut violation) = self.checks.look(&view, nodes) {
+            let is_down =
+                |n: &u32| self.homes[*n as usize].life.is_none() && (*n != node || working.is_none());
+            for down in std::collections::BTreeSet::from_iter(violation.nodes.iter().copied().filter(is_down))
+            {
+                violation.text += &format!(
+                    "\n  {} is down. Until it is back, properties see it as it was, like a node that stands still",
+                    self.place(down)
+                );
+            }
             self.outcome.violation.get_or_insert(violation);
         }
     }

@@ -50,7 +50,7 @@ pub struct NodeName {
 impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.role, self.instance)?;
-        self.partition.map_or(Ok(()), |p| write!(f, "/{p}"))
+        self.partition.map_or(Ok(()), |p| write!(f, ".{p}"))
     }
 }
 
