@@ -68,6 +68,7 @@ impl fmt::Display for Gain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Gain::Keys { of: 0, .. } => write!(f, "each partition takes the messages of its own keys"),
+            Gain::Keys { rules: 1, of: 1 } => write!(f, "its one rule, each partition for its own keys"),
             Gain::Keys { rules, of } if rules == of => {
                 write!(f, "all {of} rules, each partition for its own keys")
             }

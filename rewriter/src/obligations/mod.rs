@@ -557,15 +557,24 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             Run { node: Node::Partition, .. } if !c.assume.clocks => {
                 ("each partition has a clock of its own", c.place(*id))
             }
-            Run { ticks: Ticks::Units | Ticks::Sealed, .. } => {
+            Run { ticks: Ticks::Units, .. } => {
                 ("the part takes a unit later than the tick that it comes from", *place)
+            }
+            Run { ticks: Ticks::Sealed, .. } => {
+                ("this rule would run later, when all partitions have reported", *place)
             }
             Run { ticks: Ticks::Held, .. } => ("this tick counts as later than it was", *place),
             _ => continue,
         };
-        return Err(Against::new("clock", place, message).here("reads the clock").help(
-            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash); if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`",
-        ));
+        let or = match run.node == Node::Partition && !c.assume.clocks {
+            true => {
+                "; if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`"
+            }
+            false => "",
+        };
+        return Err(Against::new("clock", place, message).here("reads the clock").help(format!(
+            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash){or}"
+        )));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };
     if let Some(&(id, timer)) = acts(c.p, &c.shifted()).first() {
@@ -642,13 +651,17 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
             m.drives(c.p) && (!comes || c.is_shared(m.rel, run.node))
         };
         let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
+        let tells = match deeds.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input()) {
+            true => "feeds a durable machine in the order of ticks",
+            false => "tells the application in the order of ticks",
+        };
         let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
         let what = [
             ("draws a value", deeds.draws),
             ("reads the clock", deeds.clock),
             ("numbers the facts of one tick", deeds.numbers),
             ("chooses by the seed of its tick", chooses),
-            ("tells the application in the order of ticks", deeds.writes.filter(told).map(|_| c.place(id))),
+            (tells, deeds.writes.filter(told).map(|_| c.place(id))),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
             return Err(Against::new(
