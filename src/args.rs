@@ -444,8 +444,8 @@ pub struct Rescale {
     /// The deployment file; none of its nodes may run
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The role and how many partitions each of its instances is to have; once for each role
-    #[arg(long, value_name = "ROLE=N", required = true)]
+    /// The role and how many partitions each of its instances is to have; several with commas between them
+    #[arg(long, value_name = "ROLE=N", value_delimiter = ',', required = true)]
     pub partitions: Vec<String>,
     /// How to report
     #[arg(long, value_enum, default_value_t)]

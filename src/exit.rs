@@ -64,6 +64,20 @@ impl CommandError {
 /// What commands return.
 pub type Result<T = Exit> = std::result::Result<T, CommandError>;
 
+/// The exit code of a command whose reader has gone, as shells tell of that signal. 0 would say that nothing was found.
+pub(crate) const READER_GONE: i32 = 141;
+
+/// Prints a document, which is often sent to a file: a full disk is an error.
+#[cfg(feature = "tools")]
+pub(crate) fn print(text: &str) -> Result<()> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(READER_GONE),
+        written => {
+            written.map_err(|e| CommandError::failure(format!("standard output cannot be written: {e}")))
+        }
+    }
+}
+
 /// Prints a line. A service goes on whether or not somebody takes it, such as a log on a full disk.
 pub fn tell(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");

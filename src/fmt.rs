@@ -1,9 +1,9 @@
 //! `anabranch fmt`: lays out `protocol!` blocks, and files of modules.
 
 use crate::args::Fmt;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{CommandError, Exit, Result, print};
 use crate::source;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 
 /// Runs the command. Files are written only when all of them can be formatted.
@@ -43,9 +43,7 @@ fn standard_input(args: &Fmt) -> Result {
     match format(&text) {
         Ok(new) if args.check => Ok(if new == text { Exit::Ok } else { Exit::Violation }),
         Ok(new) => {
-            std::io::stdout()
-                .write_all(new.as_bytes())
-                .map_err(|e| CommandError::failure(format!("standard output cannot be written: {e}")))?;
+            print(&new)?;
             Ok(Exit::Ok)
         }
         Err(error) => {

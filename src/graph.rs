@@ -1,9 +1,8 @@
 //! `anabranch graph`: draws a protocol.
 
 use crate::args::{Graph, Picture};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{CommandError, Exit, Result, print};
 use crate::source;
-use std::io::{Write, stdout};
 
 /// Runs the command.
 pub fn run(args: &Graph) -> Result {
@@ -29,9 +28,7 @@ pub fn run(args: &Graph) -> Result {
     };
     match &args.output {
         Some(path) => source::write_output(&args.file, path, &picture)?,
-        None => stdout()
-            .write_all(picture.as_bytes())
-            .map_err(|e| CommandError::failure(format!("standard output: {e}")))?,
+        None => print(&picture)?,
     }
     Ok(Exit::Ok)
 }

@@ -51,7 +51,7 @@ mod workflows;
 
 use anabranch::core::node::Protocol;
 use args::{Arguments, Command, Tool};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -79,7 +79,7 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     end_with_the_reader();
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
-    let arguments = Arguments::parse_from(line);
+    let arguments = Arguments::from_arg_matches(&verbs().get_matches_from(line)).unwrap_or_else(|e| e.exit());
     match dispatch(arguments.command, protocols) {
         Ok(exit) => exit.into(),
         Err(CommandError { exit, message }) => {
@@ -89,6 +89,17 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     }
 }
 
+/// The command line. Its help marks the verbs that are not built in.
+fn verbs() -> clap::Command {
+    Arguments::command().mut_subcommands(|verb| {
+        if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
+            return verb;
+        }
+        let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
+        verb.about(format!("(by `cargo anabranch`) {about}"))
+    })
+}
+
 /// A reader that went away (`anabranch … | head`) ends the command, without a word. Printing panics then, in whatever
 /// verb; the signal that would end other programs must stay ignored, since nodes write to sockets and pipes.
 fn end_with_the_reader() {
@@ -96,8 +107,7 @@ fn end_with_the_reader() {
     std::panic::set_hook(Box::new(move |panic| {
         let said = panic.payload_as_str().unwrap_or_default();
         if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
-            // As shells tell of that signal. 0 would say that nothing was found.
-            std::process::exit(141);
+            std::process::exit(exit::READER_GONE);
         }
         usual(panic);
     }));

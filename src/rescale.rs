@@ -30,7 +30,10 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
     let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
     let edited = crate::deployment::read(path).ok().and_then(|text| edit(&text, role, n));
     let edited = edited.filter(|text| Deployment::parse(path, text, protocol).is_ok_and(|d| says(&d)));
-    if n > 0 && edited.is_none() && !says(&deployment) && protocol.roles().contains(&role) {
+    // Of other roles, and of no partitions, `rescale` tells what is wrong.
+    let is_partitioned =
+        protocol.roles().iter().zip(protocol.role_infos()).any(|(r, i)| *r == role && i.partitioned);
+    if n > 0 && is_partitioned && edited.is_none() && !says(&deployment) {
         return Err(CommandError::usage(format!(
             "{} cannot be changed, since addresses or the like depend on it; no row was moved\n  help: set `partitions = {n}` under `[roles.{role}]`, \
              with an address for each, and run this again",

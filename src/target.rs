@@ -211,8 +211,14 @@ impl Files<'_> {
             Err(_) => format!("{}:{PORT}", host(i)),
         };
         let understood: Vec<String> = addresses.iter().enumerate().map(understood).collect();
-        Deployment::parse(&self.out.join("deployment.toml"), &fill(&understood), self.protocol)
-            .map_err(|errors| CommandError::usage(errors.to_string()))?;
+        Deployment::parse(&self.out.join("deployment.toml"), &fill(&understood), self.protocol).map_err(
+            |mut all| {
+                // What is to be mended is the user's file. The lines are those of a text that nobody has seen.
+                all.path.clone_from(&self.args.deployment);
+                all.errors.iter_mut().for_each(|error| error.line = 0);
+                CommandError::usage(all.to_string())
+            },
+        )?;
         Ok(fill(addresses))
     }
 

@@ -167,6 +167,37 @@ fn exit_codes_tell_usage_from_failure() {
 }
 
 #[test]
+fn a_reader_that_has_gone_is_no_verdict() {
+    let path = file(&folder("gone"), "a.rs", GOOD);
+    for args in [&["graph", &path][..], &["explain", &path], &["fmt", "-"]] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_anabranch"));
+        let out =
+            command.args(args).stdin(std::fs::File::open(&path).unwrap()).stdout(writer).output().unwrap();
+        assert_eq!((out.status.code(), text(&out.stderr)), (Some(141), String::new()), "{args:?}");
+    }
+}
+
+#[test]
+fn the_reference_has_every_verb() {
+    let page = include_str!("../docs/commands.md");
+    let command = <anabranch_cli::args::Arguments as clap::CommandFactory>::command();
+    for verb in command.get_subcommands().map(clap::Command::get_name) {
+        assert!([' ', '`'].iter().any(|end| page.contains(&format!("| `{verb}{end}"))), "{verb}");
+    }
+}
+
+#[test]
+fn rescale_says_that_a_role_is_not_partitioned() {
+    let roles = "[roles.coordinator]\ninstances = 1\n[roles.participant]\ninstances = 3\n";
+    let path = file(&folder("whole"), "d.toml", &format!("protocol = \"two_pc\"\n{roles}"));
+    let out = anabranch(&["rescale", &path, "--partitions", "coordinator=2,participant=2"]);
+    let said = text(&out.stderr);
+    assert!(out.status.code() == Some(2) && said.contains("`coordinator` is not partitioned"), "{said}");
+}
+
+#[test]
 fn new_refuses_what_cannot_work() {
     let dir = folder("new");
     let at = |name: &str| dir.join(name).to_str().unwrap().to_string();

@@ -484,4 +484,9 @@ fn other_targets_get_files_from_the_same_deployment() {
     );
     assert!(manifests.contains("secretName: two-pc-tls"), "{manifests}");
     assert!(!manifests.contains("{"), "no hole is left: {manifests}");
+
+    std::fs::write(path("plain.toml"), format!("protocol = \"two_pc\"\n{roles}")).unwrap();
+    let said =
+        text(&run(&["deploy", &path("plain.toml"), "--target", "compose", "--out", &path("plain")]).stderr);
+    assert!(said.contains("plain.toml: other machines reach"), "{said}");
 }

@@ -35,6 +35,11 @@ fn a_new_crate_works() {
     let (code, said) = cargo(&["run", "--offline", "--quiet", "--", "verify", "kv"]);
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("write `cargo anabranch`"), "{said}");
+    let (_, said) = cargo(&["run", "--offline", "--quiet", "--", "--help"]);
+    let is_marked = |verb: &str| {
+        said.lines().any(|l| l.trim_start().starts_with(verb) && l.contains("`cargo anabranch`"))
+    };
+    assert!(is_marked("verify") && !is_marked("deploy"), "{said}");
     let (code, said) = cargo(&["tree", "--offline", "--edges", "normal,build", "--prefix", "none"]);
     assert_eq!(code, Some(0), "{said}");
     for tool in ["verifier", "rewriter", "measure", "benches", "protocols"] {

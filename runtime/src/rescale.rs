@@ -431,7 +431,9 @@ fn check(
         return impossible(error.to_string());
     }
     if !protocol.role_infos()[number].partitioned {
-        return impossible(format!("`{role}` is not partitioned"));
+        return impossible(format!(
+            "`{role}` is not partitioned in this protocol\n  help: `anabranch explain` says by which key it can be, and `rewrite` does it"
+        ));
     }
     if partitions == 0 {
         return impossible(format!("`{role}` cannot have zero partitions"));

@@ -177,7 +177,7 @@ impl<'a> Cx<'a> {
                 let span = self.whose(what);
                 let message = format!("the type of {what} cannot be told from any column");
                 let help = format!(
-                    "give it a column of its own: declare `event e(x: Type, ..);` (a `view`, if this rule has no event), derive `e({}, ..) <= ..` here, and go on from `e`",
+                    "cast it, as in `(a - b) as u64`, or give it a column of its own: declare `event e(x: Type, ..);` (a `view`, if this rule has no event), derive `e({}, ..) <= ..` here, and go on from `e`",
                     if what == ARGUMENT { "x" } else { what.trim_matches('`') }
                 );
                 self.errors.borrow_mut().push(Diagnostic::error("unknown-type", span, message).help(help));
