@@ -55,9 +55,6 @@ impl<'a> Reader<'a> {
             self.rest = &self.rest[n..];
             return Ok(Bytes::beginning_of(place, n));
         }
-        self.take_any_bytes(n)
-    }
-    fn take_any_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
         let part = self.take(n)?;
         Ok(match self.shared {
             Some((whole, short)) if n > short => whole.slice_ref(part),
