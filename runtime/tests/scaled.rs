@@ -270,7 +270,11 @@ fn rows_move_when_the_number_of_partitions_changes() {
     cluster.stop();
     for (role, n, why) in [
         ("nobody", 3, "there is no role `nobody`"),
-        ("leader", 3, "`leader` is not partitioned"),
+        (
+            "leader",
+            3,
+            "`leader` is not partitioned in this protocol\n  help: `anabranch explain` says by which key it can be, and `rewrite` does it",
+        ),
         ("worker", 0, "`worker` cannot have zero partitions"),
     ] {
         let error = rescale(works::protocol(), &before, role, n).expect_err("impossible");

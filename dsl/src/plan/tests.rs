@@ -228,7 +228,8 @@ fn a_loop_over_ticks_keeps_no_copies() {
             next(n + 1) <= step(n), t(x), if n < 60 + x; step(n) <+ next(n);
         }",
     );
-    for line in ["first(n): event", "step(n): event; dedup Always", "next(n): event; dedup Always"] {
+    for line in ["first(n): event; keys [[]]", "step(n): event; dedup Always", "next(n): event; dedup Always"]
+    {
         assert!(text.lines().any(|l| l == line), "{line}\n{text}");
     }
 }
