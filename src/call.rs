@@ -7,7 +7,7 @@ use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client, ConnectError};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{Layout, Protocol, RequestInfo};
+use anabranch::core::node::{Protocol, RequestInfo};
 use anabranch::core::value::Value;
 use anabranch::deploy::parse_duration;
 use anabranch::json::{object, to_json};
@@ -19,10 +19,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let (protocol, mut deployment) = running(&args.deployment, protocols)?;
     match &mut deployment.traces {
         Some(traces) => traces.one_in = u64::from(args.trace),
-        None if args.trace => {
-            let file = args.deployment.display();
-            return Err(CommandError::usage(format!("{file} has no `[traces]`: its nodes trace nothing")));
-        }
+        None if args.trace => return Err(crate::trace::untraced(&args.deployment)),
         None => {}
     }
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
@@ -45,7 +42,9 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         return Err(CommandError::usage(text));
     }
     let own = Value::Addr(info.role, args.at.unwrap_or(0));
-    values.iter().chain([&own]).try_for_each(|value| seated(protocol, &deployment.layout(), value))?;
+    for value in values.iter().chain([&own]) {
+        deployment.layout().has_all(value, protocol.roles()).map_err(CommandError::usage)?;
+    }
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let (began, patience) = (Instant::now(), Duration::from_millis(timeout));
@@ -68,22 +67,6 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     Ok(report(protocol, info, outcome, args.format))
 }
 
-/// Whether the deployment has all instances that a value names.
-fn seated(protocol: &dyn Protocol, layout: &Layout, value: &Value) -> Result<()> {
-    match value {
-        Value::Addr(role, instance) => {
-            let (name, n) = (value.named(protocol.roles()), layout.roles[usize::from(*role)].instances);
-            let missing = || format!("there is no {name}: the deployment has {n}, counted from 0");
-            if *instance < n { Ok(()) } else { Err(CommandError::usage(missing())) }
-        }
-        Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
-            items.iter().try_for_each(|item| seated(protocol, layout, item))
-        }
-        Value::Option(Some(item)) => seated(protocol, layout, item),
-        _ => Ok(()),
-    }
-}
-
 fn signature(protocol: &dyn Protocol, info: &RequestInfo) -> String {
     let column = |(name, schema): &(&str, Schema)| format!("{name}: {}", schema.named(protocol.roles()));
     format!("{}({})", info.name, info.args.iter().map(column).collect::<Vec<_>>().join(", "))
@@ -91,8 +74,8 @@ fn signature(protocol: &dyn Protocol, info: &RequestInfo) -> String {
 
 fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> Result<Vec<Value>> {
     if texts.len() != info.args.len() {
-        let message =
-            format!("{} takes {} arguments, not {}", signature(protocol, info), info.args.len(), texts.len());
+        let (n, s) = (info.args.len(), if info.args.len() == 1 { "" } else { "s" });
+        let message = format!("{} takes {n} argument{s}, not {}", signature(protocol, info), texts.len());
         return Err(CommandError::usage(message));
     }
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {

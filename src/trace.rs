@@ -13,19 +13,21 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+/// The error of a deployment whose nodes write no traces.
+pub fn untraced(file: &std::path::Path) -> CommandError {
+    CommandError::usage(format!(
+        "{} has no `[traces]`: its nodes trace nothing\n  help: add `[traces]` with `one_in = 1000`, and restart one node after the other",
+        file.display()
+    ))
+}
+
 /// Runs the command.
 pub fn run(args: &Trace, protocols: &Protocols) -> Result {
     let (_, deployment) = load(&args.deployment, protocols)?;
     let dir = match (&args.dir, deployment.traces) {
         (Some(dir), _) => dir.clone(),
         (None, Some(traces)) => traces.dir,
-        (None, None) => {
-            return Err(CommandError::usage(format!(
-                "{} has no `[traces]`: its nodes trace nothing\n  help: add `[traces]` with `one_in = 1000`, and restart one node \
-                 after the other",
-                args.deployment.display()
-            )));
-        }
+        (None, None) => return Err(untraced(&args.deployment)),
     };
     let mut traces: BTreeMap<String, Vec<Step>> = BTreeMap::new();
     for step in steps(&dir)? {

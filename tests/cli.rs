@@ -198,6 +198,15 @@ fn rescale_says_that_a_role_is_not_partitioned() {
 }
 
 #[test]
+fn a_search_is_not_asked_about_an_instance_that_is_not_there() {
+    let rules = "protocol p; role n; request go(to: n) -> () at n; at n { reply go(req) <~ go(req, _); }";
+    let path = file(&folder("absent"), "a.rs", &format!("anabranch::protocol! {{ {rules} }}"));
+    let out = anabranch(&["verify", &path, "--exhaustive", "--nodes", "n=2", "--ask", "go(n.2)"]);
+    let said = text(&out.stderr);
+    assert!(out.status.code() == Some(2) && said.contains("there is no n.2"), "{said}");
+}
+
+#[test]
 fn new_refuses_what_cannot_work() {
     let dir = folder("new");
     let at = |name: &str| dir.join(name).to_str().unwrap().to_string();

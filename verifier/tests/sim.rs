@@ -232,3 +232,25 @@ fn partitions_agree_with_the_interpreter() {
     let report = must_pass(&make, &workload, &options);
     assert!(report.compared > 0);
 }
+
+anabranch::protocol! {
+    /// Its property fails by what a request names, however many nodes there are.
+    protocol naming;
+    role peer;
+    request name(who: peer) -> () at peer;
+    at peer {
+        table named(who: peer);
+        named(who) <= name(_, who);
+        reply name(req) <~ name(req, _);
+    }
+    never third(who) <= named(who) at _, if who.index() == 2;
+}
+
+#[test]
+fn shrinking_keeps_the_instances_that_requests_name() {
+    let make = || Tester::new(naming::protocol(), Layout::of(&[5]), Default::default());
+    let workload = Workload::random(naming::protocol(), make().unwrap().layout);
+    let report = campaign(&make, &workload, &Options { seeds: 50, ..Options::default() }, &|_| {}).unwrap();
+    let failure = report.failure.expect("somebody names the third");
+    assert_eq!(failure.smallest().0.layout.nodes(), 3);
+}

@@ -78,6 +78,22 @@ impl Layout {
         }
         None
     }
+    /// Whether there are all instances that a value names. If not, says which one is missing, by these names of roles.
+    pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), String> {
+        match value {
+            Value::Addr(role, instance) => match self.roles[usize::from(*role)].instances {
+                n if *instance < n => Ok(()),
+                n => {
+                    Err(format!("there is no {}: the deployment has {n}, counted from 0", value.named(roles)))
+                }
+            },
+            Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
+                items.iter().try_for_each(|item| self.has_all(item, roles))
+            }
+            Value::Option(Some(item)) => self.has_all(item, roles),
+            _ => Ok(()),
+        }
+    }
     /// A seat's name, as in `participant.2`, in a role of this name; the partition is named only where there are several.
     pub fn seat_name(&self, role: &str, seat: Seat) -> String {
         match self.roles[usize::from(seat.role)].partitions {

@@ -107,6 +107,9 @@ impl Wanted {
         let mut scripts = Vec::new();
         for arguments in arguments {
             let mut all = asked(&system.protocol, requests, &self.asks, self.clients)?;
+            for arg in all.iter().flat_map(|call| &call.args) {
+                system.layout.has_all(arg, &role_names(&system.protocol))?;
+            }
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };

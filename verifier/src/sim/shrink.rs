@@ -342,7 +342,13 @@ impl Search<'_> {
             while let Some(plan) = smaller.last().filter(|plan| plan.layout.roles[role].instances > 1) {
                 smaller.push(without_last(plan, role));
             }
-            let mut fewest = smaller[1..].iter().rev();
+            // A request that names an instance which is gone could fail for that reason alone.
+            let shapes = &self.tester.shapes;
+            let is_whole = |plan: &&Plan| {
+                let mut args = plan.clients.iter().flatten().flat_map(|ask| shapes.args(ask.tag, &ask.args));
+                args.all(|arg| plan.layout.has_all(&arg, shapes.roles()).is_ok())
+            };
+            let mut fewest = smaller[1..].iter().rev().filter(is_whole);
             let _ = fewest.any(|plan| self.left > 0 && self.try_any(plan));
         }
     }
