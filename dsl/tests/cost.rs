@@ -23,6 +23,7 @@ fn work_that_follows_the_change_is_not_named() {
     check("out(q) @ by <~ go(q, _), votes(q, by), if by != me;", &[]);
     check("out(j) @ me <~ go(q, low), for pos in low..low + 9, line(q, pos, j);", &[]);
     check("out(who) @ me <~ start(_), waiting(_, who);", &[]);
+    check("view idle(q, who) <= waiting(q, who), !line(q, ..); out(who) @ me <~ new idle(_, who);", &[]);
     check(
         "view idle(q) <= waiting(q, _); view some(q) <= line(q, ..); out(q) @ me <~ new (idle(q), some(q));",
         &[],

@@ -127,9 +127,13 @@ impl Costs<'_> {
                 {
                     continue;
                 }
-                if let Some((what, help)) =
-                    self.judge((*first, cols), &ops[..at], access, &ops[at + 1..], &tail.emit)
-                {
+                if let Some((what, help)) = self.judge(
+                    (*first, cols, pipeline.negated),
+                    &ops[..at],
+                    access,
+                    &ops[at + 1..],
+                    &tail.emit,
+                ) {
                     let what = format!("for each {} this {what}", self.cause(*first));
                     self.found.push(Costly {
                         place: access.place,
@@ -145,7 +149,7 @@ impl Costs<'_> {
     /// What is costly about an access, and what would help.
     fn judge(
         &self,
-        first: (RelIx, &[Col]),
+        (first, cols, negated): (RelIx, &[Col], bool),
         before: &[&Op],
         access: &Access,
         after: &[&Op],
@@ -168,9 +172,9 @@ impl Costs<'_> {
                 asked.extend(via.cols.iter().flat_map(needs));
             }
         }
-        let joined =
-            (0..first.1.len()).filter(|c| binds(&first.1[*c]).iter().any(|slot| asked.contains(slot)));
-        let many = !self.few(first.0, joined);
+        let joined = (0..cols.len()).filter(|c| binds(&cols[*c]).iter().any(|slot| asked.contains(slot)));
+        // Of a negated atom's rows only the first that comes and the last that goes lead anywhere.
+        let many = !negated && !self.few(first, joined);
         if access.version == Version::New || !matches!(relation.class, Class::Table | Class::View { .. }) {
             let help = "join the two by a column, or aggregate one of them into an event of its own first";
             return (by.is_empty() && many)

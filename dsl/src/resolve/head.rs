@@ -60,6 +60,14 @@ impl Rules<'_> {
                 self.errors.push(arity_error(relation, args.len(), head.span));
                 return None;
             }
+            let is_range = |e: &Expr| matches!(syn::parse2(e.tokens.0.clone()), Ok(syn::Expr::Range(_)));
+            if args.iter().flatten().any(is_range) {
+                let help =
+                    "name the column in the body, and test it there: `t(k, n) <- .., t(k, n), if n <= most;`";
+                let message = "a deletion takes values, `_` and `..`, but no range";
+                self.errors.push(Diagnostic::error("head", head.args.span, message).help(help));
+                return None;
+            }
             return Some(Head::Delete { rel, args, forget: head.verb == Verb::Forget });
         }
         if rest.is_some() || args.iter().any(Option::is_none) {
