@@ -42,3 +42,16 @@ fn a_clock_hides_no_key() {
     assert_eq!(role.nearly.as_deref(), Some("k"));
     assert!(role.obstacles.iter().filter(|o| o.whole).all(|o| o.refusal.item.name == "clock"));
 }
+
+/// All inputs have `txn`, but a lock for each transaction would exclude nobody.
+#[test]
+fn obstacles_are_those_of_the_key_that_requests_go_by() {
+    let text = "protocol p; role n; request acquire(txn: u64, resource: u64) -> () at n by resource;
+        message release(txn: u64) to n;
+        at n { table holder(resource: u64 => txn: u64); table ended(txn: u64); table waiting(req: Req => txn: u64, resource: u64);
+        waiting(req, t, r) <= acquire(req, t, r); ended(t) <= release(t); holder(r, t) <- release(t), holder(r, t);
+        view next(r => min(t)) <= waiting(_, t, r), !ended(t), !holder(r, _); holder(r, t) <+ new next(r, t);
+        reply acquire(req) <~ new (waiting(req, t, r), holder(r, t)); }";
+    let p = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    assert_eq!(outlook(&p, RoleId(0)).tried.as_deref(), Some("resource"));
+}

@@ -87,7 +87,9 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let natural = |near: &&Near| near.key.as_ref().is_some_and(|key| is_natural(p, role, key));
     let nearest = all.iter().filter(natural).min_by_key(|near| near.refusals.len());
     let other = || all.iter().find(|near| near.key.as_ref().is_some_and(|key| keys_a_table(p, role, key)));
-    all.first().filter(wanted).or(nearest).or_else(other).or(all.first()).cloned().unwrap_or(Near {
+    let best = all.first().filter(wanted).or(nearest).or_else(other);
+    // Where no key is near, the one that requests go by is what the user has in mind.
+    best.or(all.iter().find(wanted)).or(all.first()).cloned().unwrap_or(Near {
         key: None,
         tried: None,
         refusals,
