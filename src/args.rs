@@ -7,11 +7,12 @@ use std::path::PathBuf;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
-  1  the command worked and found something wrong (errors in a protocol, unformatted text, a refused request)
+  1  the command worked and found something wrong (errors in a protocol, a violated property, a refused request)
   2  wrong usage: arguments, or a deployment file that asks for something impossible
   3  failure: a file, a port, a node or the network stood in the way
   4  vacuous: nothing wrong was found, but something that was to be tried never happened
-  5  incomplete: a search was stopped by a bound before it had seen everything";
+  5  incomplete: a search was stopped by a bound before it had seen everything
+141  whoever read the output has gone: there is no verdict";
 
 /// Write, check, draw, run and measure distributed protocols.
 ///
@@ -912,7 +913,8 @@ pub struct Verify {
     #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub together: usize,
-    /// Exhaustive: stop after so many states, ten million if absent, which makes the search incomplete. With --against: look
+    /// Exhaustive: stop after so many states, ten million if absent, which makes the search of a list of requests incomplete.
+    /// It also bounds how many lists are tried; the report names the next. With --against: look
     /// at about so many in all; three million if absent, which takes less than a minute
     #[arg(long, value_name = "N", requires = "search")]
     pub max_states: Option<usize>,

@@ -37,7 +37,10 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
             path,
             &file.as_test(&tester, &protocol, &args.file.display().to_string()),
         )?;
-        eprintln!("written: {}; see to the paths in it, of `{protocol}` and of the run", path.display());
+        eprintln!(
+            "written: {}; see to the paths in it, of `{protocol}` and of the run. It needs `anabranch-verifier` among the `dev-dependencies`",
+            path.display()
+        );
     }
     match args.format {
         Format::Json => print!("{}", trace.to_json()),

@@ -62,18 +62,22 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
             // Of a role without rows only the file says how many there were, and it may have the new number already.
             let (before, now) = done.partitions;
             let instead = if before == now { String::new() } else { format!(" instead of {before}") };
-            println!("{role}: {now} partitions of each instance{instead}; {} rows moved", done.moved);
+            println!(
+                "{role}: {now} partitions of each instance{instead}, also in {}; rows moved: {}",
+                path.display(),
+                done.moved
+            );
             for (table, rows) in &done.rows {
                 let rows: Vec<String> = rows.iter().map(usize::to_string).collect();
-                println!("  {table}: {} rows", rows.join(" + "));
+                println!("  rows of {table}, by partition: {}", rows.join(" + "));
             }
             if last {
                 let others = if args.partitions.len() > 1 {
-                    "; those of the other roles are beside it, numbered"
+                    "; for each earlier role the same name with a number"
                 } else {
                     ""
                 };
-                println!("the folders as they were: {}{others}", done.before.display());
+                println!("the old folders are kept in {}{others}", done.before.display());
             }
         }
     }

@@ -216,7 +216,7 @@ impl Files<'_> {
                 // What is to be mended is the user's file. The lines are those of a text that nobody has seen.
                 all.path.clone_from(&self.args.deployment);
                 all.errors.iter_mut().for_each(|error| error.line = 0);
-                CommandError::usage(all.to_string())
+                CommandError::usage(format!("{all}\n  note: the nodes get their addresses from the target"))
             },
         )?;
         Ok(fill(addresses))
