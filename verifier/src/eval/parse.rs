@@ -2,7 +2,7 @@
 
 use super::items::{Fields, Items, Shape, Written};
 use super::pattern::{Constructor, Pat};
-use super::tree::{Arm, Function, Method, Op, RoleMethod, Target, Tree};
+use super::tree::{Arm, Function, Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
@@ -53,6 +53,10 @@ impl<'a> About<'a> {
                 let item = if place == 0 { expected.item() } else { Ty::Unknown };
                 let variant = Some((place, last.clone()));
                 return Some(Constructor { ty: "Result".into(), variant, fields: vec![("0".into(), item)] });
+            }
+            (2.., _) if names[names.len() - 2] == "Ordering" && !self.shapes.contains_key("Ordering") => {
+                let variant = Some((ORDERINGS.iter().position(|name| name == last)? as u32, last.clone()));
+                return Some(Constructor { ty: "Ordering".into(), variant, fields: Vec::new() });
             }
             (1, _) if let Some(ty) = self.only_enum_with(last) => (ty.clone(), Some(last.as_str())),
             (1, Ty::Named(ty)) if last != ty => (ty.clone(), Some(last.as_str())),
@@ -796,8 +800,16 @@ impl Parser<'_> {
                 let (item, _) = self.expr(item, &if many { ty } else { ty.item() }, frame)?;
                 return Ok((Tree::Grow(target, Box::new(item), many), Ty::Unit));
             }
+            _ if let Some((_, gives)) = IN_PLACE.iter().find(|(changes, _)| *changes == name)
+                && let Ok((target, ty @ Ty::List(_))) = self.target(&e.receiver, frame) =>
+            {
+                let value = syn::ExprMethodCall { method: quote::format_ident!("{gives}"), ..e.clone() };
+                return Ok((Tree::Set(target, Box::new(self.method(&value, &ty, frame)?.0)), Ty::Unit));
+            }
             // They would move an iterator on.
-            ("any" | "all" | "find" | "position", _) if matches!(*e.receiver, syn::Expr::Path(_)) => {
+            ("any" | "all" | "find" | "position" | "next" | "nth", _)
+                if matches!(*e.receiver, syn::Expr::Path(_)) =>
+            {
                 return Err(unknown());
             }
             ("ok_or", Some(error)) => {
@@ -829,12 +841,17 @@ impl Parser<'_> {
             if let Some(called) = self.run(&format!("{own}::{name}"), &arguments, frame) {
                 return called;
             }
+            if own == "Ordering"
+                && let Some(same) = of_ordering(e)
+            {
+                return self.expr(&same, want, frame);
+            }
             let of_result =
                 own == "Result" && matches!(Method::named(&name), Some(Method::IsOk | Method::IsErr));
             if !of_result
                 && !matches!(
                     Method::named(&name),
-                    Some(Method::Same | Method::Min | Method::Max | Method::Clamp)
+                    Some(Method::Same | Method::Min | Method::Max | Method::Clamp | Method::Cmp)
                 )
             {
                 return Err(unknown());
@@ -852,6 +869,8 @@ impl Parser<'_> {
             let e = e.args.get(i).ok_or_else(|| format!("the arguments of `{}`", text(e)))?;
             self.closure(e, &ty.item(), want, frame)
         };
+        let texts = || Ty::List(Box::new(Ty::Str));
+        let ordering = Ty::Named("Ordering".into());
         let receiver = Box::new(receiver);
         let unary = |tree, ty| Ok((Tree::Method(method, tree, vec![], width), ty));
         let option = |ty: Ty| Ty::Option(Box::new(ty));
@@ -977,12 +996,63 @@ impl Parser<'_> {
             Same => Ok((*receiver, ty)),
             ToString if ty == Ty::Str => Ok((*receiver, ty)),
             ToString | Trim | Lower | Upper => unary(receiver, Ty::Str),
+            Words | Lines | Split | SplitOnce | StripPrefix | StripSuffix | Replace if ty == Ty::Str => {
+                // A pattern may also be a closure or a list of characters.
+                let plain = |i| Some(argument(i, &Ty::Str).ok().filter(|(_, ty)| *ty == Ty::Str)?.0);
+                let arguments = (0..e.args.len()).map(plain).collect::<Option<_>>().ok_or_else(unknown)?;
+                let gives = match method {
+                    Words | Lines | Split => texts(),
+                    SplitOnce => option(Ty::Tuple(vec![Ty::Str, Ty::Str])),
+                    Replace => Ty::Str,
+                    _ => option(Ty::Str),
+                };
+                Ok((Tree::Method(method, receiver, arguments, None), gives))
+            }
+            Words | Lines | Split | SplitOnce | StripPrefix | StripSuffix | Replace => Err(unknown()),
+            Cmp if ty.vague() => Err(unknown()),
+            Cmp => Ok((Tree::Method(method, receiver, vec![argument(0, &ty)?.0], None), ordering)),
+            _ if !matches!(ty, Ty::List(_)) => Err(unknown()),
+            Join if ty == texts() => {
+                let between =
+                    if name == "join" { argument(0, &Ty::Str)?.0 } else { Tree::Const(Value::str("")) };
+                Ok((Tree::Method(method, receiver, vec![between], None), Ty::Str))
+            }
+            Join if name == "concat" && matches!(ty.item(), Ty::List(_)) => {
+                Ok((Tree::Method(Flatten, receiver, vec![], None), ty.item()))
+            }
+            Join => Err(unknown()),
+            Sorted | Dedup => unary(receiver, ty),
+            TakeWhile | SkipWhile => {
+                Ok((Tree::Method(method, receiver, vec![closure(0, &Ty::Bool)?.0], None), ty))
+            }
+            SortedBy => {
+                let two = Ty::Tuple(vec![ty.item(), ty.item()]);
+                let (compare, _) =
+                    self.closure(e.args.first().ok_or_else(unknown)?, &two, &ordering, frame)?;
+                Ok((Tree::Method(method, receiver, vec![compare], None), ty))
+            }
+            SortedByKey | MinByKey | MaxByKey => {
+                let (key, falling) = sort_key(e.args.first().ok_or_else(unknown)?);
+                let (key, _) = self.closure(&key, &ty.item(), &Ty::Unknown, frame)?;
+                let gives = if method == SortedByKey { ty } else { option(ty.item()) };
+                Ok((Tree::Method(method, receiver, vec![key, Tree::Const(falling)], None), gives))
+            }
+            Fold => {
+                let (first, sum) = argument(0, want)?;
+                let sum = sum.or(want.clone());
+                let two = Ty::Tuple(vec![sum.clone(), ty.item()]);
+                let (next, gives) = self.closure(e.args.get(1).ok_or_else(unknown)?, &two, &sum, frame)?;
+                Ok((Tree::Method(method, receiver, vec![first, next], None), sum.or(gives)))
+            }
         }
     }
 
+    /// A closure, or the name of a function. Several parameters are one tuple.
     fn closure(&self, e: &syn::Expr, item: &Ty, want: &Ty, frame: &Frame) -> Parsed {
-        let syn::Expr::Closure(closure) = e else {
-            return Err(format!("`{}` in place of a closure", text(e)));
+        let closure = match e {
+            syn::Expr::Closure(closure) => closure,
+            syn::Expr::Path(function) => &syn::parse_quote!(|__item| #function(__item)),
+            _ => return Err(format!("`{}` in place of a closure", text(e))),
         };
         let first = frame.0.len();
         let mut names = Vec::new();
@@ -991,7 +1061,11 @@ impl Parser<'_> {
                 Pat::parse(parameter, item, None, &mut names, self.about)?
             }
             None => Pat::Wild,
-            Some(_) => return Err(format!("the closure `{}`", text(e))),
+            Some(_) => {
+                let elems = closure.inputs.clone();
+                let all = syn::PatTuple { attrs: Vec::new(), paren_token: Default::default(), elems };
+                Pat::parse(&syn::Pat::Tuple(all), item, None, &mut names, self.about)?
+            }
         };
         let mut frame = frame.clone();
         frame.0.extend(names);
@@ -1018,6 +1092,51 @@ impl Parser<'_> {
         });
         Ok((Tree::Role(role, whole, method, arguments.collect::<Result<_, String>>()?), ty))
     }
+}
+
+/// Methods that change a list, and those that give what it is then. Sorts that are not stable are missing where that can be seen.
+const IN_PLACE: [(&str, &str); 8] = [
+    ("sort", "sorted"),
+    ("sort_unstable", "sorted"),
+    ("sort_by", "sorted_by"),
+    ("sort_by_key", "sorted_by_key"),
+    ("dedup", "deduplicated"),
+    ("reverse", "rev"),
+    ("truncate", "take"),
+    ("retain", "filter"),
+];
+
+/// A method of `Ordering`, written without it.
+fn of_ordering(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
+    let first = &e.receiver;
+    let next = match (e.method.to_string().as_str(), e.args.first()) {
+        ("then", Some(next)) => next,
+        ("then_with", Some(syn::Expr::Closure(next))) => &next.body,
+        ("reverse", None) => return Some(syn::parse_quote!(Ordering::Equal.cmp(&#first))),
+        _ => return None,
+    };
+    Some(syn::parse_quote!(match #first { Ordering::Equal => #next, __order => __order }))
+}
+
+/// A closure that gives a key as a tuple without `Reverse`, and for each part whether that stood around it.
+fn sort_key(key: &syn::Expr) -> (syn::Expr, Value) {
+    let mut closure = match key {
+        syn::Expr::Closure(closure) => closure.clone(),
+        function => syn::parse_quote!(|__item| #function(__item)),
+    };
+    let parts = match &*closure.body {
+        syn::Expr::Tuple(parts) => parts.elems.iter().collect(),
+        whole => vec![whole],
+    };
+    let plain = |part: &syn::Expr| match part {
+        syn::Expr::Call(call) if text(&call.func).rsplit(' ').next() == Some("Reverse") => {
+            (call.args.first().unwrap_or(part).clone(), Value::Bool(true))
+        }
+        _ => (part.clone(), Value::Bool(false)),
+    };
+    let (parts, falling): (Vec<_>, Vec<_>) = parts.into_iter().map(plain).unzip();
+    *closure.body = syn::parse_quote!((#(#parts,)*));
+    (syn::Expr::Closure(closure), Value::tuple(falling))
 }
 
 /// Where an open range begins.

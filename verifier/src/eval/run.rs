@@ -1,7 +1,7 @@
 //! Evaluates trees.
 
 use super::symbol::{Reading, is_symbol};
-use super::tree::{Method, Op, RoleMethod, Target, Tree};
+use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
 use anabranch_core::node::{Env, instance_of, partition_of};
 use anabranch_core::value::Value;
@@ -386,14 +386,15 @@ fn method(
                 of(Ty::Option(Box::new(Ty::Unknown)))
             }
             ThenSome | Then => of(Ty::Bool),
-            ToString | Trim | Lower | Upper => of(Ty::Str),
+            ToString | Trim | Lower | Upper | Words | Lines | Split | SplitOnce | StripPrefix
+            | StripSuffix | Replace => of(Ty::Str),
             Read | ToBytes => of(Ty::Bytes),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | CheckedAdd
             | CheckedSub | CheckedMul | CheckedDiv | SaturatingMul | RemEuclid | Fits | AbsDiff | DivCeil => {
                 of(Ty::Int(Width::U64))
             }
             IsZero | Millis | Secs => of(Ty::Duration),
-            Min | Max | Clamp if !arguments.is_empty() => receiver.clone(),
+            Min | Max | Clamp | Cmp if !arguments.is_empty() => receiver.clone(),
             _ => of(Ty::List(Box::new(Ty::Unknown))),
         };
         if !is_symbol(&seen) {
@@ -402,7 +403,7 @@ fn method(
     }
     // Only what makes no `Result` of it may take a `Result` for an option.
     let receiver =
-        if matches!(method, Map | AndThen | OrElse | Min | Max) { receiver } else { plain(receiver) };
+        if matches!(method, Map | AndThen | OrElse | Min | Max | Cmp) { receiver } else { plain(receiver) };
     let first = |frame: &mut Vec<Value>| eval(arguments.first().ok_or(Stop::Fault)?, frame, scene);
     let holds = |closure: &Tree, item: Value, frame: &mut Vec<Value>| {
         apply(closure, item, frame, scene).and_then(|v| truth(&v, scene))
@@ -451,6 +452,14 @@ fn method(
         (Trim, Value::Str(s)) => Ok(Value::str(s.trim())),
         (Lower, Value::Str(s)) => Ok(Value::str(&s.to_lowercase())),
         (Upper, Value::Str(s)) => Ok(Value::str(&s.to_uppercase())),
+        (Words | Lines | Split | SplitOnce | StripPrefix | StripSuffix | Replace, Value::Str(s)) => {
+            let texts = arguments.iter().map(|argument| eval(argument, frame, scene));
+            of_text(method, &s, &texts.collect::<Done<Vec<_>>>()?)
+        }
+        (Cmp, receiver) => {
+            let place = (receiver.cmp(&first(frame)?) as i8 + 1) as u32;
+            Ok(Value::Variant(place, ORDERINGS[place as usize].into(), [].into()))
+        }
         (Len, Value::Str(s)) => Ok(Value::Int(s.len() as i128)),
         (Len, Value::Bytes(b)) => Ok(Value::Int(b.len() as i128)),
         (Read, Value::Bytes(b)) => match (first(frame)?, eval(&arguments[1], frame, scene)?) {
@@ -524,6 +533,38 @@ fn method(
     }
 }
 
+/// Methods that take a text apart.
+fn of_text(method: Method, text: &str, arguments: &[Value]) -> Done {
+    use Method::*;
+    let all = |parts: &mut dyn Iterator<Item = &str>| Value::List(parts.map(Value::str).collect());
+    let option = |value: Option<Value>| Value::Option(value.map(Box::new));
+    Ok(match (method, arguments) {
+        (Words, []) => all(&mut text.split_whitespace()),
+        (Lines, []) => all(&mut text.lines()),
+        (Split, [Value::Str(at)]) => all(&mut text.split(&**at)),
+        (SplitOnce, [Value::Str(at)]) => {
+            option(text.split_once(&**at).map(|(a, b)| Value::tuple([a, b].map(Value::str))))
+        }
+        (StripPrefix, [Value::Str(part)]) => option(text.strip_prefix(&**part).map(Value::str)),
+        (StripSuffix, [Value::Str(part)]) => option(text.strip_suffix(&**part).map(Value::str)),
+        (Replace, [Value::Str(old), Value::Str(new)]) => Value::str(&text.replace(&**old, new)),
+        _ => return Err(Stop::Fault),
+    })
+}
+
+/// A stable sort by a comparison that may have no value, or be no order.
+fn sorted<T>(items: impl Iterator<Item = T>, mut is_after: impl FnMut(&T, &T) -> Done<bool>) -> Done<Vec<T>> {
+    let mut done = Vec::new();
+    for item in items {
+        let mut place = done.len();
+        while place > 0 && is_after(&done[place - 1], &item)? {
+            place -= 1;
+        }
+        done.insert(place, item);
+    }
+    Ok(done)
+}
+
 /// Methods of lists, which iterators are too.
 fn of_list(
     method: Method,
@@ -581,6 +622,47 @@ fn of_list(
         }
         Map => {
             made(items.iter().map(|v| apply(&arguments[0], v.clone(), frame, scene)).collect::<Done<_>>()?)
+        }
+        Sorted => made(sorted(items.iter().cloned(), |a, b| Ok(a > b))?),
+        SortedBy => made(sorted(items.iter().cloned(), |a, b| {
+            match apply(&arguments[0], Value::tuple([a.clone(), b.clone()]), frame, scene)? {
+                Value::Variant(place @ 0..3, ..) => Ok(ORDERINGS[place as usize] == "Greater"),
+                _ => Err(Stop::Fault),
+            }
+        })?),
+        SortedByKey | MinByKey | MaxByKey => {
+            let falling = eval(&arguments[1], frame, scene)?;
+            let keys = items.iter().map(|item| apply(&arguments[0], item.clone(), frame, scene));
+            let keys = keys.collect::<Done<Vec<_>>>()?;
+            let all = sorted(keys.iter().zip(items), |(a, _), (b, _)| {
+                let mut parts = a.columns().iter().zip(b.columns()).zip(falling.columns());
+                let differing = parts.find(|((a, b), _)| a != b);
+                Ok(differing.is_some_and(|((a, b), falls)| (a > b) != (*falls == Value::Bool(true))))
+            })?;
+            let mut all = all.into_iter().map(|(_, item)| item);
+            match method {
+                MinByKey => option(all.next()),
+                MaxByKey => option(all.next_back()),
+                _ => made(all.cloned().collect()),
+            }
+        }
+        Dedup => made(items.chunk_by(|a, b| a == b).map(|run| run[0].clone()).collect()),
+        Fold => items.iter().try_fold(first(frame)?, |sum, item| {
+            apply(&arguments[1], Value::tuple([sum, item.clone()]), frame, scene)
+        }),
+        Join => {
+            let text = |value: &Value| match value {
+                Value::Str(text) => Ok(text.to_string()),
+                _ => Err(Stop::Fault),
+            };
+            Ok(Value::str(&items.iter().map(text).collect::<Done<Vec<_>>>()?.join(&text(&first(frame)?)?)))
+        }
+        TakeWhile | SkipWhile => {
+            let mut n = 0;
+            while n < items.len() && truth(&apply(&arguments[0], items[n].clone(), frame, scene)?, scene)? {
+                n += 1;
+            }
+            made(if method == TakeWhile { &items[..n] } else { &items[n..] }.to_vec())
         }
         Filter | Any | All | Find | Position => {
             let mut kept = Vec::new();

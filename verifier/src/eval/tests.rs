@@ -60,6 +60,31 @@ also_as_text! {
         let cents = n.checked_mul(60).ok_or(1)?;
         Ok(Some(cents).and_then(|c| Some(c.checked_sub(200)? / 2)).unwrap_or(5))
     }
+    fn pairs(n: u64) -> Vec<(u64, u64)> {
+        vec![(3, 1), (n % 5, 2), (0, 3), (3, 4), (3, 4), (1, 5)]
+    }
+    fn digits(all: Vec<(u64, u64)>) -> u64 {
+        all.iter().fold(0, |sum, (a, b)| sum * 100 + a * 10 + b)
+    }
+    fn by_order(n: u64) -> u64 {
+        let mut all = pairs(n);
+        all.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| (a.1 % 2).cmp(&(b.1 % 2)).reverse()));
+        all.dedup();
+        all.truncate(4);
+        digits(all)
+    }
+    fn by_key(n: u64) -> u64 {
+        let mut all = pairs(n);
+        all.sort_by_key(|(a, b)| (std::cmp::Reverse(*a), b % 2));
+        all.retain(|pair| pair.1 != 5);
+        all.reverse();
+        digits(all)
+    }
+    fn words(n: u64) -> String {
+        let mut all: Vec<String> = format!(" c  {n} a:b ").split_whitespace().map(String::from).collect();
+        all.sort();
+        all.join("-").replace(':', "--")
+    }
 }
 
 fn program(e: &str) -> Protocol {
@@ -136,6 +161,15 @@ fn it_calculates_as_rust_does() {
         std::cmp::max(x, 5);
         u64::from(" aB ".trim().to_lowercase() == "ab" && "aB".to_uppercase() == "AB");
         u64::from([5u64, 0].iter().any(|n| n - 1 > 0));
+        by_order(x);
+        by_key(x);
+        pairs(x).iter().max_by_key(|pair| pair.0).map_or(0, |pair| pair.1);
+        pairs(x).iter().min_by_key(|pair| pair.0).map_or(0, |pair| pair.1);
+        digits([pairs(x), pairs(1)].concat().into_iter().skip_while(|p| p.0 > 2).take_while(|p| p.1 < 5).collect());
+        u64::from(words(x) == format!("{x}-a--b-c"));
+        words(x).split('-').nth(2).map_or(9, |word| word.len() as u64);
+        words(x).split_once("--").and_then(|(a, _)| a.strip_prefix('3')).map_or(9, |rest| rest.len() as u64);
+        match x.cmp(&3) { std::cmp::Ordering::Less => 1u64, std::cmp::Ordering::Equal => 2, _ => 3 };
     }
 }
 

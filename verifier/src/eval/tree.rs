@@ -116,6 +116,9 @@ impl Tree {
     }
 }
 
+/// The variants of `std::cmp::Ordering`.
+pub const ORDERINGS: [&str; 3] = ["Less", "Equal", "Greater"];
+
 /// What is changed: a slot, and the fields that lead into it.
 pub type Target = (usize, Vec<usize>);
 
@@ -204,9 +207,12 @@ methods! {
     IsSome "is_some"; IsNone "is_none"; IsSomeAnd "is_some_and"; IsNoneOr "is_none_or";
     Map "map"; FlatMap "flat_map" "filter_map"; MapOr "map_or"; AndThen "and_then"; Filter "filter"; Flatten "flatten"; OrElse "or"; Then "then";
     ThenSome "then_some"; ToOption "ok"; IsOk "is_ok"; IsErr "is_err";
-    Index "index"; Len "len" "count"; IsEmpty "is_empty"; First "first"; Last "last"; Get "get"; Contains "contains";
+    Index "index"; Len "len" "count"; IsEmpty "is_empty"; First "first" "next"; Last "last"; Get "get" "nth"; Contains "contains";
     StartsWith "starts_with"; EndsWith "ends_with"; Sum "sum"; Any "any"; All "all"; Find "find"; Position "position";
     Zip "zip"; Enumerate "enumerate"; Skip "skip"; Take "take"; Chain "chain"; Rev "rev"; ToString "to_string"; Read "read"; ToBytes "Bytes::from";
-    Trim "trim"; Lower "to_lowercase"; Upper "to_uppercase";
+    Trim "trim"; Lower "to_lowercase"; Upper "to_uppercase"; Words "split_whitespace"; Lines "lines"; Split "split"; SplitOnce "split_once";
+    StripPrefix "strip_prefix"; StripSuffix "strip_suffix"; Replace "replace"; Join "join" "concat";
+    Cmp "cmp"; Sorted "sorted"; SortedBy "sorted_by"; SortedByKey "sorted_by_key"; MinByKey "min_by_key"; MaxByKey "max_by_key";
+    Dedup "deduplicated"; Fold "fold"; TakeWhile "take_while"; SkipWhile "skip_while";
     Same "clone" "iter" "into_iter" "copied" "cloned" "as_ref" "as_deref" "as_str" "as_slice" "to_owned" "to_vec" "into" "collect";
 }
