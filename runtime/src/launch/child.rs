@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Runs one node under a launcher, which speaks over standard input and output; gives the exit code.
 /// `find` knows the protocols of this program by name.
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
-    let why = match launched(find) {
+    let why = match launched(&find) {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {
             match &exit {
@@ -32,7 +32,7 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
     1
 }
 
-fn launched(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, String> {
+fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, String> {
     let mut lines = BufReader::new(io::stdin()).lines().map_while(Result::ok);
     let spec = lines.next().ok_or("the launcher is gone")?;
     let spec: Spec =
