@@ -7,7 +7,7 @@ use std::path::PathBuf;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
-  1  something wrong was found: errors in a protocol, a violated property, a refused request
+  1  something wrong was found: errors in a protocol, unformatted text, a violation, a refused request
   2  wrong usage: arguments, or a deployment file that asks for something impossible
   3  failure: a file, a port, a node or the network stood in the way
   4  vacuous: nothing wrong was found, but something that was to be tried never happened

@@ -3,6 +3,7 @@
 use crate::args::{Check, Format};
 use crate::exit::{Exit, Result};
 use crate::source;
+use anabranch::core::count;
 use anabranch_dsl::diag::{Diagnostic, Severity};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::plan::cost::Costly;
@@ -68,10 +69,6 @@ fn note(file: &Path, text: &str, costly: &Costly, format: Format) {
     }
     let order = if order.is_empty() { String::new() } else { format!("\n  order: {order}") };
     eprintln!("note[cost]: {what}\n  --> {}:{place:?}{order}\n  help: {help}\n", file.display());
-}
-
-fn count(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
 /// What is to be said about one file.

@@ -69,8 +69,8 @@ pub(crate) const READER_GONE: i32 = 141;
 
 /// Prints a document, which is often sent to a file: a full disk is an error.
 #[cfg(feature = "tools")]
-pub(crate) fn print(text: &str) -> Result<()> {
-    match std::io::stdout().write_all(text.as_bytes()) {
+pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
+    match std::io::stdout().write_all(text.as_ref()) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(READER_GONE),
         written => {
             written.map_err(|e| CommandError::failure(format!("standard output cannot be written: {e}")))

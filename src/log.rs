@@ -9,7 +9,7 @@ use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_log::{Batch, LogError, Logs, batch_bytes, log};
 use serde_json::json;
-use std::io::{BufRead, ErrorKind, Write, stdin, stdout};
+use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// Lines that are appended together at most.
@@ -164,9 +164,5 @@ fn print(batch: &Batch, format: Format) -> Result<()> {
             }
         }
     }
-    // A reader at the other end of a pipe waits for it.
-    match stdout().write_all(&out).and_then(|()| stdout().flush()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        written => written.map_err(|e| CommandError::failure(format!("standard output: {e}"))),
-    }
+    crate::exit::print(out)
 }

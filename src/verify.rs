@@ -28,6 +28,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -506,10 +507,14 @@ fn small(
         keys: Some(keys),
         ..Wanted::default()
     };
-    // A search may have no end, and tells nothing before it.
-    let searching = after_a_while(match timers(rules).is_empty() {
-        true => "still searching. Fewer nodes, requests or crashes make fewer states.".into(),
-        false => format!("still searching. {ENDLESS}"),
+    let (seen, most) = (wanted.seen.clone(), wanted.max_states);
+    let fewer = "Fewer nodes, requests or crashes make fewer states.";
+    let mut advice = Some(if timers(rules).is_empty() { fewer } else { ENDLESS });
+    let searching = now_and_then(move || {
+        let (seen, advice) = (seen.load(Ordering::Relaxed), advice.take().unwrap_or_default());
+        let text =
+            format!("still searching: {seen} states of this list of requests, of {most} at most. {advice}");
+        Some(text.trim_end().into())
     });
     let mut told = explore(wanted).map_err(CommandError::usage)?;
     drop(searching);
@@ -569,9 +574,17 @@ fn against(
 
 /// Says something after ten seconds, unless the result is dropped before.
 pub(crate) fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
+    let mut text = Some(text);
+    now_and_then(move || text.take())
+}
+
+/// Says something every ten seconds, until the result is dropped or there is no more to say.
+fn now_and_then(mut text: impl FnMut() -> Option<String> + Send + 'static) -> std::sync::mpsc::Sender<()> {
     let (working, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        if ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout)
+            && let Some(text) = text()
+        {
             eprintln!("{text}");
         }
     });

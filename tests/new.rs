@@ -40,7 +40,10 @@ fn a_new_crate_works() {
         said.lines().any(|l| l.trim_start().starts_with(verb) && l.contains("`cargo anabranch`"))
     };
     assert!(is_marked("verify") && !is_marked("deploy"), "{said}");
-    let (code, said) = cargo(&["tree", "--offline", "--edges", "normal,build", "--prefix", "none"]);
+    let tree = ["tree", "--offline", "--edges", "normal,build", "--prefix", "none"];
+    let (_, said) = cargo(&[&tree[..], &["--features", "tools"]].concat());
+    assert!(said.contains("anabranch-verifier") && !said.contains("anabranch-campaigns"), "{said}");
+    let (code, said) = cargo(&tree);
     assert_eq!(code, Some(0), "{said}");
     for tool in ["verifier", "rewriter", "measure", "benches", "protocols"] {
         assert!(!said.contains(&format!("anabranch-{tool}")), "{said}");

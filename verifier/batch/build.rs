@@ -3,10 +3,10 @@
 //! at most `ANABRANCH_BATCH_PLACES` of a kind in each: two of the written ones and `ANABRANCH_BATCH_FAULTS` random ones.
 //! Last, as many programs for speculation as there are random ones.
 
+use anabranch_campaigns::campaign::misprints;
+use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_dsl::codegen::{Options, generate};
 use anabranch_dsl::ir::RelId;
-use anabranch_verifier::campaign::misprints;
-use anabranch_verifier::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::engine::{Facts, Row};
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ fn main() {
         all.push((name, i as u64, std::fs::read_to_string(file).expect("it can be read")));
     }
     for seed in first..first + programs {
-        all.push((format!("seed{seed}"), seed, anabranch_verifier::random::program(seed).to_string()));
+        all.push((format!("seed{seed}"), seed, anabranch_campaigns::random::program(seed).to_string()));
     }
     let mut modules = String::new();
     let mut list = String::new();
@@ -75,7 +75,7 @@ fn main() {
     }
     let mut relays = String::new();
     for seed in first..first + programs {
-        let text = anabranch_verifier::random::relay::program(seed);
+        let text = anabranch_campaigns::random::relay::program(seed);
         let (name, tokens) = code(&text).unwrap_or_else(|why| panic!("{why:?}: {text}"));
         writeln!(modules, "pub mod relay{seed} {{ {tokens} }}").expect("memory");
         writeln!(relays, "({text:?}, relay{seed}::{name}::protocol as fn() -> _),").expect("memory");
@@ -146,7 +146,7 @@ fn candidate(module: String, seed: u64, text: String, places: usize) -> Option<C
 fn chosen(count: usize, places: usize) -> Vec<Candidate> {
     let mut pool: Vec<Candidate> = (1..=POOL)
         .filter_map(|seed| {
-            let text = anabranch_verifier::random::program(seed).to_string();
+            let text = anabranch_campaigns::random::program(seed).to_string();
             candidate(format!("seed{seed}"), seed, text, places)
         })
         .collect();

@@ -9,11 +9,13 @@
 //!
 //! [`core::node::Ids::Hashed`]: anabranch_core::node::Ids::Hashed
 
+use crate::interp::MANY;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol, RelId, RelationKind, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A row: one value per column.
 pub type Row = Vec<Value>;
@@ -178,4 +180,54 @@ impl Outcome {
             .map(|w| if jittery(w.timer) { Waiting { due_ms: 0, ..w } } else { w })
             .collect()
     }
+}
+
+/// How a tick and the state after it differ from what was expected.
+pub fn difference(
+    protocol: &Protocol,
+    expected: &Outcome,
+    resting: &Facts,
+    found: &Outcome,
+    after: &Facts,
+) -> Option<String> {
+    facts(protocol, "now", &expected.facts, &found.facts)
+        .or_else(|| sent(&expected.sent, &found.sent))
+        .or_else(|| parts("answered", &expected.answered, &found.answered))
+        .or_else(|| parts("deferred", &expected.deferred, &found.deferred))
+        .or_else(|| facts(protocol, "after", resting, after))
+        .or_else(|| parts("waiting", &expected.without_jitter(protocol), &found.without_jitter(protocol)))
+}
+
+/// Each message must be sent, and at most as often as there are ways to give it.
+fn sent(ways: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
+    let permitted = |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MANY);
+    let missing = ways.keys().any(|m| !found.contains_key(m));
+    let wrong = missing || found.iter().any(|(m, copies)| !permitted(m, *copies));
+    wrong.then(|| format!("sent: expected, each in so many ways, {ways:?}, found {found:?}"))
+}
+
+fn parts<X: PartialEq + std::fmt::Debug>(what: &str, expected: &X, found: &X) -> Option<String> {
+    (expected != found).then(|| format!("{what}: expected {expected:?}, found {found:?}"))
+}
+
+fn facts(protocol: &Protocol, what: &str, expected: &Facts, found: &Facts) -> Option<String> {
+    let none = Default::default();
+    for rel in expected.keys().chain(found.keys()) {
+        let (e, f) = (expected.get(rel).unwrap_or(&none), found.get(rel).unwrap_or(&none));
+        if e != f {
+            let missing: Vec<_> = e.difference(f).collect();
+            let extra: Vec<_> = f.difference(e).collect();
+            let name = &protocol.relation(*rel).name;
+            return Some(format!("{what}, `{name}`: missing {missing:?}, extra {extra:?}"));
+        }
+    }
+    None
+}
+
+/// Runs something that may panic; the panic's message.
+pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+    catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string()
+    })
 }

@@ -1,14 +1,13 @@
-//! Reference interpreter, plan executor and random campaigns for Anabranch.
+//! Tries to break protocols: by random runs ([`sim`]), by search ([`explore`]), by comparison with another ([`equivalence`]), and by
+//! what clients saw ([`check`]).
 //!
-//! [`engine`] is the interface under which they are compared, [`interp`] the reference, [`exec`] the plan
+//! [`engine`] is the interface of all that runs rules, [`interp`] the reference, [`exec`] the plan
 //! executor, [`eval`] evaluates expressions for both without rustc, [`routing`] says which partitions
-//! take a message, [`random`] makes programs and [`campaign`] runs
-//! them, shrinks what fails, and plants faults.
+//! take a message.
 
 // Syntax trees hold spans, which stay on their thread; so do engines. `Arc` spares them a lifetime.
 #![allow(clippy::arc_with_non_send_sync)]
 
-pub mod campaign;
 pub mod check;
 pub mod compiled;
 pub mod diagram;
@@ -25,7 +24,6 @@ pub mod property;
 pub mod random;
 pub mod routing;
 pub mod sim;
-pub mod soundness;
 pub mod trace;
 pub mod workload;
 pub mod world;

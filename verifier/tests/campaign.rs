@@ -3,11 +3,11 @@
 //! Bounded by counts, not by time. Longer campaigns are run by hand: see `src/bin/campaign.rs`.
 
 use anabranch_allocator as _;
+use anabranch_campaigns::campaign::faults::Fault;
+use anabranch_campaigns::campaign::run::{Inputs, Program, run};
+use anabranch_campaigns::campaign::script::{Script, Step};
+use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
 use anabranch_core::value::Value;
-use anabranch_verifier::campaign::faults::Fault;
-use anabranch_verifier::campaign::run::{Inputs, Program, run};
-use anabranch_verifier::campaign::script::{Script, Step};
-use anabranch_verifier::campaign::{Options, campaign, executor, plant};
 use anabranch_verifier::engine::{ROWS, is_endless};
 
 /// Constructs that must have derived something in a campaign of this size; one that did not is not a pass.

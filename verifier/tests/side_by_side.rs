@@ -5,13 +5,13 @@
 //! Random programs compare what the language can say; here it is what people said with it, with types and functions
 //! that only Rust knows. Whole deployments beside the interpreter are in `sim.rs`.
 
+use anabranch_campaigns::campaign::echo::{self, Echo};
+use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::RoleId;
 use anabranch_dsl::plan::{RolePlan, lower};
 use anabranch_protocols::{micro, multi_paxos, two_pc, voting};
-use anabranch_verifier::campaign::echo::{self, Echo};
-use anabranch_verifier::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
 use anabranch_verifier::exec::Exec;

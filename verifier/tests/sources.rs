@@ -2,11 +2,11 @@
 //! wrote from the documentation alone.
 
 use anabranch_allocator as _;
+use anabranch_campaigns::planted::{Scaled, argued};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::Protocol;
 use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
-use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::{Call, told};
 use std::path::{Path, PathBuf};

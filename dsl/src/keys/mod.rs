@@ -25,7 +25,7 @@
 //! Whoever asks relies on: declared keys of tables and events, which the node enforces by stopping; declared keys of
 //! messages, which hold for ever and are an assumption where they were written by hand (`verify` looks after them); keys
 //! of views only where the rule shows them. `Data` types whose `==` is equality, and pure functions. All else errs on the
-//! side of *not known*. `verifier/src/random/claims.rs` holds the answers against what random programs did.
+//! side of *not known*. `verifier/campaigns/src/random/claims.rs` holds the answers against what random programs did.
 
 pub mod body;
 mod rule;

@@ -49,6 +49,20 @@ impl Rules<'_> {
             .map_err(|e| self.errors.push(e))
             .ok()?;
         let arity = super::operators::arity(relation, head.verb);
+        let is_range = |e: &Expr| matches!(syn::parse2(e.tokens.0.clone()), Ok(syn::Expr::Range(_)));
+        if args.iter().flatten().any(is_range) {
+            let help = match head.op {
+                Op::Delete => {
+                    "name the column in the body, and test it there: `t(k, n) <- .., t(k, n), if n <= most;`"
+                }
+                _ => {
+                    "for a row of each number, write `for n in a..b` in the body; for a list, `(a..b).collect()`"
+                }
+            };
+            self.errors
+                .push(Diagnostic::error("head", head.args.span, "no column can hold a range").help(help));
+            return None;
+        }
         if head.op == Op::Delete {
             let mut args = args;
             if let Some(_rest) = rest {
@@ -58,14 +72,6 @@ impl Rules<'_> {
             }
             if args.len() != arity {
                 self.errors.push(arity_error(relation, args.len(), head.span));
-                return None;
-            }
-            let is_range = |e: &Expr| matches!(syn::parse2(e.tokens.0.clone()), Ok(syn::Expr::Range(_)));
-            if args.iter().flatten().any(is_range) {
-                let help =
-                    "name the column in the body, and test it there: `t(k, n) <- .., t(k, n), if n <= most;`";
-                let message = "a deletion takes values, `_` and `..`, but no range";
-                self.errors.push(Diagnostic::error("head", head.args.span, message).help(help));
                 return None;
             }
             return Some(Head::Delete { rel, args, forget: head.verb == Verb::Forget });

@@ -553,8 +553,10 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     let found: Vec<(RuleId, Run, Place)> =
         c.rules().filter_map(|(id, d, run)| Some((id, run, d.clock?))).collect();
     for (id, run, place) in &found {
+        let mut or = "";
         let (message, place) = match run {
             Run { node: Node::Partition, .. } if !c.assume.clocks => {
+                or = "; if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`";
                 ("each partition has a clock of its own", c.place(*id))
             }
             Run { ticks: Ticks::Units, .. } => {
@@ -565,12 +567,6 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             }
             Run { ticks: Ticks::Held, .. } => ("this tick counts as later than it was", *place),
             _ => continue,
-        };
-        let or = match run.node == Node::Partition && !c.assume.clocks {
-            true => {
-                "; if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`"
-            }
-            false => "",
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(format!(
             "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash){or}"

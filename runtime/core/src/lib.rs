@@ -15,6 +15,11 @@ pub mod store;
 pub mod value;
 pub mod wire;
 
+/// A number with its noun, for messages: `1 row`, `2 rows`.
+pub fn count(n: usize, what: &str) -> String {
+    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+}
+
 /// Types that every protocol has without `use`.
 pub mod prelude {
     pub use crate::data::Bytes;

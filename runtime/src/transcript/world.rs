@@ -3,6 +3,7 @@
 use super::script::{before_and, call};
 use super::text::{Names, request};
 use crate::deploy::Deployment;
+use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Answer, CallInfo, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs, fate_of};
@@ -319,7 +320,7 @@ impl World {
         let reply = &called.call.reply;
         if reply.len() != results.len() {
             let (function, n) = (called.call.name, reply.len());
-            return Err(format!("`{function}` gives {n} values, not {}", results.len()));
+            return Err(format!("`{function}` gives {}, not {}", count(n, "value"), results.len()));
         }
         let mut bytes = Vec::new();
         for ((_, schema), text) in reply.iter().zip(results) {
@@ -409,7 +410,7 @@ impl World {
             .find(|r| r.name == name)
             .ok_or_else(|| format!("there is no request `{name}`"))?;
         if info.args.len() != args.len() {
-            return Err(format!("`{name}` takes {} arguments, not {}", info.args.len(), args.len()));
+            return Err(format!("`{name}` takes {}, not {}", count(info.args.len(), "argument"), args.len()));
         }
         let mut bytes = Vec::new();
         for ((_, schema), text) in info.args.iter().zip(args) {

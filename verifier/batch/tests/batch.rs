@@ -1,6 +1,6 @@
 //! Every program of the batch, random or once compiled wrongly, compiled and interpreted side by side on random inputs.
 
-use anabranch_verifier::campaign::run::{Inputs, Program, run};
+use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::random::Dice;
 

@@ -4,9 +4,10 @@
 //! comes by). So each kind is planted in several places, and one of them must show. Without environment
 //! variables a few programs have a part of all kinds.
 
-use anabranch_verifier::campaign::misprints;
-use anabranch_verifier::campaign::run::{Inputs, Program, Ran, caught, run};
+use anabranch_campaigns::campaign::misprints;
+use anabranch_campaigns::campaign::run::{Inputs, Program, Ran, run};
 use anabranch_verifier::compiled::Compiled;
+use anabranch_verifier::engine::caught;
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeMap;
 

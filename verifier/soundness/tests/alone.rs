@@ -1,13 +1,13 @@
 //! What `anabranch rewrite` does before it writes anything finds wrong rewrites by itself, and no fault in right ones: nobody tells
 //! it what to ask.
 
+use anabranch_campaigns::pairs::ALL;
 use anabranch_dsl::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
 use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Wanted, of_sources};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::soundness::pairs::ALL;
 
 /// Why most of those below are not found.
 const STEPS: &str =

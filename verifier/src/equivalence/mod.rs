@@ -21,7 +21,6 @@ mod late;
 mod lockstep;
 pub mod long;
 pub mod matching;
-pub mod planted;
 pub mod sample;
 pub mod scopes;
 pub mod script;

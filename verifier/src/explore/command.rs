@@ -20,6 +20,8 @@ use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 /// What is asked for.
 #[derive(Clone, Debug)]
@@ -52,6 +54,8 @@ pub struct Wanted {
     pub max_states: usize,
     /// Stop after so many seconds.
     pub max_seconds: Option<f64>,
+    /// See [`Options::seen`].
+    pub seen: Arc<AtomicUsize>,
 }
 
 impl Default for Wanted {
@@ -71,6 +75,7 @@ impl Default for Wanted {
             keys: None,
             max_states: 10_000_000,
             max_seconds: None,
+            seen: Arc::default(),
         }
     }
 }
@@ -107,9 +112,6 @@ impl Wanted {
         let mut scripts = Vec::new();
         for arguments in arguments {
             let mut all = asked(&system.protocol, requests, &self.asks, self.clients)?;
-            for arg in all.iter().flat_map(|call| &call.args) {
-                system.layout.has_all(arg, &role_names(&system.protocol))?;
-            }
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };
@@ -147,6 +149,11 @@ impl Wanted {
         requests: &[workload::Request],
         left: &[&str],
     ) -> Result<Told, String> {
+        for arg in
+            asked(&system.protocol, requests, &self.asks, self.clients)?.iter().flat_map(|call| &call.args)
+        {
+            system.layout.has_all(arg, &role_names(&system.protocol))?;
+        }
         let searches = match catch_quietly(|| self.searches(requests, &system.clone().insisting())) {
             Ok(searches) => searches?,
             Err(panic) => return Ok(Told::panic(&panic)),
@@ -353,6 +360,7 @@ impl Wanted {
                 .unwrap_or_default(),
             max_states,
             max_seconds: self.max_seconds,
+            seen: self.seen.clone(),
             ..Options::default()
         };
         let report = search(&mut world, &options);
@@ -818,7 +826,8 @@ fn taker(p: &Rules, request: &str) -> Option<RoleId> {
 
 /// Whether there are the instances that requests name.
 pub(crate) fn have_places(calls: &[Call], p: &Rules, layout: &Layout) -> bool {
-    calls.iter().all(|call| call.at == ANY || call.at < choice(p, layout, &call.request))
+    let has_all = |call: &Call| call.args.iter().all(|arg| layout.has_all(arg, &role_names(p)).is_ok());
+    calls.iter().all(|call| has_all(call) && (call.at == ANY || call.at < choice(p, layout, &call.request)))
 }
 
 /// Requests dealt out in turn to so many clients. They go to the instances in turn; if that is something else, also all to the first.

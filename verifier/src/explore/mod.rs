@@ -25,8 +25,11 @@ mod sleep;
 mod subject;
 
 use crate::world::{History, Move};
+use anabranch_core::count;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 /// In which order states are searched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -58,6 +61,8 @@ pub struct Options {
     pub max_depth: usize,
     /// Stop after so many seconds.
     pub max_seconds: Option<f64>,
+    /// How many states the search has come to, for whoever waits.
+    pub seen: Arc<AtomicUsize>,
     /// Whether to find out where runs end: for `eventually` and for complete histories.
     pub ends: bool,
     /// Whether to go on after the first violation.
@@ -79,6 +84,7 @@ impl Default for Options {
             max_states: 10_000_000,
             max_depth: usize::MAX,
             max_seconds: None,
+            seen: Arc::default(),
             ends: false,
             all: false,
             without_properties: false,
@@ -272,7 +278,7 @@ impl fmt::Display for Report {
             } else {
                 "VIOLATION: "
             };
-            writeln!(f, "{verdict}{}\n  after {} moves", found.message, found.moves.len())?;
+            writeln!(f, "{verdict}{}\n  after {}", found.message, count(found.moves.len(), "move"))?;
         }
         Ok(())
     }

@@ -174,6 +174,7 @@ impl Search<'_> {
     pub fn enter(&mut self, state: &State, parent: (u32, u32), depth: usize) -> bool {
         self.parents.push(parent);
         self.report.states += 1;
+        self.options.seen.store(self.report.states, std::sync::atomic::Ordering::Relaxed);
         self.report.depth = self.report.depth.max(depth);
         let number = self.parents.len() as u32 - 1;
         if self.world.scope.histories {

@@ -10,6 +10,7 @@ use super::shadow::INTERPRETER;
 use super::tester::{CheckMaker, Tester};
 use super::{Outcome, Violation};
 use crate::workload::{self, After};
+use anabranch_core::count;
 use anabranch_core::node::{Layout, Protocol, RequestInfo, RoleLayout};
 use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
@@ -234,13 +235,13 @@ impl Counterexample {
                     return wrong(format!("`{}` has no request `{}`", self.protocol, request.request));
                 };
                 if info.args.len() != request.args.len() {
-                    return wrong(format!("`{}` takes {} arguments", info.name, info.args.len()));
+                    return wrong(format!("`{}` takes {}", info.name, count(info.args.len(), "argument")));
                 }
                 let mut args = Vec::new();
                 for ((column, schema), text) in info.args.iter().zip(&request.args) {
-                    let value = schema.parse(text, protocol.roles());
-                    let value =
-                        value.map_err(|e| FileError(format!("`{column}` of `{}`: {e}", info.name)))?;
+                    let unfit = |why: String| FileError(format!("`{column}` of `{}`: {why}", info.name));
+                    let value = schema.parse(text, protocol.roles()).map_err(|e| unfit(e.to_string()))?;
+                    layout.has_all(&value, protocol.roles()).map_err(unfit)?;
                     schema.encode(&value, &mut args).map_err(|e| FileError(e.to_string()))?;
                 }
                 let after = request.after.as_ref().map(|after| after.read(info, &all)).transpose()?;

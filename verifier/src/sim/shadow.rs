@@ -2,8 +2,8 @@
 
 use super::plan::Plan;
 use super::tester::Thunks;
-use crate::campaign::run::difference;
 use crate::compiled::RoleShapes;
+use crate::engine::difference;
 use crate::engine::{Engine as _, Facts, Input};
 use crate::interp::{Interp, Machines, Origins};
 use crate::sim::check::items;

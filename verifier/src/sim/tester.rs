@@ -334,7 +334,7 @@ pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
         }));
     });
     QUIET.set(true);
-    let result = crate::campaign::run::caught(f);
+    let result = crate::engine::caught(f);
     QUIET.set(false);
     result
 }

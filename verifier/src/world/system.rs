@@ -14,6 +14,7 @@ use crate::property::Properties;
 use crate::random::Dice;
 use crate::routing;
 use crate::workload::{Constants, Pool};
+use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
 use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup, instance_of};
@@ -558,7 +559,7 @@ impl System {
         let rel = RelId(found.ok_or_else(|| format!("there is no request `{name}`"))? as u32);
         let columns = self.protocol.relation(rel).columns.len() - 1;
         if columns != call.args.len() {
-            return Err(format!("`{name}` has {columns} arguments, not {}", call.args.len()));
+            return Err(format!("`{name}` has {}, not {}", count(columns, "argument"), call.args.len()));
         }
         let req = self.req(client, op as u32 * self.attempts());
         facts.pin(&call.args);

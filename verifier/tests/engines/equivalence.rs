@@ -1,8 +1,8 @@
+use anabranch_campaigns::pairs::ALL;
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::check::Evidence;
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::*;
-use anabranch_verifier::soundness::pairs::ALL;
 use anabranch_verifier::world::{Call, Scope, System};
 
 /// Random runs with a search for each find most of what the exhaustive comparison finds, and no more.

@@ -4,7 +4,7 @@ use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol, RelationKind, RoleId};
-use anabranch_verifier::campaign::run::difference;
+use anabranch_verifier::engine::difference;
 use anabranch_verifier::engine::{Engine, Facts, Input, Row};
 use anabranch_verifier::eval::Closed;
 use anabranch_verifier::exec::Exec;

@@ -102,7 +102,7 @@ fn counterexamples_become_traces() {
 fn reductions_lose_nothing() {
     let (mut compared, mut merged, mut spared) = (0, 0, 0);
     for seed in 0..400 {
-        let source = anabranch_verifier::random::program(seed).to_string();
+        let source = anabranch_campaigns::random::program(seed).to_string();
         let Ok(system) = System::planned(&source, &[2, 1]) else { continue };
         if system.unsupported().is_some() {
             continue;

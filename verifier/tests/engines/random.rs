@@ -1,10 +1,10 @@
 //! Random programs: the compiler takes them, and what it claims of their rows holds.
 
+use anabranch_campaigns::campaign::run::Program;
+use anabranch_campaigns::random::claims::campaign;
+use anabranch_campaigns::random::program;
 use anabranch_dsl::ir::{Protocol, RelId};
 use anabranch_dsl::keys::body::{Columns, Dependency};
-use anabranch_verifier::campaign::run::Program;
-use anabranch_verifier::random::claims::campaign;
-use anabranch_verifier::random::program;
 use std::collections::BTreeMap;
 
 #[test]

@@ -1,5 +1,5 @@
+use anabranch_campaigns::pairs::ALL;
 use anabranch_verifier::equivalence::{Budget, exhaustive};
-use anabranch_verifier::soundness::pairs::ALL;
 
 #[test]
 fn breaking_programs_are_found_and_right_ones_match() {
@@ -12,7 +12,7 @@ fn breaking_programs_are_found_and_right_ones_match() {
                 continue;
             }
         };
-        println!("section {} {}: {compared}\n", pair.section, pair.name);
+        println!("{}: {compared}\n", pair.name);
         let right = if pair.right { compared.verdict.matched() } else { compared.verdict.refuted() };
         if !right {
             failures.push(format!("{}: {compared}", pair.name));

@@ -6,7 +6,6 @@
 
 use super::run::Program;
 use super::script::Step;
-use crate::engine::Outcome;
 use crate::random::Dice;
 use anabranch_core::data::Bytes;
 use anabranch_core::data::Schema;
@@ -15,6 +14,7 @@ use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::Protocol;
+use anabranch_verifier::engine::Outcome;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,8 +28,10 @@ fn kind(difference: &str) -> bool {
 
 fn fails(source: &Source, script: &Script, maker: &Maker<'_>, panics: bool) -> Option<Failure> {
     let program = Program::new(&source.to_string()).ok()?;
-    let ran: Ran =
-        super::run::caught(|| run(&program, Inputs::Script(script), Some(maker), &mut |_, _, _| {})).ok()?;
+    let ran: Ran = anabranch_verifier::engine::caught(|| {
+        run(&program, Inputs::Script(script), Some(maker), &mut |_, _, _| {})
+    })
+    .ok()?;
     let difference = ran.difference?;
     (kind(&difference) == panics).then(|| Failure { source: source.clone(), script: ran.script, difference })
 }

@@ -3,12 +3,12 @@
 //! A comparison that finds nothing is worth as much as what it would have found. So faults are drawn over all rules of the
 //! protocols that rewrites gave, and each is compared with its base like any result of a rewrite.
 
-use super::check::{Checked, Wanted, of_sources};
-use crate::eval::Items;
 use crate::random::Dice;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::*;
 use anabranch_dsl::print::{rule_text, settle};
+use anabranch_verifier::equivalence::check::{Checked, Wanted, of_sources};
+use anabranch_verifier::eval::Items;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -224,7 +224,7 @@ impl Scaled {
     /// # Panics
     /// If a file cannot be read, or holds no protocol.
     pub fn checked_in() -> Vec<Scaled> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../protocols");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../protocols");
         let mut files = Vec::new();
         all_files(&root, &mut files);
         let texts: Vec<(&PathBuf, String)> =
@@ -287,7 +287,7 @@ impl Scaled {
         let rule = &self.derived.rules[rule];
         let role = &self.derived.role(rule.role).name;
         let text = format!("{} {role} {}", self.derived.name, rule_text(&self.derived, rule));
-        crate::draw::hash(&[Value::str(&text)], PLANTED)
+        anabranch_verifier::draw::hash(&[Value::str(&text)], PLANTED)
     }
 
     /// Compares something in the place of the protocol with its base.

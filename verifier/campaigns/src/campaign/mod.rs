@@ -9,13 +9,14 @@ pub mod script;
 pub mod shrink;
 pub mod stats;
 
-use crate::engine::Engine;
-use crate::exec::Exec;
 use crate::random::{self, Dice};
 use anabranch_dsl::ir::RoleId;
 use anabranch_dsl::plan::lower;
+use anabranch_verifier::engine::Engine;
+use anabranch_verifier::engine::caught;
+use anabranch_verifier::exec::Exec;
 use faults::Fault;
-use run::{Inputs, Maker, Program, caught, run};
+use run::{Inputs, Maker, Program, run};
 use shrink::{Failure, shrink};
 use stats::{Stats, Watcher};
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@
 //! though common, do not end most runs at once: values of keyed tables mostly follow from the key, from an
 //! aggregate, or are guarded by `!old t(k, _)`.
 
-use super::dice::Dice;
+use super::Dice;
 use super::source::{Block, Rule, Source};
 use super::types::{Kind, Rel, T};
 use std::collections::BTreeMap;

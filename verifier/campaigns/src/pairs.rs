@@ -1,17 +1,15 @@
-//! Hand-made pairs: the programs of `rewrites.md` that break when a rewrite is made without its precondition, and
+//! Hand-made pairs: programs that break when a rewrite is made without its precondition, and
 //! right rewrites beside them.
 
-use crate::equivalence::Pair;
-use crate::world::{Call, Scope, System};
 use anabranch_core::value::Value;
+use anabranch_verifier::equivalence::Pair;
+use anabranch_verifier::world::{Call, Scope, System};
 
 /// A pair with what is known about it.
 #[derive(Clone, Copy, Debug)]
 pub struct HandMade {
     /// What it shows.
     pub name: &'static str,
-    /// Its section in `rewrites.md`.
-    pub section: u32,
     /// Whether the second program is a right rewrite of the first.
     pub right: bool,
     /// The first program.
@@ -275,7 +273,6 @@ const BY_KEY_RULES: &str = "at c {
 pub const ALL: &[HandMade] = &[
     HandMade {
         name: "mutually independent halves",
-        section: 2,
         right: true,
         base: "role c; request a(x: u64) -> (n: u64) at c; request b(x: u64) -> (n: u64) at c;
             at c { var n(x: u64) = 0; var m(x: u64) = 0;
@@ -291,7 +288,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "halves that share what both count",
-        section: 2,
         right: false,
         base: "role c; request a(x: u64) -> (n: u64) at c; request b(x: u64) -> (n: u64) at c;
             at c { var n(x: u64) = 0;
@@ -306,7 +302,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "functional: an event crosses",
-        section: 3,
         right: true,
         base: KV,
         derived: "role c, shares fate; role d of c, shares fate;
@@ -320,7 +315,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "functional without `one atom`: the table crosses",
-        section: 3,
         right: false,
         base: KV,
         derived: "role c; role d; request put(k: u64, v: u64) -> () at c; request get(k: u64) -> (v: u64) at d;
@@ -333,7 +327,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a request overtakes what it reads",
-        section: 4,
         right: false,
         base: SEEN,
         derived: "role c; role d; request put(k: u64) -> () at c; request get(k: u64) -> (k: u64) at d;
@@ -346,7 +339,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "monotone: an answer is a view",
-        section: 5,
         right: true,
         base: ANSWER,
         derived: ANSWER_SPLIT,
@@ -356,7 +348,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "monotone without `edge alone`",
-        section: 5,
         right: false,
         base: EDGE,
         derived: EDGE_SPLIT,
@@ -366,7 +357,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a value is replaced in the wrong order",
-        section: 5,
         right: false,
         base: KV,
         derived: "role c; role d; request put(k: u64, v: u64) -> () at c; request get(k: u64) -> (v: u64) at c;
@@ -379,7 +369,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a threshold without a ceiling",
-        section: 5,
         right: false,
         base: CEILING,
         derived: CEILING_SPLIT,
@@ -389,7 +378,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "an exported count",
-        section: 5,
         right: false,
         base: COUNT,
         derived: COUNT_SPLIT,
@@ -399,7 +387,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "an exported lattice value",
-        section: 5,
         right: false,
         base: LATTICE,
         derived: LATTICE_SPLIT,
@@ -409,7 +396,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "monotone: a threshold",
-        section: 5,
         right: true,
         base: ENOUGH,
         derived: ENOUGH_SPLIT,
@@ -419,7 +405,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "negation of what crosses",
-        section: 5,
         right: false,
         base: "role c; request take(x: u64) -> () at c; request want(x: u64) -> (free: bool) at c;
             at c { table taken(x: u64); taken(x) <= take(_, x); reply take(r) <~ take(r, _);
@@ -435,7 +420,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a collector forgets before what it answers has come",
-        section: 5,
         right: false,
         base: FORGET,
         derived: FORGET_SPLIT,
@@ -445,7 +429,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "forgetting what is answered",
-        section: 5,
         right: true,
         base: ANSWERED,
         derived: ANSWERED_SPLIT,
@@ -455,7 +438,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a state machine without its sub-ticks",
-        section: 6,
         right: false,
         base: "role c; request m(x: u64) -> (x: u64) at c;
             at c { event a(r: Req); event f(r: Req); event b(r: Req);
@@ -470,7 +452,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "co-hashing by the key",
-        section: 8,
         right: true,
         base: BY_KEY,
         derived: BY_KEY_SPLIT,
@@ -480,7 +461,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "one winner per partition",
-        section: 8,
         right: false,
         base: CHOOSE,
         derived: CHOOSE_SPLIT,
@@ -490,7 +470,6 @@ pub const ALL: &[HandMade] = &[
     },
     HandMade {
         name: "a crash takes what crosses into a durable table",
-        section: 12,
         right: false,
         base: LOGS,
         derived: LOGS_SPLIT,

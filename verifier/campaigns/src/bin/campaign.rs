@@ -1,10 +1,10 @@
 //! Runs random programs on interpreter and plan executor, and prints what did what.
 //!
-//! `cargo run --release -p anabranch-verifier --bin campaign -- --programs 10000 --seed 1`
+//! `cargo run --release -p anabranch-campaigns --bin campaign -- --programs 10000 --seed 1`
 
+use anabranch_campaigns::campaign::faults::Fault;
+use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
 use anabranch_dsl::codegen::generate;
-use anabranch_verifier::campaign::faults::Fault;
-use anabranch_verifier::campaign::{Options, campaign, executor, plant};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -17,7 +17,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
         if name == "--print" {
-            println!("{}", anabranch_verifier::random::program(options.seed));
+            println!("{}", anabranch_campaigns::random::program(options.seed));
             return ExitCode::SUCCESS;
         }
         if name == "--faults" {
@@ -72,7 +72,7 @@ fn codegen(options: &Options) -> ExitCode {
     let mut refused: BTreeMap<String, (usize, u64, String)> = BTreeMap::new();
     let (mut all, mut not) = (0, 0);
     for seed in options.seed..options.seed + options.programs as u64 {
-        let text = anabranch_verifier::random::program(seed).to_string();
+        let text = anabranch_campaigns::random::program(seed).to_string();
         let Some(protocol) = anabranch_dsl::parse_str(&text).protocol else { continue };
         all += 1;
         if let Err(errors) = generate(&protocol, &anabranch_dsl::codegen::Options::default()) {
@@ -93,7 +93,7 @@ fn codegen(options: &Options) -> ExitCode {
 /// Holds what is said of keys against what programs do.
 fn claims(options: &Options) -> ExitCode {
     let (seed, programs) = (options.seed, options.programs as u64);
-    let report = anabranch_verifier::random::claims::campaign(seed, programs, options.steps, &|_, _| vec![]);
+    let report = anabranch_campaigns::random::claims::campaign(seed, programs, options.steps, &|_, _| vec![]);
     for (seed, wrong) in &report.contradictions {
         println!("seed {seed}: {wrong}");
     }

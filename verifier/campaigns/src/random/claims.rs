@@ -4,11 +4,11 @@
 use super::Dice;
 use crate::campaign::run::{Inputs, Program, run};
 use crate::campaign::script::Script;
-use crate::engine::{Outcome, Row};
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol, RelId};
 use anabranch_dsl::keys::Keys;
 use anabranch_dsl::keys::body::{Columns, Dependency};
+use anabranch_verifier::engine::{Outcome, Row};
 use std::collections::BTreeMap;
 
 /// What a campaign found.

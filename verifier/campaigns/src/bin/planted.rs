@@ -1,14 +1,14 @@
 //! Plants faults in the protocols that rewrites gave, and compares each with its base.
 //!
-//! `cargo run --release -p anabranch-verifier --bin planted -- [--from N] [--faults N] [--budget N] [--seed N]`
+//! `cargo run --release -p anabranch-campaigns --bin planted -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
 //! Rules are drawn from all scaled protocols under `protocols`, and each gets a fault. Those that clients cannot notice are
-//! argued in `verifier/testdata/planted.txt`. One that is neither found nor argued makes this fail, and so does one that is both.
+//! argued in `verifier/campaigns/testdata/planted.txt`. One that is neither found nor argued makes this fail, and so does one that is both.
 //! `--list` names them only, `--tell` says what each comparison covered. `--right` compares the protocols as they are: a comparison
 //! that finds faults where there are none is worth nothing. `--pair BASE SCALED` takes the protocols of two files instead.
 
+use anabranch_campaigns::planted::{Scaled, argued};
 use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted};
-use anabranch_verifier::equivalence::planted::{Scaled, argued};
 use std::process::ExitCode;
 use std::time::Instant;
 

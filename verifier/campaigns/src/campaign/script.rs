@@ -1,12 +1,12 @@
 //! What happens to a node: inputs in macro-steps, and crashes. By names, so that a script still fits a program
 //! from which parts were taken away.
 
-use crate::engine::{Facts, Input, Outcome, Row};
 use crate::random::Dice;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
 use anabranch_dsl::ir::{Protocol, RelId, Relation, RelationKind};
+use anabranch_verifier::engine::{Facts, Input, Outcome, Row};
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -1,13 +1,12 @@
 //! Random programs and inputs, from one seed.
 
 pub mod claims;
-pub mod dice;
 pub mod program;
 pub mod relay;
 mod rules;
 pub mod source;
 pub mod types;
 
-pub use dice::Dice;
+pub use anabranch_verifier::random::Dice;
 pub use program::program;
 pub use source::Source;

@@ -1,8 +1,8 @@
 //! How often each construct did something.
 
 use super::constructs;
-use crate::engine::{Facts, Outcome};
 use anabranch_dsl::ir::*;
+use anabranch_verifier::engine::{Facts, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
