@@ -814,7 +814,7 @@ pub struct Bench {
     #[arg(long, value_name = "SHARE")]
     pub slice: Option<String>,
     /// Seconds per measurement
-    #[arg(long, value_name = "S", default_value_t = 5.0)]
+    #[arg(long, value_name = "S", default_value_t = 1.0)]
     pub duration: f64,
     /// Where to write results as JSON
     #[arg(long, value_name = "DIR")]

@@ -5,6 +5,7 @@ use crate::args::{Bench, Format};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::core::count;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::Cluster;
@@ -62,6 +63,13 @@ fn share(text: &str) -> Result<Slice> {
     })
 }
 
+const LEGEND: &str = "
+op/s      operations that ended in a second, with all nodes on the cores of this machine
+busiest   the node that uses most CPU time for an operation (its µs/op)
+allows/s  what that node could do on a core of its own: the limit with a machine for each node
+batch     operations in a tick (op/tick). Larger ones cost less, so a scaled form is also measured with more clients
+";
+
 /// All runs, and the base beside each scaled form: as text, and as one document.
 fn compared(args: &Bench, report: &Report) -> (String, Value) {
     let scaled = args.protocols[1..].iter();
@@ -71,6 +79,11 @@ fn compared(args: &Bench, report: &Report) -> (String, Value) {
     let mut text = report.table();
     for comparison in &compared {
         text += &format!("\n{}", comparison.text());
+    }
+    text += LEGEND;
+    if report.runs.iter().any(|run| 2 * (run.refused + run.unknown) > run.operations) {
+        text += "\nwarning: most operations were refused or had no answer, so these are not the figures of work that was done\n  \
+                 help: `--request NAME --arg NAME=VALUE` says what is asked\n";
     }
     (text, json!({ "runs": runs, "comparisons": compared }))
 }
@@ -209,6 +222,8 @@ fn default_deployment(
     let permitted = rules.permitted_instances(&Default::default(), |role| wanted[role.index()]);
     let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
+    // Nothing is written there. In the usual place, nodes would find the folders of a real deployment, and warn of them.
+    deployment.data_dir = std::env::temp_dir().join("anabranch-bench");
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
         for (name, n) in partitions {
             if name.as_ref().is_none_or(|name| *name == role.name) {
@@ -288,22 +303,31 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
     }
     all.sort_unstable();
     all.dedup();
+    let mut turns = Vec::new();
     for round in 0..plan.rounds {
         for &clients in &all {
             let n = running.len();
             for i in 0..n {
                 // Who comes first changes, lest one always follows an idle machine.
                 let at = (i + round) % n;
-                let one = &mut running[at];
-                let times = if at == 0 { [1; 2] } else { more(one.partitions) };
+                let times = if at == 0 { [1; 2] } else { more(running[at].partitions) };
                 let meant = |&c: &usize| c == clients || times.iter().any(|n| c * n == clients);
-                if !plan.clients.iter().any(meant) {
-                    continue;
-                }
-                begin(&format!("{}, {clients} clients, round {}", one.target.name(), round + 1));
-                report.runs.push(measure(&mut one.target, clients, &plan).map_err(failure)?);
+                turns.extend(plan.clients.iter().any(meant).then_some((at, clients)));
             }
         }
+    }
+    eprintln!(
+        "{}, which take {:.0} s or more; `--clients`, `--rounds` and `--duration` change that",
+        count(turns.len(), "measurement"),
+        (plan.warm_up + plan.duration).as_secs_f64() * turns.len() as f64
+    );
+    for (number, (at, clients)) in (1..).zip(turns) {
+        let target = &mut running[at].target;
+        let name = format!("{number}. {}, {}", target.name(), count(clients, "client"));
+        BAR.get().iter().for_each(|bar| bar.set_message(name.clone()));
+        let run = report.runs.push_mut(measure(target, clients, &plan).map_err(failure)?);
+        let tell = || eprintln!("{name}: {:.0} op/s", run.throughput);
+        BAR.get().map_or_else(tell, |bar| bar.suspend(tell));
     }
     BAR.get().iter().for_each(|bar| bar.finish_and_clear());
     Ok(report)
