@@ -5,11 +5,11 @@ use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role, Routing, Tokens};
+use anabranch_dsl::ir::{Column, Constant, Head, Protocol, Relation, Role, RoleId, Routing, Tokens};
 use anabranch_dsl::print::reread;
 use anabranch_dsl::resolve::imported;
-use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anabranch_rewriter::{Assumption, explain};
 use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_sources};
 use anabranch_verifier::eval::Items;
 use std::path::{Path, PathBuf};
@@ -55,10 +55,13 @@ pub fn run(args: &Rewrite) -> Result {
         }
     }
     if chosen && plan.steps.is_empty() {
+        let roles =
+            Vec::from_iter((0..base.roles.len() as u32).map(|role| explain::outlook(&base, RoleId(role))));
+        eprintln!("{}", explain::table(&base.name, &args.file.display().to_string(), &roles));
         return Err(CommandError {
             exit: Exit::Violation,
             message: format!(
-                "no rewrite was found that relieves a node of `{}`, so nothing is written\n  help: `anabranch explain --details {}` lists what is possible, and what stands in the way",
+                "no rewrite was found that relieves a node of `{}`, so nothing is written\n  help: `anabranch explain --details {}` says more",
                 base.name,
                 args.file.display()
             ),

@@ -204,6 +204,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         report
             .untried
             .insert(0, "much of what answers lead to, since most requests were refused or not done".into());
+    } else if refused > answered && report.failure.is_none() {
+        report.left_out.push(
+            "most requests were refused or not done; `--arg NAME=VALUE` gives values that make sense".into(),
+        );
     }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
     if let Some(first) = first_saved.get().filter(|first| Some(*first) != saved.as_ref()) {

@@ -1,7 +1,7 @@
 //! How many instances of a role `require` permits, for tools that choose.
 
 use crate::check::walk::idents;
-use crate::ir::{Constant, Head, Param, Protocol, RelationKind, RoleId, Tokens};
+use crate::ir::{Constant, Head, Invariant, Param, Pattern, Protocol, RelationKind, RoleId, Tokens};
 use proc_macro2::Literal;
 use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +88,7 @@ impl Protocol {
     }
 
     /// Whether a role takes requests, and its instances have nothing to do with each other: no keys choose among them, no messages go
-    /// between them, and no rule goes through them. Several would be several services.
+    /// between them, no rule goes through them, and no property compares them. Several would be several services.
     pub fn serves_alone(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);
         let requests =
@@ -100,10 +100,19 @@ impl Protocol {
         let mut atoms = self.rules.iter().flat_map(|rule| crate::check::walk::atoms(&rule.body));
         let listed = atoms
             .any(|(atom, _)| matches!(self.relation(atom.rel).kind, RelationKind::Instances(of) if own(of)));
+        let compares = |property: &Invariant| {
+            let atoms = crate::check::walk::atoms(&property.body).into_iter();
+            let mut places = atoms.filter_map(|(atom, _)| match &atom.at {
+                Some(Pattern::Var(at)) if self.relation(atom.rel).role.is_some_and(own) => Some(&at.name),
+                _ => None,
+            });
+            places.next().is_some_and(|first| places.any(|other| other != first))
+        };
         requests.peek().is_some()
             && requests.all(|request| request.by.is_none())
             && !listed
             && !self.has_peers(role)
+            && !self.invariants.iter().any(compares)
     }
 
     /// Whether another role is told which instance of this one a message is about: several would meet there.

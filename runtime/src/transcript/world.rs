@@ -311,6 +311,7 @@ impl World {
             let called = self.take_call(rest)?;
             let functions = self.protocol.functions();
             let modelled = functions.and_then(|f| f.model(called.call.name, &called.args));
+            let modelled = modelled.or(called.call.reply.is_empty().then(|| Ok(Vec::new())));
             let result = modelled.ok_or_else(|| {
                 format!("there is no model of `{}`: write `answer {rest} (result)`", called.call.name)
             })?;

@@ -246,7 +246,7 @@ impl fmt::Display for Report {
         if self.waits && !self.is_empty() {
             writeln!(
                 f,
-                "in some runs a request is never answered, and what its client would ask next is not tried"
+                "in some runs a request is never answered, and what its client would ask next is not tried; to see such a run, say by an `eventually` that nothing waits"
             )?;
         }
         for name in self.never_held.iter().filter(|_| well && self.stopped.is_none()) {

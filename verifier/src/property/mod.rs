@@ -246,6 +246,11 @@ impl Properties {
                 message += &format!(", by the rule at {}", writers.join(" or "));
             }
         }
+        for literal in &self.protocol.invariants[property].body {
+            if let Literal::Atom(atom @ Atom { negated: true, .. }) = literal {
+                message += &format!("\n  and no {}", self.show_atom(atom, &witness.binding));
+            }
+        }
         if !witness.totals.is_empty() {
             let totals: Vec<String> = witness.totals.iter().map(|v| self.show(v)).collect();
             message += &format!("\n  its sums and counts, from the left: {}", totals.join(", "));
@@ -254,6 +259,21 @@ impl Properties {
             message += &format!("\n  it counts {counted}");
         }
         Violation { property, name, witness, message }
+    }
+
+    /// An atom with the values of its variables.
+    fn show_atom(&self, atom: &Atom, binding: &[(String, Value)]) -> String {
+        let show = |pattern: &Pattern| match pattern {
+            Pattern::Wild(_) => "_".into(),
+            Pattern::Var(var) => {
+                binding.iter().find(|(name, _)| *name == var.name).map_or("_".into(), |(_, v)| self.show(v))
+            }
+            Pattern::Value(e) => self.constant(e).map_or_else(|| e.tokens.0.to_string(), |v| self.show(&v)),
+            Pattern::Nested(nested) => nested.tokens.0.to_string(),
+        };
+        let args = Vec::from_iter(atom.args.iter().map(show)).join(", ");
+        let at = atom.at.as_ref().map(show).filter(|at| at != "_").unwrap_or("any node".into());
+        format!("{}({args}) at {at}", self.protocol.relation(atom.rel).name)
     }
 
     fn show_row(&self, held: &Held) -> String {

@@ -13,6 +13,7 @@ use crate::interp::Origins;
 use crate::trace::{
     Answer, Derived, Fact, LogRecord, NodeName, Peer, Reply, RuleRef, Step, TickStep, Trace, What,
 };
+use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
 use anabranch_core::node::{self, NodeIndex, Outbox, Protocol};
@@ -284,12 +285,28 @@ impl World<'_> {
     }
 
     pub(super) fn tell_crash(&mut self, node: u32, incarnation: u64, held: usize) {
-        let Some((teller, _)) = self.teller() else { return };
-        let lost = if held > 0 {
-            vec![format!("outputs of {held} rounds that waited for the log")]
-        } else {
-            Vec::new()
-        };
+        let role = self.plan.layout.seat(NodeIndex(node)).map_or(0, |seat| seat.role);
+        let Some((teller, shapes)) = self.teller() else { return };
+        let mut lost = Vec::new();
+        let own = teller.ir.relations.iter().filter(|r| r.role == Some(ir::RoleId(role.into())));
+        for table in own.filter(|r| r.kind == ir::RelationKind::Table && !r.durable && !r.ghost) {
+            let Some([first, more @ ..]) =
+                teller.nodes[node as usize].last.get(&*table.name).map(|rows| &rows[..])
+            else {
+                continue;
+            };
+            let first = fact(
+                &table.name,
+                teller.columns.get(&(role, table.name.clone())),
+                row_of(first),
+                shapes.roles(),
+            );
+            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            lost.push(format!("{first}{more}: the table is not durable"));
+        }
+        lost.extend(
+            (held > 0).then(|| format!("outputs of {} that waited for the log", count(held, "round"))),
+        );
         teller.crashes.push((teller.time_us, node));
         for ((from, to), pending) in &mut teller.pending {
             if *from == node {
