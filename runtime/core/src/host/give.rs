@@ -192,6 +192,10 @@ impl<O: Outside> Host<O> {
         if before != self.pressed {
             self.tell_pressure();
         }
+        // A write costs more than the tick, and later ones wait for it. So the smaller group goes first, and works meanwhile.
+        if self.dirty_clients.len() < self.dirty_peers.len() {
+            self.write_to_clients(now);
+        }
         let mut dirty = std::mem::take(&mut self.dirty_peers);
         for &peer in &dirty {
             if let Some(link) = self.peers[peer as usize].link {
@@ -200,6 +204,15 @@ impl<O: Outside> Host<O> {
         }
         dirty.clear();
         self.dirty_peers = dirty;
+        self.write_to_clients(now);
+        Ok(())
+    }
+
+    #[inline]
+    fn write_to_clients(&mut self, now: Duration) {
+        if self.dirty_clients.is_empty() {
+            return;
+        }
         let mut dirty = std::mem::take(&mut self.dirty_clients);
         for &slot in &dirty {
             let Some(client) = &mut self.clients[slot] else { continue };
@@ -210,7 +223,6 @@ impl<O: Outside> Host<O> {
         }
         dirty.clear();
         self.dirty_clients = dirty;
-        Ok(())
     }
 
     /// Where nodes speculate: tells and asks how far logs are stable.

@@ -217,8 +217,13 @@ impl<O: Outside> Host<O> {
     }
 
     /// In an orderly end: whether everything has been handed out. Then connections are closed in good order.
+    #[inline]
     pub fn drained(&mut self, now: Duration) -> bool {
-        let Some(since) = self.stopping else { return false };
+        self.stopping.is_some_and(|since| self.has_drained(since, now))
+    }
+
+    #[cold]
+    fn has_drained(&mut self, since: Duration, now: Duration) -> bool {
         let written = |stream: &Stream| stream.unwritten() == 0;
         let peers = self.peers.iter().all(|peer| peer.link.is_none() || written(&peer.stream));
         let clients =

@@ -928,7 +928,9 @@ impl<O: Outside> Host<O> {
     fn steps<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
         self.out.shared = (!L::READS_BATCHES).then(Vec::new);
         self.head.clear();
-        self.head.extend(self.cause.iter().flat_map(|cause| cause.bytes()));
+        if let Some(cause) = self.cause {
+            self.head.extend(cause.bytes());
+        }
         if let Some(speculation) = &mut self.speculation {
             speculation.push_head(&mut self.head);
         }

@@ -585,6 +585,7 @@ impl<O: Outside> Host<O> {
 }
 
 /// Takes a sequenced frame: the payload that it ends, if that is news.
+#[inline]
 fn fresh<'a>(
     stream: &mut Stream,
     header: &Header,

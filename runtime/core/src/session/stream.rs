@@ -373,6 +373,7 @@ impl Stream {
         true
     }
 
+    #[inline]
     fn forget_first(&mut self) {
         let Some((_, end)) = self.frames.pop_front() else { return };
         self.within = frame::goes_on(&self.buf[self.index(self.acked)..]);
