@@ -267,19 +267,32 @@ impl Closure<'_> {
     /// Whether a routing of a relation with these columns takes a value that [has two types](Closure::has_two_types).
     pub(crate) fn mistypes(&self, relation: &Relation, columns: &[Term], routing: &Expr) -> bool {
         let mut used = relation.columns.iter().zip(columns).filter(|(c, _)| routing.vars.contains(&c.name));
-        used.any(|(c, term)| self.has_two_types(*term, &c.ty, routing.var.is_some()))
+        // Of a `Req`, only the arguments count that the routing names.
+        let text = crate::routing::plain(routing);
+        let counts = |argument: &str| text.contains(&format!(".{ARGUMENT}{argument}"));
+        used.any(|(c, term)| self.two_types_within(*term, &c.ty, routing.var.is_some(), &counts))
     }
 
     /// Whether a value of a column, or a constant within it, is in a column of another type, too, as a literal may be. Calculating with it may
     /// then give another result there. Integers that are only `hashed` have one hash, whatever their type.
     pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
+        self.two_types_within(term, ty, hashed, &|_| true)
+    }
+
+    fn two_types_within(
+        &self,
+        term: Term,
+        ty: &Tokens,
+        hashed: bool,
+        arguments: &dyn Fn(&str) -> bool,
+    ) -> bool {
         let own = plain_type(self.p, ty);
         let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
-        let constants = if hashed { BTreeSet::new() } else { self.constants_in(term) };
+        let constants = if hashed { BTreeSet::new() } else { self.constants_in(term, arguments) };
         self.rests_on_a_literal(term)
             || self.columns().filter(|(_, other)| *other != own).any(|(value, other)| {
                 self.equal(value, term) && !(hashed && integers(&other))
-                    || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value))
+                    || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value, &|_| true))
             })
     }
 
@@ -306,8 +319,10 @@ impl Closure<'_> {
         false
     }
 
-    /// Those of a value and its parts, at any depth, that are known to equal something without variables.
-    fn constants_in(&self, term: Term) -> BTreeSet<egg::Id> {
+    /// Those of a value and its parts, at any depth, that are known to equal something without variables. The parts of a `Req`
+    /// are these of its `arguments`.
+    fn constants_in(&self, term: Term, arguments: &dyn Fn(&str) -> bool) -> BTreeSet<egg::Id> {
+        let argument = format!("field {ARGUMENT}");
         let (mut parts, mut constants) = (BTreeSet::from([self.graph.find(term.0)]), BTreeSet::new());
         loop {
             let before = (parts.len(), constants.len());
@@ -318,7 +333,10 @@ impl Closure<'_> {
                 if begins(&["tuple", "ctor ", "opaque "]) && parts.contains(&class) {
                     parts.extend(&children);
                 }
-                if begins(&["field ", "part ", "pattern "]) && children.iter().any(|of| parts.contains(of)) {
+                if begins(&["field ", "part ", "pattern "])
+                    && op.strip_prefix(&argument).is_none_or(arguments)
+                    && children.iter().any(|of| parts.contains(of))
+                {
                     parts.insert(class);
                 }
                 let is_leaf = begins(&["const ", "opaque "]);

@@ -122,6 +122,8 @@ fn a_req_stands_for_the_key_of_its_request() {
     let with = |more: &str| node(&format!("{KV} message later(r: Req) to node;"), &format!("{kv} {more}"));
     let holds = || Holds(&["put by k", "get by k", "later by r"]);
     check(&with(""), "node", "k", holds());
+    // Another argument may be a constant.
+    check(&with("ok(r) <= put(r, _, 7);"), "node", "k", holds());
     let waits =
         "table waiting(r: Req); table line(k: u64, r: Req); on get(r, k) { waiting(r) <=; line(k, r) <=; }
         reply get(r, Some(v)) <~ put(_, k, v), line(k, r), waiting(r);";
