@@ -80,8 +80,22 @@ fn guarded(p: &Protocol, rule: &Rule, driver: &Atom) -> bool {
     };
     let known = |a: &&Atom| a.negated || a.version == Version::New || used_up(a.rel);
     let mentions = |e: &Expr, names: &[String]| e.vars.iter().any(|v| names.contains(v));
+    // A look-up in what is written when the same thing happens, or when this rule's event does.
+    let recorded = |e: &Expr| {
+        let follows = |a: &Atom| a.rel == driver.rel || Some(a.rel) == rule.head.relation();
+        let writers = p.rules.iter().filter(|r| atoms(&r.body).iter().any(|(a, _)| follows(a)));
+        writers.filter_map(|r| r.head.relation()).any(|table| lookups(e).iter().any(|l| l.0 == table))
+    };
+    let looked_up = rule.body.iter().flat_map(|l| match l {
+        Literal::Let(pattern, e) if recorded(e) => vars(pattern),
+        _ => Vec::new(),
+    });
+    let looked_up = Vec::from_iter(looked_up);
     let compared = |l: &Literal| match l {
-        Literal::If(e) => mentions(e, &bound(driver)) && state.iter().any(|a| mentions(e, &bound(a))),
+        Literal::If(e) => {
+            mentions(e, &bound(driver))
+                && (recorded(e) || mentions(e, &looked_up) || state.iter().any(|a| mentions(e, &bound(a))))
+        }
         Literal::NewJoin(..) => true,
         _ => false,
     };

@@ -188,7 +188,14 @@ impl Costs<'_> {
         let used = (0..access.cols.len()).filter(|c| !matches!(access.cols[*c], Col::Skip));
         let kept =
             emit.now().is_some_and(|head| matches!(self.plan.relation(head).class, Class::View { .. }));
-        let (why, help) = if filtered(access, after) {
+        let is_joined =
+            |col: &Col| matches!(col, Col::Match(_, vars) if vars.iter().any(|(_, binds)| !binds));
+        let (why, help) = if access.cols.iter().any(is_joined) {
+            let help = format!(
+                "no index looks into a pattern such as `Some(x)`: join a view of `{name}` that has the variable as a column"
+            );
+            (", and tests each", help)
+        } else if filtered(access, after) {
             let help = "join on what is compared, write `for x in low..high` before the atom, or test only the row of a view with `min`";
             (", and tests each", help.to_owned())
         } else if matches!(emit, Emit::Contribute { .. }) && !kept {
