@@ -973,6 +973,47 @@ fn searches_ask_with_every_variant_and_address() {
 }
 
 #[test]
+fn a_property_that_compares_instances_gets_several() {
+    let rules = "table t(x: u64); t(x) <= go(_, x);";
+    let both = "never both(x) <= t(x) at p, t(x) at q, if p != q;";
+    assert!(searched("compared", "u64", [rules, both, ""], "", 1).starts_with("2 a"));
+}
+
+#[test]
+fn a_violation_names_the_row_that_is_missing() {
+    let rules = "table t(x: u64); table u(x: u64, y: u64); t(x) <= go(_, x); u(x, x) <= go(_, x), if x > 1;";
+    let said = searched("missing", "u64", [rules, "never bad() <= t(x) at p, !u(x, _) at p;", ""], "", 1);
+    assert!(said.contains("and no u(1, _) at a.0"), "{said}");
+}
+
+#[test]
+fn a_search_begins_without_an_id_where_one_is_optional() {
+    let path = folder("parents").join("rules.rs");
+    let text = "anabranch::protocol! { protocol p; role a; request post(parent: Option<Id>) -> (id: Id) else () at a;
+        at a { table posts(id: Id => parent: Option<Id>); event ok(req: Req);
+            ok(req) <= post(req, None); ok(req) <= post(req, Some(p)), old posts(p, _);
+            on post(req, parent), ok(req), let id = unique() { posts(id, parent) <=; reply post(req, id) <~; }
+            refuse post(req, ()) <~ post(req, _), !ok(req); }
+        never answered() <= posts(_, Some(_)) at _; }";
+    std::fs::write(&path, text).unwrap();
+    assert!(check(&["verify", path.to_str().unwrap(), "--exhaustive"], 1).contains("post(None)"));
+}
+
+#[test]
+fn a_retry_that_draws_no_id_gives_no_new_state() {
+    let rules = |once: &str| {
+        format!(
+            "table asked(x: u64); table ids(x: u64, id: Id); asked(x) <= go(_, x); timer again(x: u64) every 1s while asked(x);
+            m(x) @ me <~ again(x); ids(x, unique()) <+ m(x){once};"
+        )
+    };
+    let outside = "message m(x: u64) to a; never two(x) <= ids(x, i) at p, ids(x, j) at p, if i != j;";
+    let more = "--nodes a=1 --max-states 20000";
+    searched("ignored", "u64", [&rules(", !ids(x, _)"), outside, ""], more, 0);
+    searched("drawn_again", "u64", [&rules(""), outside, ""], more, 1);
+}
+
+#[test]
 fn a_search_runs_changes_of_fields() {
     let rust = "struct S { n: u64, all: Vec<u64> }
         impl S { fn less(mut self) -> S { self.all.push(self.n); self.n *= 3; self.n = self.n.saturating_add_signed(-1); self } }";

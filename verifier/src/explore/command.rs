@@ -129,6 +129,20 @@ impl Wanted {
                 lists.extend(deal(&all, 1));
                 all.reverse();
                 lists.extend([self.clients, 1].into_iter().flat_map(|clients| deal(&all, clients)));
+                // Who has heard nothing yet has no id to give: a first comment has no parent.
+                let mut without_ids = lists.clone();
+                for arg in without_ids
+                    .iter_mut()
+                    .flatten()
+                    .flat_map(|calls| calls.first_mut())
+                    .flat_map(|call| &mut call.args)
+                {
+                    if replaced(arg, &mut |part| matches!(part, Value::Id(_)).then_some(Value::Unit)) != *arg
+                    {
+                        *arg = emptied(arg);
+                    }
+                }
+                lists.extend(without_ids);
                 lists.retain_mut(|clients| {
                     clients.iter_mut().fold(false, |any, calls| hear(requests, calls) | any)
                 });

@@ -118,9 +118,20 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
     }
 }
 
+fn draws_an_id(rule: &Rule) -> bool {
+    exprs(rule).iter().any(|e| e.holes.contains(&Hole::Unique))
+}
+
+/// The heads of a role's rules that draw an id.
+pub(crate) fn drawn_into(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
+    p.rules_of(role)
+        .filter(|(_, rule)| draws_an_id(rule))
+        .filter_map(|(_, rule)| rule.head.relation())
+        .collect()
+}
+
 /// The inputs of a role (messages, requests, timers, `start`) whose ticks may draw an id.
 pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
-    let draws = |rule: &Rule| exprs(rule).iter().any(|e| e.holes.iter().any(|h| matches!(h, Hole::Unique)));
     let inputs = (0..p.relations.len() as u32).map(RelId).filter(|r| {
         let relation = p.relation(*r);
         let input = matches!(
@@ -129,7 +140,7 @@ pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
         );
         input && relation.role == Some(role)
     });
-    inputs.filter(|r| reached(p, role, *r).1.iter().any(|id| draws(&p.rules[id.index()]))).collect()
+    inputs.filter(|r| reached(p, role, *r).1.iter().any(|id| draws_an_id(&p.rules[id.index()]))).collect()
 }
 
 /// Whether what a role's ticks do depends on their seed.

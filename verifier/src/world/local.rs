@@ -49,7 +49,7 @@ pub(crate) struct Key {
     incarnation: u32,
     /// Whether `start` is still to come.
     starting: bool,
-    /// How often the node took inputs that draw ids, by a hash of the input.
+    /// How often the node has drawn ids, by a hash of the input.
     minted: Vec<(u64, u32)>,
     /// State relations.
     pub rows: Vec<u32>,
@@ -122,6 +122,7 @@ pub(crate) struct Locals {
     views: Interner<Vec<u32>>,
     /// By role.
     minting: Vec<BTreeSet<RelId>>,
+    drawn_into: Vec<BTreeSet<RelId>>,
     seeded: Vec<bool>,
     /// Whether rules draw random numbers.
     draws: Vec<bool>,
@@ -150,6 +151,7 @@ impl Locals {
             steps: FxHashMap::default(),
             views: Interner::default(),
             minting: roles().map(|r| flow::minting(p, r)).collect(),
+            drawn_into: roles().map(|r| flow::drawn_into(p, r)).collect(),
             seeded: roles().map(|r| flow::seeded(p, r)).collect(),
             draws: roles().map(|r| flow::draws(p, r)).collect(),
             calling: seats.iter().map(|s| system.calls(RoleId(u32::from(s.role)))).collect(),
@@ -373,6 +375,9 @@ impl World {
             let into = if timer { &mut input.fired } else { &mut input.arrived };
             into.entry(fact.rel).or_default().insert(fact.row.clone());
         }
+        // A macro-step that draws nothing after all is not counted: else a retry that is ignored would give new states without end.
+        let before = drawing.then(|| self.locals.resting(given.local, &self.facts));
+        let mut drew = false;
         let mut step = Step { ticks: Vec::new(), next: Ok(0), crashed: Vec::new(), orders: 1 };
         loop {
             let outcome = match engine.tick(&input) {
@@ -383,6 +388,15 @@ impl World {
                 }
             };
             watch(&input, &outcome);
+            if let Some(before) = before.as_ref().filter(|_| !drew) {
+                let after = engine.resting();
+                drew = self.locals.drawn_into[role.index()].iter().any(|rel| {
+                    let rows = [&outcome.facts, &after].into_iter().flat_map(|facts| facts.get(rel));
+                    rows.flatten().any(|row| before.get(rel).is_none_or(|rows| !rows.contains(row)))
+                        || outcome.sent.keys().any(|sent| sent.rel == *rel)
+                        || outcome.answered.iter().any(|answered| answered.rel == *rel)
+                });
+            }
             let mut out = self.out(node, &outcome);
             step.orders *= turn(&mut out.answered, &mut order) * self.send_away(&mut out, &mut order);
             if self.locals.calls(node) {
@@ -405,6 +419,7 @@ impl World {
             step.ticks.push(out);
             if !outcome.deferred {
                 let waiting = outcome.waiting.into_iter().map(|w| (w.timer, w.row)).collect();
+                let minted = if drew { minted } else { self.locals.key(given.local).minted.clone() };
                 step.next = Ok(self.intern_local(node, engine, incarnation, false, minted, &waiting));
                 return step;
             }
