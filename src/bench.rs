@@ -317,7 +317,7 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         }
     }
     eprintln!(
-        "{}, which take {:.0} s or more; `--clients`, `--rounds` and `--duration` change that",
+        "{} in {:.0} s or more; `--clients`, `--rounds` and `--duration` change that",
         count(turns.len(), "measurement"),
         (plan.warm_up + plan.duration).as_secs_f64() * turns.len() as f64
     );
