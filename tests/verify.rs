@@ -496,8 +496,8 @@ fn a_search_asks_every_choice_of_requests() {
     let roomy = ["verify", "third", "--exhaustive", "--param", "room=2"];
     let said = check(&roomy, 0);
     assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
-    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
-    assert!(said.contains("not tried: further lists") && said.contains("`sometimes used`"), "{said}");
+    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 0);
+    assert!(said.contains("not tried: further lists"), "{said}");
 }
 
 #[test]

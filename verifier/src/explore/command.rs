@@ -268,7 +268,10 @@ impl Wanted {
         let mixed = Arguments::mixed(kinds);
         let near = [Two, Apart, Swapped].into_iter().chain(mixed.clone());
         let far = Vec::from_iter(near.map(|near| Arguments::Far(Box::new(near))));
-        let (mut done, mut known, mut left) = (Searches::default(), Vec::new(), self.max_states / FURTHER);
+        let (mut done, mut known) = (Searches::default(), Vec::new());
+        // Who lowers the bound wants an end, and not fewer lists.
+        let mut left =
+            (self.max_states / FURTHER).max(self.max_states.min(Wanted::default().max_states / FURTHER));
         for (number, (choice, arguments)) in with(&[Two, Equal])
             .chain(with(&[Heard]))
             .chain(with(&Arguments::cases(kinds, &system.layout)))
