@@ -302,7 +302,8 @@ impl Driver {
             abort: AtomicBool::new(false),
             ready: AtomicBool::new(false),
         };
-        let tables = setting.protocol.tables().into_iter().filter(|t| t.role == setting.seat.role);
+        let tables =
+            setting.protocol.tables().into_iter().filter(|t| t.role == setting.seat.role && !t.ghost);
         let tables = tables.map(|t| {
             let columns = t.columns.into_iter().map(|(_, schema)| schema).collect();
             (t.name.to_string(), Schema::Tuple(columns))

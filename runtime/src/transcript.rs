@@ -87,7 +87,11 @@ impl std::error::Error for TranscriptError {}
 
 /// Runs a script and gives it back with what the nodes did below each step. What stood there is replaced.
 pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, TranscriptError> {
-    let mut world = World::new(protocol);
+    let shown = split(script).filter_map(|(_, line)| match line {
+        Line::Step(text) if text.starts_with("show") => text.split_whitespace().last().map(String::from),
+        _ => None,
+    });
+    let mut world = World::new(protocol, shown.collect());
     let mut out = String::new();
     for (number, line) in split(script) {
         match line {

@@ -517,3 +517,30 @@ fn an_old_row_is_found_by_its_key_however_many_have_changed() {
     let compared = COMPARED.load(Ordering::Relaxed);
     assert!(compared < 200 * KEYS, "{compared}");
 }
+
+anabranch::protocol! {
+    protocol lagging;
+    role node;
+    request put(k: u64) -> () at node;
+    message got(k: u64) to node;
+    at node {
+        durable table wanted(k: u64);
+        table acked(k: u64);
+        wanted(k) <= put(_, k);
+        reply put(req) <~ put(req, _);
+        view behind(k, to) <= wanted(k), node(to), !acked(k);
+        timer again(k: u64, to: node) every 200ms while behind(k, to);
+        got(k) @ to <~ again(k, to);
+        acked(k) <= got(k);
+    }
+}
+
+#[test]
+fn a_transcript_shows_a_view_of_which_a_deployed_node_keeps_no_rows() {
+    let show = "> show node.0 behind\n";
+    let script = format!(
+        "> deploy node=1\n> request put(7) at node.0\n{show}> crash node.0\n> restart node.0\n{show}"
+    );
+    let told = anabranch::transcript::run(lagging::protocol(), &script).expect("it runs");
+    assert_eq!(told.matches("  behind(7, node.0)\n").count(), 2, "{told}");
+}

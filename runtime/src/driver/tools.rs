@@ -122,11 +122,11 @@ impl Driver {
         let (Some(schema), Some(rows)) = (self.tables.get(name), rows) else {
             let kept = |name: &&String| self.host.node().some_rows(name, 0, 0).is_some();
             let names: Vec<&str> = self.tables.keys().filter(kept).map(String::as_str).collect();
-            let what = match self.tables.contains_key(name) {
-                true => "keeps no rows of",
-                false => "has no table or view",
+            let (what, why) = match self.tables.contains_key(name) {
+                true => ("keeps no rows of", ", since its rules need no list of them"),
+                false => ("has no table or view", ""),
             };
-            let message = format!("`{}` {what} `{name}`; it has {}", self.role, names.join(", "));
+            let message = format!("`{}` {what} `{name}`{why}; it has {}", self.role, names.join(", "));
             return tell(2, message.as_bytes());
         };
         if shape != format!("{:016x}", Schema::fingerprint("", [schema])) {

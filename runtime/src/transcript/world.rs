@@ -33,6 +33,8 @@ pub(super) struct World {
     requests: Vec<(u16, Vec<u8>, usize)>,
     now_ms: u64,
     ticks: u64,
+    /// The tables and views that some step will show.
+    shown: Vec<String>,
 }
 
 struct Place {
@@ -63,7 +65,7 @@ struct Called {
 }
 
 impl World {
-    pub fn new(protocol: &'static dyn Protocol) -> World {
+    pub fn new(protocol: &'static dyn Protocol, shown: Vec<String>) -> World {
         World {
             protocol,
             deployment: None,
@@ -76,6 +78,7 @@ impl World {
             requests: Vec::new(),
             now_ms: 0,
             ticks: 0,
+            shown,
         }
     }
 
@@ -142,7 +145,7 @@ impl World {
         let deployment = Deployment::parse(Path::new("deploy"), &file, self.protocol)
             .map_err(|e| e.errors.iter().map(|e| e.message.clone()).collect::<Vec<_>>().join("; "))?;
         let nodes = deployment.layout().nodes();
-        *self = World::new(self.protocol);
+        *self = World::new(self.protocol, std::mem::take(&mut self.shown));
         for i in 0..nodes {
             let name = deployment.node_name(NodeIndex(i));
             self.seats.push(Place { name, node: None, incarnation: 0, log: Vec::new(), replaced: false });
@@ -169,6 +172,11 @@ impl World {
             ..Setup::first(layout, seat)
         };
         let mut node = self.protocol.node(setup);
+        // Some views have rows only in a node that is traced. Other nodes run as they do when deployed.
+        let mut tables = self.protocol.tables().into_iter().filter(|t| t.role == seat.role);
+        let lacks =
+            tables.any(|t| self.shown.iter().any(|name| name == t.name) && node.rows(t.name).is_none());
+        node.trace(lacks);
         for record in &place.log {
             node.replay(&mut Reader::new(record))
                 .map_err(|e| format!("{} cannot read its log: {e}", place.name))?;
@@ -607,7 +615,7 @@ impl World {
         if info.ghost {
             return Err(format!("`{table}` is a ghost: only `verify` keeps its rows"));
         }
-        let rows = self.live(i)?.rows(table).unwrap_or_default();
+        let rows = self.live(i)?.rows(table).ok_or_else(|| format!("{name} keeps no rows of `{table}`"))?;
         Ok(rows.iter().map(|row| format!("  {table}{}", self.names.row(&info.columns, row))).collect())
     }
 
