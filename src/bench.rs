@@ -134,6 +134,12 @@ fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) 
         })
         .collect();
     eprintln!("{}: {}, durability {:?}", protocol.name(), sizes.join(", "), deployment.durability);
+    if let (None, Some(first)) = (&args.request, protocol.requests().first()) {
+        eprintln!(
+            "  clients ask `{}` with random arguments; `--request` and `--arg` change that",
+            first.name
+        );
+    }
     let partitions = deployment.roles.iter().map(|r| r.partitions).max().unwrap_or(1);
     // Not supervised: whoever measures must know when a node ends.
     let cluster =

@@ -143,7 +143,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         if let Progress::Found(failure) = progress
             && !args.json
         {
-            drop(running.lock().map(|mut running| running.take()));
+            let long = "still making it smaller; the file always has the smallest run so far, so Ctrl-C loses nothing";
+            *running.lock().expect("nothing panics with it") =
+                bar.is_hidden().then(|| after_a_while(long.into()));
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
             let path = saved
                 .map(|path| first_saved.get_or_init(|| path))
@@ -511,13 +513,12 @@ fn small(
         keys: Some(keys),
         ..Wanted::default()
     };
-    let (seen, most) = (wanted.seen.clone(), wanted.max_states);
+    let seen = wanted.seen.clone();
     let fewer = "Fewer nodes, requests or crashes make fewer states.";
     let mut advice = Some(if timers(rules).is_empty() { fewer } else { ENDLESS });
     let searching = now_and_then(move || {
         let (seen, advice) = (seen.load(Ordering::Relaxed), advice.take().unwrap_or_default());
-        let text =
-            format!("still searching: {seen} states of this list of requests, of {most} at most. {advice}");
+        let text = format!("still searching: {seen} states so far. {advice}");
         Some(text.trim_end().into())
     });
     let mut told = explore(wanted).map_err(CommandError::usage)?;

@@ -60,6 +60,8 @@ pub enum Assumption {
     Unchecked {
         /// What they read, and cannot be partitioned.
         state: String,
+        /// Why not, as what is said of it.
+        why: &'static str,
         /// Their names.
         properties: Vec<String>,
     },
@@ -111,9 +113,9 @@ pub enum Assumption {
 impl fmt::Display for Assumption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Assumption::Unchecked { state, properties } => write!(
+            Assumption::Unchecked { state, why, properties } => write!(
                 f,
-                "the base was verified: `{state}` spans keys, so the properties over it are left out ({})",
+                "the base was verified: `{state}` {why}, so the properties over it are left out ({})",
                 properties.join(", ")
             ),
             Assumption::Pure { function } => write!(f, "`{function}` is pure, and does not panic"),

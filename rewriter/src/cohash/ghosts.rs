@@ -21,11 +21,18 @@ pub(super) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
         let rel = rule.head.relation().filter(|rel| p.relation(*rel).ghost)?;
         (holds(rule, at) || start(p.relation(rel).place.0) == start(at)).then_some(rel)
     })?;
-    without(p, ghost)
+    let why = match refusal.item.name {
+        "agree" | "head" | "group" | "needs" => SPANS,
+        "clock" => "reads the clock, and each partition has its own (see `assume = [\"clocks\"]`)",
+        _ => "cannot be partitioned",
+    };
+    without(p, ghost, why)
 }
 
+pub(crate) const SPANS: &str = "spans keys";
+
 /// Leaves out a ghost, and all that reads it. `None` if that would change what other rules do.
-pub(crate) fn without(p: &Protocol, ghost: RelId) -> Option<Shed> {
+pub(crate) fn without(p: &Protocol, ghost: RelId, why: &'static str) -> Option<Shed> {
     let (mut gone, mut open) = (BTreeSet::new(), vec![ghost]);
     while let Some(rel) = open.pop() {
         if gone.insert(rel) {
@@ -42,7 +49,10 @@ pub(crate) fn without(p: &Protocol, ghost: RelId) -> Option<Shed> {
     protocol.rules.iter_mut().filter(|rule| is_gone(rule.head.relation())).for_each(blank);
     let reads = |property: &mut Invariant| !anabranch_dsl::print::read_by(property).is_disjoint(&gone);
     let properties = protocol.invariants.extract_if(.., reads).map(|property| property.name).collect();
-    Some(Shed { protocol, said: Assumption::Unchecked { state: p.relation(ghost).name.clone(), properties } })
+    Some(Shed {
+        protocol,
+        said: Assumption::Unchecked { state: p.relation(ghost).name.clone(), why, properties },
+    })
 }
 
 /// Leaves out the properties over state that will exist several times: copies, and what rests on an absence.
@@ -53,7 +63,7 @@ pub(crate) fn unchecked(p: &mut Protocol, state: &BTreeSet<RelId>) -> Vec<Assump
             p.invariants.extract_if(.., |property| anabranch_dsl::print::read_by(property).contains(rel));
         let properties: Vec<String> = over_it.map(|property| property.name).collect();
         if !properties.is_empty() {
-            said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), properties });
+            said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), why: SPANS, properties });
         }
     }
     said

@@ -55,7 +55,7 @@ pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcom
     let d = divide(p, role, key)?;
     // The rules that copy state are no ghosts, and may not read one.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
-        let rest = ghosts::without(p, *ghost).ok_or_else(|| crossing_ghost(p, *ghost))?;
+        let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
         let mut done = partial(&rest.protocol, role, key, sequencer)?;
         done.justification.assumptions.push(rest.said);
         return Ok(done);

@@ -893,3 +893,17 @@ fn a_routing_is_written_with_the_types_of_its_rule() {
         check(&text, "s", "t.h", expect);
     }
 }
+
+#[test]
+fn a_ghost_that_reads_the_clock_is_left_out_for_that_reason() {
+    let p = parse(
+        "protocol p; role n; request put(k: u64) -> () at n;
+        at n {
+            table t(k: u64); t(k) <= put(_, k); reply put(r) <~ put(r, _);
+            ghost table seen(k: u64 => at: Max<u64>); seen(k, now_ms()) <= put(_, k);
+        }
+        never lost(k) <= seen(k, _) at _, !t(k) at _;",
+    );
+    let said = cohash_by(&p, RoleId(0), "k").unwrap().justification.assumptions[0].to_string();
+    assert!(said.contains("`seen` reads the clock"), "{said}");
+}

@@ -413,7 +413,8 @@ fn generated_names_capture_nothing() {
 fn a_property_over_what_is_copied_is_left_out_and_named() {
     let p = parse(&(node(RAISE) + " never high(b) <= top(b) at _, if b > 9; never odd(k) <= kv(k, 1) at _;"));
     let done = partial(&p, role(&p, "node"), "k", "order").expect("it is partitioned");
-    let left_out = Assumption::Unchecked { state: "top".into(), properties: vec!["high".into()] };
+    let left_out =
+        Assumption::Unchecked { state: "top".into(), why: "spans keys", properties: vec!["high".into()] };
     assert!(done.justification.assumptions.contains(&left_out), "{:?}", done.justification.assumptions);
     assert!(done.protocol.invariants.iter().map(|property| &property.name).eq(["odd"]));
 }

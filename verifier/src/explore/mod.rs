@@ -61,7 +61,7 @@ pub struct Options {
     pub max_depth: usize,
     /// Stop after so many seconds.
     pub max_seconds: Option<f64>,
-    /// How many states the search has come to, for whoever waits.
+    /// Grows by one for each state, for whoever waits.
     pub seen: Arc<AtomicUsize>,
     /// Whether to find out where runs end: for `eventually` and for complete histories.
     pub ends: bool,

@@ -174,7 +174,7 @@ impl Search<'_> {
     pub fn enter(&mut self, state: &State, parent: (u32, u32), depth: usize) -> bool {
         self.parents.push(parent);
         self.report.states += 1;
-        self.options.seen.store(self.report.states, std::sync::atomic::Ordering::Relaxed);
+        self.options.seen.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.report.depth = self.report.depth.max(depth);
         let number = self.parents.len() as u32 - 1;
         if self.world.scope.histories {
@@ -358,6 +358,13 @@ impl Search<'_> {
     }
 
     fn conclude(mut self) -> Report {
+        for found in &mut self.report.violations {
+            let fires =
+                found.moves.iter().any(|one| matches!(one, Move::Tick { fired, .. } if !fired.is_empty()));
+            if fires && ends::rests_on_clock(&self.world.system.protocol, &found.name) {
+                found.message += "\n  note: it rests on `now_ms()`, and in a search timers fire without time passing; random runs have real durations";
+            }
+        }
         if self.report.stopped.is_none() {
             let name = |i: &usize| self.properties.of(*i).0.to_string();
             self.report.never_held = self.waiting.iter().map(name).collect();
