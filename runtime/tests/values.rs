@@ -544,3 +544,23 @@ fn a_transcript_shows_a_view_of_which_a_deployed_node_keeps_no_rows() {
     let told = anabranch::transcript::run(lagging::protocol(), &script).expect("it runs");
     assert_eq!(told.matches("  behind(7, node.0)\n").count(), 2, "{told}");
 }
+
+anabranch::protocol! {
+    protocol carried;
+    role node;
+    request put(k: u64) -> () at node;
+    message kept(k: u64) to node, logged;
+    at node {
+        durable table all(k: u64);
+        kept(k) @ me <~ put(_, k);
+        all(k) <= kept(k);
+        reply put(req) <~ put(req, _);
+    }
+}
+const SENDS_KEPT: u32 = line!() - 5;
+
+#[test]
+fn a_rule_that_sends_a_logged_message_keeps_its_place() {
+    let places = Vec::from_iter((0..3).filter_map(|rule| carried::protocol().rule_place(rule)));
+    assert!(places.iter().any(|place| place.ends_with(&format!(":{SENDS_KEPT}"))), "{places:?}");
+}

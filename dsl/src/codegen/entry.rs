@@ -3,7 +3,7 @@
 use super::{Options, expand, stub};
 use crate::diag::{Diagnostic, Severity};
 use crate::ir;
-use crate::print::rule_text;
+use crate::print::{body_text, rule_text};
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeMap;
 
@@ -37,14 +37,24 @@ pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStrea
     expand(protocol, &plans, &crate::print::print(protocol), options)
 }
 
-/// Gives the rules that expansion has left as they were their places in the user's file again.
+/// Gives the user's rules their places again, which expansion has lost.
 fn placed(mut expanded: ir::Protocol, written: &ir::Protocol) -> ir::Protocol {
     if expanded.rules.len() > written.rules.len() {
         let text = |p: &ir::Protocol, rule: &ir::Rule| (p.role(rule.role).name.clone(), rule_text(p, rule));
         let places: BTreeMap<_, _> =
             written.rules.iter().map(|rule| (text(written, rule), rule.place)).collect();
-        let found: Vec<_> =
-            expanded.rules.iter().map(|rule| places.get(&text(&expanded, rule)).copied()).collect();
+        // Who sent a message `m` that is carried by rules now derives the event `m_out`.
+        let diverted = |rule: &ir::Rule| {
+            let (event, _) = expanded.relation(rule.head.relation()?).name.rsplit_once("_out")?;
+            let is_it = |was: &&ir::Rule| {
+                matches!(was.head, ir::Head::Send { rel, .. } if written.relation(rel).name == event)
+                    && written.role(was.role).name == expanded.role(rule.role).name
+                    && body_text(written, &was.body) == body_text(&expanded, &rule.body)
+            };
+            Some(written.rules.iter().find(is_it)?.place)
+        };
+        let place = |rule| places.get(&text(&expanded, rule)).copied().or_else(|| diverted(rule));
+        let found: Vec<_> = expanded.rules.iter().map(place).collect();
         expanded
             .rules
             .iter_mut()
