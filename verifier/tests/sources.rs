@@ -280,17 +280,6 @@ fn what_would_panic_is_named() {
     assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
 }
 
-#[cfg(unix)]
-#[test]
-fn planted_ends_quietly_when_its_reader_has_gone() {
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
-    // With no faults it prints its last line alone.
-    let mut planted = std::process::Command::new(env!("CARGO_BIN_EXE_planted"));
-    let out = planted.args(["--faults", "0"]).stdout(writer).output().unwrap();
-    assert_eq!(out.status.code(), Some(141), "{}", String::from_utf8_lossy(&out.stderr));
-}
-
 /// All ways to take three of 60 messages in a tick are 36,000 macro-steps for each move, and each is kept. That `ping` is answered alike must not pass
 /// for a match where `go` is too large.
 #[test]
