@@ -496,8 +496,10 @@ fn a_search_asks_every_choice_of_requests() {
     let roomy = ["verify", "third", "--exhaustive", "--param", "room=2"];
     let said = check(&roomy, 0);
     assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
-    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 0);
-    assert!(said.contains("not tried: further lists"), "{said}");
+    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
+    assert!(said.contains("not tried: further lists") && said.contains("`sometimes used`"), "{said}");
+    let said = check(&[&roomy[..], &["--max-states", "5000"]].concat(), 0);
+    assert!(!said.contains("VACUOUS"), "{said}");
 }
 
 #[test]
@@ -976,7 +978,7 @@ fn searches_ask_with_every_variant_and_address() {
 fn a_property_that_compares_instances_gets_several() {
     let rules = "table t(x: u64); t(x) <= go(_, x);";
     let both = "never both(x) <= t(x) at p, t(x) at q, if p != q;";
-    assert!(searched("compared", "u64", [rules, both, ""], "", 1).starts_with("2 a"));
+    assert!(searched("compared", "u64", [rules, both, ""], "", 1).contains("\n2 a\n"));
 }
 
 #[test]
