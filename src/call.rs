@@ -6,6 +6,7 @@ use crate::deploy::runtime;
 use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client, ConnectError};
+use anabranch::core::count;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{Protocol, RequestInfo};
 use anabranch::core::value::Value;
@@ -74,8 +75,8 @@ fn signature(protocol: &dyn Protocol, info: &RequestInfo) -> String {
 
 fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> Result<Vec<Value>> {
     if texts.len() != info.args.len() {
-        let (n, s) = (info.args.len(), if info.args.len() == 1 { "" } else { "s" });
-        let message = format!("{} takes {n} argument{s}, not {}", signature(protocol, info), texts.len());
+        let takes = count(info.args.len(), "argument");
+        let message = format!("{} takes {takes}, not {}", signature(protocol, info), texts.len());
         return Err(CommandError::usage(message));
     }
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {

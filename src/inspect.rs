@@ -5,6 +5,7 @@ use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::control::{AskError, Control};
+use anabranch::core::count;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
@@ -125,8 +126,7 @@ fn rows(
             println!("{}", json!({ "node": name, "table": table, "count": rows.len(), "rows": list }));
         }
         Format::Text => {
-            let s = if rows.len() == 1 { "" } else { "s" };
-            println!("{} {table}: {} row{s}", deployment.node_name(node), rows.len());
+            println!("{} {table}: {}", deployment.node_name(node), count(rows.len(), "row"));
             print!("{}", aligned(&info.columns, shown, roles));
             if shown.len() < rows.len() {
                 println!("  … and {} more (--limit)", rows.len() - shown.len());
