@@ -28,6 +28,8 @@ mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
 #[cfg(feature = "protocols")]
+pub mod library;
+#[cfg(feature = "protocols")]
 mod log;
 mod member;
 mod new;

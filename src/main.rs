@@ -2,48 +2,11 @@
 
 #[cfg(feature = "protocols")]
 use anabranch_allocator as _;
-#[cfg(feature = "protocols")]
-use anabranch_protocols::micro::{
-    cohash, cohash_scaled, dependencies, dependencies_scaled, functional, functional_scaled, independent,
-    independent_scaled, monotone, monotone_scaled, partial, partial_scaled, state_machine,
-    state_machine_scaled,
-};
-#[cfg(feature = "protocols")]
-use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
 
 #[cfg(not(feature = "protocols"))]
 anabranch_cli::main!();
 
 #[cfg(feature = "protocols")]
-anabranch_cli::main!(
-    two_pc::two_pc::protocol(),
-    two_pc::two_pc_scaled::two_pc_scaled::protocol(),
-    two_pc::two_pc_ender::two_pc_ender::protocol(),
-    multi_paxos::multi_paxos::protocol(),
-    multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol(),
-    craq::craq::protocol(),
-    primary_backup::primary_backup::protocol(),
-    voting::voting::protocol(),
-    voting::voting_scaled::voting_scaled::protocol(),
-    independent::independent::protocol(),
-    independent_scaled::independent_scaled::protocol(),
-    functional::functional::protocol(),
-    functional_scaled::functional_scaled::protocol(),
-    monotone::monotone::protocol(),
-    monotone_scaled::monotone_scaled::protocol(),
-    state_machine::state_machine::protocol(),
-    state_machine_scaled::state_machine_scaled::protocol(),
-    cohash::cohash::protocol(),
-    cohash_scaled::cohash_scaled::protocol(),
-    dependencies::dependencies::protocol(),
-    dependencies_scaled::dependencies_scaled::protocol(),
-    partial::partial::protocol(),
-    partial_scaled::partial_scaled::protocol(),
-    // To look at runs and to signal them; their functions are in the programs that have them.
-    anabranch_workflows::protocol([]),
-    anabranch_log::log::protocol(),
-    anabranch_kv::protocol(false),
-    anabranch_kv::protocol(true),
-    // Its nodes find storage by the environment.
-    anabranch_read_atomic::service::processes(None),
-);
+fn main() -> std::process::ExitCode {
+    anabranch_cli::run(&anabranch_cli::library::protocols())
+}

@@ -58,7 +58,7 @@ fn show(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     write!(out, "{derivation}")?;
     if plan::emit::rust(&derivation, None) != SCALED {
         return Err("this is not the protocol that is checked in as two_pc_scaled.rs\n  help: \
-                    `UPDATE=1 cargo test -p anabranch-rewriter --test emitted` writes it anew"
+                    `ANABRANCH_UPDATE=1 cargo test -p anabranch-rewriter --test emitted` writes it anew"
             .into());
     }
 

@@ -1,5 +1,5 @@
 //! What is checked in is what the plans give: every `*.plan.toml` under `protocols` is carried out on the
-//! protocol of that name in its folder and compared with the `.rs` and `.toml` beside it. `UPDATE=1` writes them.
+//! protocol of that name in its folder and compared with the `.rs` and `.toml` beside it. `ANABRANCH_UPDATE=1` writes them.
 
 use anabranch_rewriter::plan;
 use std::fs;
@@ -64,7 +64,7 @@ fn plans_give_what_is_checked_in() {
         ] {
             let target = folder.join(format!("{}.{ending}", plan.name));
             if fs::read_to_string(&target).unwrap_or_default() != made {
-                if std::env::var_os("UPDATE").is_some() {
+                if std::env::var_os("ANABRANCH_UPDATE").is_some() {
                     fs::write(&target, made).expect("written");
                 } else {
                     stale.push(target);
@@ -72,5 +72,5 @@ fn plans_give_what_is_checked_in() {
             }
         }
     }
-    assert!(stale.is_empty(), "not what the plans give: {stale:?}; UPDATE=1 writes them anew");
+    assert!(stale.is_empty(), "not what the plans give: {stale:?}; ANABRANCH_UPDATE=1 writes them anew");
 }

@@ -1,5 +1,4 @@
-//! What `anabranch explain` says of the library's protocols, in `tests/explained/`. `UPDATE=1` writes it anew, to be read in the
-//! diff.
+//! What `anabranch explain` reports.
 
 use anabranch_allocator as _;
 use anabranch_dsl::ir::RoleId;
@@ -10,24 +9,18 @@ use std::path::Path;
 #[test]
 fn the_first_page() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut stale = Vec::new();
     for name in ["two_pc", "multi_paxos", "voting"] {
         let text = fs::read_to_string(here.join(format!("../protocols/{name}/src/lib.rs"))).expect("a file");
         let p = anabranch_dsl::parse_file(&text).remove(0).outcome.protocol.expect("no errors");
         let roles: Vec<_> = (0..p.roles.len()).map(|n| outlook(&p, RoleId(n as u32))).collect();
-        let said = table(&p.name, "mod.rs", &roles);
-        let target = here.join(format!("tests/explained/{name}.txt"));
-        if fs::read_to_string(&target).unwrap_or_default() == said {
-            continue;
-        }
-        if std::env::var_os("UPDATE").is_some() {
-            fs::create_dir_all(here.join("tests/explained")).expect("a folder");
-            fs::write(&target, said).expect("written");
-        } else {
-            stale.push(format!("{}:\n{said}", target.display()));
-        }
+        insta::with_settings!({
+            snapshot_path => "snapshots/explained",
+            prepend_module_to_snapshot => false,
+            omit_expression => true,
+        }, {
+            insta::assert_snapshot!(name, table(&p.name, "mod.rs", &roles));
+        });
     }
-    assert!(stale.is_empty(), "not what is said now; UPDATE=1 writes it anew:\n{}", stale.join("\n"));
 }
 
 /// Without the rule of `ok` nothing would say where its rows lie, and only `req` would seem to be a key.

@@ -61,8 +61,8 @@ impl Case {
         let make = || self.tester();
         must_pass(&make, &workload, &self.options(seeds));
     }
-    /// Catches the mistake, as `testdata/bite` says: within so many events, shrunk to such a size. Checks that
-    /// the saved counterexample shows it again. `ANABRANCH_UPDATE=1` writes down what is found.
+    /// Finds the bug, and checks that the saved counterexample reproduces it. The snapshot pins the number of events
+    /// that this takes and the size of the shrunk counterexample.
     fn caught(&self, seeds: u64) {
         let tester = self.tester().unwrap();
         let workload = Workload::random(self.protocol, tester.layout.clone());
@@ -98,14 +98,13 @@ impl Case {
             shrunk.messages,
             violation.property,
         );
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/bite");
-        let path = folder.join(format!("{}{with}.txt", self.protocol.name()));
-        if std::env::var_os("ANABRANCH_UPDATE").is_some() {
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(&path, &found).unwrap();
-        }
-        let pinned = std::fs::read_to_string(&path).unwrap_or_default();
-        assert_eq!(found, pinned, "{}: {failure}", self.protocol.name());
+        insta::with_settings!({
+            snapshot_path => "snapshots/bite",
+            prepend_module_to_snapshot => false,
+            omit_expression => true,
+        }, {
+            insta::assert_snapshot!(format!("{}{with}", self.protocol.name()), found);
+        });
     }
 }
 

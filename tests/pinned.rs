@@ -1,0 +1,35 @@
+//! Pins what other programs depend on: the fingerprints of the library's protocols, and the command line.
+
+use std::process::Command;
+
+/// Nodes compare fingerprints in their handshake, and counterexamples store them. A fingerprint hashes the
+/// canonical text and the `Debug` output of `Schema`, so renaming a variant of `Schema` changes the wire format.
+#[test]
+fn fingerprints() {
+    let all = anabranch_cli::library::protocols();
+    let lines: String = all.iter().map(|p| format!("{:016x} {}\n", p.fingerprint(), p.name())).collect();
+    insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
+        insta::assert_snapshot!("fingerprints", lines);
+    });
+}
+
+/// Appends the help of a subcommand and of all subcommands below it.
+fn help_of(command: &clap::Command, path: &[&str], out: &mut String) {
+    let mut process = Command::new(env!("CARGO_BIN_EXE_anabranch"));
+    let output = process.args(path).arg("--help").env_clear().env("COLUMNS", "100").output().unwrap();
+    assert!(output.status.success(), "{path:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    *out += &format!("$ {} --help\n{text}\n", [&["anabranch"], path].concat().join(" "));
+    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
+        help_of(below, &[path, &[below.get_name()]].concat(), out);
+    }
+}
+
+#[test]
+fn help() {
+    let mut text = String::new();
+    help_of(&<anabranch_cli::args::Arguments as clap::CommandFactory>::command(), &[], &mut text);
+    insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
+        insta::assert_snapshot!("help", text);
+    });
+}
