@@ -47,7 +47,7 @@ fn main() -> ExitCode {
 fn show(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     heading(out, "The rules (protocols/two_pc/src/lib.rs)")?;
     writeln!(out, "{}", RULES.find("anabranch::protocol!").map_or(RULES, |at| &RULES[at..]).trim_end())?;
-    let mut found = anabranch_dsl::parse_file(RULES).into_iter();
+    let mut found = anabranch_lang::parse_file(RULES).into_iter();
     let base = found.find_map(|found| found.outcome.protocol).ok_or("the rules have mistakes")?;
 
     heading(out, "What the plan beside them does, and why it may")?;

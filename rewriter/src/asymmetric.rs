@@ -37,7 +37,7 @@ use crate::analysis::{Against, Cone, Sides, Way, units};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::{Assumption, Outcome};
-use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
+use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "asymmetric";

@@ -8,8 +8,9 @@
 use crate::analysis::{local_head, sides, walk};
 use crate::cut::{Cut, Moved};
 use crate::verdict::Outcome;
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Protocol, RelId, RoleId, RuleId};
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, RuleId};
+use petgraph::unionfind::UnionFind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a decoupling makes of a cut.
@@ -209,31 +210,19 @@ impl<'p> Graph<'p> {
 
     /// The groups of rules that share no relation.
     fn components(&self) -> Vec<BTreeSet<RuleId>> {
-        let mut open: BTreeSet<RuleId> = self.rules.iter().copied().collect();
-        let touches = |id: &RuleId| -> BTreeSet<RelId> {
-            let mut all = self.reads[id].clone();
-            let head = local_head(self.p, &self.p.rules[id.index()]);
-            all.extend(head);
-            all
-        };
-        let mut out = Vec::new();
-        while let Some(first) = open.pop_first() {
-            let mut group = BTreeSet::from([first]);
-            let mut relations = touches(&first);
-            loop {
-                let near: Vec<RuleId> =
-                    open.iter().copied().filter(|id| !touches(id).is_disjoint(&relations)).collect();
-                if near.is_empty() {
-                    break;
-                }
-                for id in near {
-                    open.remove(&id);
-                    relations.extend(touches(&id));
-                    group.insert(id);
-                }
+        let mut joined = UnionFind::new(self.p.rules.len());
+        let mut first_user = BTreeMap::new();
+        for id in &self.rules {
+            for rel in self.reads[id].iter().copied().chain(local_head(self.p, &self.p.rules[id.index()])) {
+                joined.union(*first_user.entry(rel).or_insert(id.0), id.0);
             }
-            out.push(group);
         }
+        let mut groups: BTreeMap<u32, BTreeSet<RuleId>> = BTreeMap::new();
+        for id in &self.rules {
+            groups.entry(joined.find(id.0)).or_default().insert(*id);
+        }
+        let mut out = Vec::from_iter(groups.into_values());
+        out.sort();
         if out.len() > 1 { out } else { Vec::new() }
     }
 

@@ -5,7 +5,7 @@ use crate::cut::Cut;
 use crate::obligations::{self, Cutting, Ticks};
 use crate::split;
 use crate::verdict::{Assumption, Evidence, Item, Justification, Outcome, Rewritten};
-use anabranch_dsl::ir::{Hole, Pattern, Protocol, Rule, RuleId};
+use anabranch_lang::ir::{Hole, Pattern, Protocol, Rule, RuleId};
 use std::collections::BTreeSet;
 
 /// A way to split a role in two. A file under this module's siblings holds one, with its argument; [`crate::cuts::DECOUPLINGS`]

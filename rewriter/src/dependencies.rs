@@ -15,7 +15,7 @@
 
 use crate::keys::{Closure, Mode, Read, Term, Using, in_words, needs_request};
 use crate::routing::over_columns;
-use anabranch_dsl::ir::{Expr, Head, Protocol, RelId, RelationKind, Rule};
+use anabranch_lang::ir::{Expr, Head, Protocol, RelId, RelationKind, Rule};
 use std::collections::BTreeMap;
 
 /// What a column equals in every row of its relation.

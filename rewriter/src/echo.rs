@@ -26,7 +26,7 @@ use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::obligations::prompt;
 use crate::verdict::{Assumption, Outcome};
-use anabranch_dsl::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
+use anabranch_lang::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in items.

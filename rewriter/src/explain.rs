@@ -12,10 +12,10 @@ use crate::plan::traffic::Traffic;
 use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
-use anabranch_dsl::check::walk;
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
-use anabranch_dsl::syntax::modules::LIBRARY;
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::query;
+use anabranch_lang::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
+use anabranch_lang::syntax::modules::LIBRARY;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -470,10 +470,11 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
 
 /// An id routes like the first column of the event that it is drawn for. These are such columns that may have few values.
 fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
-    let draws =
-        |rule: &&Rule| walk::exprs(rule).into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::Unique);
+    let draws = |rule: &&Rule| {
+        query::exprs(rule).into_iter().flat_map(query::holes).any(|hole| *hole == Hole::Unique)
+    };
     let first = |rule: &Rule| {
-        let atoms = walk::atoms(&rule.body).into_iter().map(|(atom, _)| atom);
+        let atoms = query::atoms(&rule.body).into_iter().map(|(atom, _)| atom);
         let event = atoms.filter(|atom| !atom.negated).map(|atom| (atom, p.relation(atom.rel)));
         let (_, event) = event.into_iter().find(|(atom, r)| r.is_event() || atom.version == Version::New)?;
         let column = event.columns.first().filter(|c| !matches!(&*c.ty.0.to_string(), "Req" | "Id"))?;

@@ -22,7 +22,7 @@ use crate::analysis::{Against, Cone, Side, Sides, maps};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId};
+use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "functional";
@@ -45,7 +45,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
-    let on = |rel: &&anabranch_dsl::ir::RelId| {
+    let on = |rel: &&anabranch_lang::ir::RelId| {
         matches!(s.relation(**rel).kind, RelationKind::Timer(_)) && s.side(**rel) == Some(Side::Moves)
     };
     match cone.relations.iter().find(on) {

@@ -19,7 +19,7 @@ use crate::analysis::{Against, Cone, Side, Sides};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
-use anabranch_dsl::ir::{Protocol, RelationKind};
+use anabranch_lang::ir::{Protocol, RelationKind};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "independent";

@@ -43,8 +43,8 @@ use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::functional;
 use crate::verdict::Outcome;
-use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
-use anabranch_dsl::keys::{Keys, Span};
+use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
+use anabranch_lang::keys::{Keys, Span};
 use std::collections::BTreeMap;
 
 /// The rewrite's name in items.
@@ -196,9 +196,9 @@ fn stored(
     // A storing rule may leave out what is spent already.
     let spent = |l: &Literal| match (l, forgetting.spent.get(&table)) {
         (Literal::Atom(a), Some(spent)) if a.negated && a.rel == spent.by && a.version == Version::Now => {
-            let args = anabranch_dsl::strata::head_exprs(&rule.head);
+            let args = anabranch_lang::ir::query::head_exprs(&rule.head);
             spent.key.iter().zip(&spent.by_key).all(|(k, b)| {
-                matches!((&args[*k].var, &a.args[*b]), (Some(v), anabranch_dsl::ir::Pattern::Var(w)) if *v == w.name)
+                matches!((&args[*k].var, &a.args[*b]), (Some(v), anabranch_lang::ir::Pattern::Var(w)) if *v == w.name)
             }) && a.args.len() == spent.by_key.len()
         }
         _ => false,

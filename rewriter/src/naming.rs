@@ -27,18 +27,19 @@
 
 use crate::analysis::rust::may_stop;
 use crate::analysis::{Against, sides, walk};
-use crate::obligations::{Deeds, commute};
+use crate::obligations::{Effects, commute};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
-use anabranch_dsl::fresh::{Names, is_name};
-use anabranch_dsl::ir::{
+use anabranch_lang::expr::may_fail;
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::{
     AggregateFn, Atom, Column, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId,
     RelationKind, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
-use anabranch_dsl::print::body_text;
-use anabranch_dsl::resolve::typed::Known;
-use anabranch_dsl::resolve::vars::may_fail;
-use anabranch_dsl::strata::head_exprs;
+use anabranch_lang::names::is_name;
+use anabranch_lang::print::body_text;
+use anabranch_lang::resolve::typed::Known;
 use std::collections::BTreeSet;
 
 /// The rewrite's name in items.
@@ -115,9 +116,9 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
     if !Names::of(p).is_free(&wanted.event) {
         return Err(Against::new("sends", place, format!("the name `{}` is taken", wanted.event)));
     }
-    let deeds = Deeds::of(p);
+    let effects = Effects::of(p);
     // A block that draws, or does nothing where something in it has no value, stays one behind the event.
-    let shares = |id: &RuleId| deeds[id.index()].shares.or(deeds[id.index()].whole);
+    let shares = |id: &RuleId| effects[id.index()].shares.or(effects[id.index()].whole);
     let protocol = match rules.iter().find_map(|id| Some((*id, shares(id)?))) {
         Some((_, group)) if rules.iter().all(|id| shares(id) == Some(group)) => {
             prefix(p, role, group, &wanted.event)?
@@ -131,7 +132,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
         None => {
             let named = rewrite(p, role, &rules, &wanted.event)?;
             let answers = || {
-                rules.iter().filter(|id| deeds[id.index()].answers.is_some()).map(|id| &p.rules[id.index()])
+                rules.iter().filter(|id| effects[id.index()].answers.is_some()).map(|id| &p.rules[id.index()])
             };
             let mut pairs =
                 answers().enumerate().flat_map(|(i, rule)| answers().take(i).map(move |rival| (rule, rival)));
@@ -240,7 +241,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
 
 /// A literal whose type nothing tells is an `i32` to rustc, and would be a `u64` in a column.
 fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Against> {
-    let types = &anabranch_dsl::resolve::typed::typed(p).rules[id.index()];
+    let types = &anabranch_lang::resolve::typed::typed(p).rules[id.index()];
     let guessed =
         |name: &String| is_column(name) && types.get(name).is_some_and(|told| told.known == Known::Guessed);
     let rule = &p.rules[id.index()];
@@ -468,8 +469,8 @@ fn column_name(p: &Protocol, rule: &Rule, n: usize) -> String {
 /// Lets inference find the types of the event that a rule declares.
 fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Against> {
     let name = out.relation(made).name.clone();
-    let normal = anabranch_dsl::print::normalize(&out);
-    match anabranch_dsl::reparse(&anabranch_dsl::print::print(&normal)) {
+    let normal = anabranch_lang::print::normalize(&out);
+    match anabranch_lang::reparse(&anabranch_lang::print::print(&normal)) {
         Ok(p) => {
             let found = p.relations.iter().find(|r| r.name == name && r.role == out.relation(made).role);
             if let Some(found) = found {

@@ -1,10 +1,10 @@
 //! Which partition holds what: routings of a role's relations, and keys as a plan writes them.
 
 use crate::analysis::rust;
-use anabranch_dsl::ir::{
+use anabranch_lang::expr;
+use anabranch_lang::ir::{
     Expr, LeafId, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Tokens,
 };
-use anabranch_dsl::resolve::vars;
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::ToTokens;
 use std::collections::BTreeMap;
@@ -112,16 +112,16 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     rust::parts(&parsed, &mut |part| {
         if let syn::Expr::Macro(m) = part {
             let most = if m.mac.path.is_ident("matches") { 1 } else { usize::MAX };
-            let names = rust::arguments(&m.mac).into_iter().take(most).flat_map(|e| vars::free(&e));
+            let names = rust::arguments(&m.mac).into_iter().take(most).flat_map(|e| expr::free(&e));
             values.extend(names.filter(|name| !name.lenient).map(|name| name.ident));
         }
     });
-    for free in vars::free(&parsed) {
+    for free in expr::free(&parsed) {
         let name = free.ident.to_string();
         if !relation.columns.iter().any(|c| c.name == name) {
             // Functions and constants are Rust's affair.
             if (!free.lenient || free.captured || values.contains(&free.ident))
-                && !vars::is_constant(&free.ident)
+                && !expr::is_constant(&free.ident)
             {
                 return None;
             }

@@ -19,11 +19,12 @@
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Against, Crossing, Fate, Side, Sides, Way, local_head, sides};
 use crate::cut::Cut;
-use anabranch_dsl::fresh::{Names, is_name};
-use anabranch_dsl::ir::{
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{
     Atom, Column, Delivery, Expr, Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind,
     Role, RoleId, Rule, RuleId, Tokens, Var, Version,
 };
+use anabranch_lang::names::is_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Splits a role as `sides` says. With `once`, what crosses does so once.
@@ -43,11 +44,11 @@ pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protoc
 
 /// A protocol in the order and numbering of its canonical text, read back from it: places are those of that text.
 pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
-    anabranch_dsl::print::reread(ir).map_err(|errors| no_protocol(ir, &errors))
+    anabranch_lang::driver::reread(ir).map_err(|errors| no_protocol(ir, &errors))
 }
 
 /// What a rewrite has made does not pass the checks of the language.
-pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_dsl::diag::Diagnostic]) -> Against {
+pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_lang::diag::Diagnostic]) -> Against {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
     Against::new("checks", p.place, format!("the result is no protocol: {}", text.join("; ")))
         .help("unless that is about a `key` of the plan, it is a fault of the rewriter: please report it with the protocol")

@@ -30,7 +30,7 @@ use crate::analysis::{Against, Cone, Side, Sides, Way, units, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId, Version};
+use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
 /// The rewrite's name in items.
 pub const NAME: &str = "state_machine";

@@ -1,7 +1,7 @@
 //! What a rewrite answers: the new protocol and why it may stand for the old one, or why not.
 
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::ir::{Protocol, RuleId};
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::ir::{Protocol, RuleId};
 use std::fmt;
 
 /// A rewrite's answer.

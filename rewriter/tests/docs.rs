@@ -1,7 +1,7 @@
 //! Every block of `docs/rewriting.md`: programs are checked, plans carried out on the program before them, and those
 //! marked as refused are refused for the reason that the page names. Text is what `anabranch explain` says of the program.
 
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};
 use anabranch_rewriter::plan;
 
@@ -46,7 +46,7 @@ fn plans_do_what_the_page_says() {
     for (line, block) in blocks(page) {
         match block {
             Block::Program(text) => {
-                let outcome = anabranch_dsl::parse_str(text);
+                let outcome = anabranch_lang::parse_str(text);
                 let errors: Vec<String> = outcome.diagnostics.iter().map(ToString::to_string).collect();
                 program = Some(outcome.protocol.unwrap_or_else(|| panic!("line {line}: {errors:?}")));
             }

@@ -18,7 +18,7 @@ fn files(folder: &Path, out: &mut Vec<PathBuf>) {
 }
 
 /// The protocol of a name among the files of a folder.
-fn base(folder: &Path, name: &str) -> anabranch_dsl::ir::Protocol {
+fn base(folder: &Path, name: &str) -> anabranch_lang::ir::Protocol {
     let mut all = Vec::new();
     files(folder, &mut all);
     let declaration = format!("protocol {name};");
@@ -26,9 +26,9 @@ fn base(folder: &Path, name: &str) -> anabranch_dsl::ir::Protocol {
         let text = fs::read_to_string(path).expect("a file");
         if text.contains(&declaration) {
             if path.extension().is_some_and(|e| e == "anabranch") {
-                return anabranch_dsl::reparse(&text).unwrap_or_else(|errors| panic!("{errors:?}"));
+                return anabranch_lang::reparse(&text).unwrap_or_else(|errors| panic!("{errors:?}"));
             }
-            let found = anabranch_dsl::parse_file(&text).into_iter().filter_map(|f| f.outcome.protocol);
+            let found = anabranch_lang::parse_file(&text).into_iter().filter_map(|f| f.outcome.protocol);
             return found.into_iter().find(|p| p.name == name).expect("the file holds it");
         }
     }

@@ -4,7 +4,7 @@ use anabranch_rewriter::plan;
 
 #[test]
 fn the_ledger_is_partitioned_by_account() {
-    let found = anabranch_dsl::parse_file(include_str!("../../examples/ledger/src/lib.rs"));
+    let found = anabranch_lang::parse_file(include_str!("../../examples/ledger/src/lib.rs"));
     let base = found.into_iter().find_map(|f| f.outcome.protocol).expect("a protocol without errors");
     let plan = plan::parse(include_str!("../../examples/ledger/ledger_scaled.plan.toml")).expect("a plan");
     let derived = plan::apply(&base, &plan)

@@ -1,7 +1,7 @@
 //! What `anabranch explain` reports.
 
 use anabranch_allocator as _;
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ fn the_first_page() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in ["two_pc", "multi_paxos", "voting"] {
         let text = fs::read_to_string(here.join(format!("../protocols/{name}/src/lib.rs"))).expect("a file");
-        let p = anabranch_dsl::parse_file(&text).remove(0).outcome.protocol.expect("no errors");
+        let p = anabranch_lang::parse_file(&text).remove(0).outcome.protocol.expect("no errors");
         let roles: Vec<_> = (0..p.roles.len()).map(|n| outlook(&p, RoleId(n as u32))).collect();
         insta::with_settings!({
             snapshot_path => "snapshots/explained",
@@ -30,7 +30,7 @@ fn a_clock_hides_no_key() {
         at n { durable table until(k: u64 => t: u64); until(k, now_ms() + 500) <= save(_, k), !old until(k, _);
         event ok(req, k) <= save(req, k), until(k, t), if now_ms() < t;
         reply save(req) <~ ok(req, _); refuse save(req, 0) <~ save(req, _), !ok(req, _); }";
-    let p = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let p = anabranch_lang::parse_str(text).protocol.expect("no errors");
     let role = outlook(&p, RoleId(0));
     assert_eq!(role.nearly.as_deref(), Some("k"));
     assert!(role.obstacles.iter().filter(|o| o.whole).all(|o| o.refusal.item.name == "clock"));
@@ -45,6 +45,6 @@ fn obstacles_are_those_of_the_key_that_requests_go_by() {
         waiting(req, t, r) <= acquire(req, t, r); ended(t) <= release(t); holder(r, t) <- release(t), holder(r, t);
         view next(r => min(t)) <= waiting(_, t, r), !ended(t), !holder(r, _); holder(r, t) <+ new next(r, t);
         reply acquire(req) <~ new (waiting(req, t, r), holder(r, t)); }";
-    let p = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let p = anabranch_lang::parse_str(text).protocol.expect("no errors");
     assert_eq!(outlook(&p, RoleId(0)).tried.as_deref(), Some("resource"));
 }

@@ -5,8 +5,8 @@
 
 use anabranch_campaigns::campaign::misprints;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
-use anabranch_dsl::codegen::{Options, generate};
-use anabranch_dsl::ir::RelId;
+use anabranch_codegen::{Options, generate};
+use anabranch_lang::ir::RelId;
 use anabranch_verifier::engine::{Facts, Row};
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
@@ -96,7 +96,7 @@ fn main() {
 
 /// A program's name and code; nothing if the checks refuse it, and the message if the generator does.
 fn code(text: &str) -> Result<(String, String), Option<String>> {
-    let parsed = anabranch_dsl::parse_str(text);
+    let parsed = anabranch_lang::parse_str(text);
     let protocol = parsed.protocol.ok_or(None)?;
     let core = "::anabranch_core".parse().expect("a path");
     match generate(&protocol, &Options { core, client: false }) {

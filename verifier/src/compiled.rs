@@ -1,13 +1,13 @@
 //! Compiled nodes as an [`Engine`]: values are encoded into messages and requests, outcomes decoded from the
 //! outbox. So codec, routing, log records and recovery are compared along the way.
 
+use crate::engine::Fired;
 use crate::engine::{Answer, Answered, Engine, Facts, Input, Outcome, Row, Sent, Waiting};
-use crate::exec::Fired;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Broken, Node, NodeIndex, Outbox, Setup};
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, put_varint};
-use anabranch_dsl::ir::{Protocol, RelId, RelationKind};
+use anabranch_lang::ir::{Protocol, RelId, RelationKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,7 +38,7 @@ pub struct RoleShapes {
 impl RoleShapes {
     /// Those of one role.
     pub fn new(protocol: &Protocol, descriptor: &dyn node::Protocol, role: u16) -> RoleShapes {
-        let own = |r: &anabranch_dsl::ir::Relation| r.role.is_none_or(|own| own.0 == u32::from(role));
+        let own = |r: &anabranch_lang::ir::Relation| r.role.is_none_or(|own| own.0 == u32::from(role));
         let ids = || (0..).map(RelId).zip(&protocol.relations);
         let names = ids().filter(|(_, r)| own(r)).map(|(id, r)| (r.name.clone(), id)).collect();
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();

@@ -7,7 +7,7 @@ use anabranch_core::data::StableHasher;
 use anabranch_core::id::Id;
 use anabranch_core::node::Ids;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::LeafId;
+use anabranch_lang::ir::LeafId;
 
 /// The stable hash of some values, from a seed.
 pub fn hash(values: &[Value], seed: u64) -> u64 {
@@ -56,4 +56,12 @@ pub fn unique(minter: Minter, leaf: LeafId, hole: usize, binding: &[Value], key:
     binding.iter().for_each(|v| v.stable_hash(&mut hasher));
     let route = key.map_or(0, Value::route);
     Id { route, node: minter.node, serial: hasher.finish() }
+}
+
+/// At most so many numbers are drawn where a search tries several.
+pub(crate) const DRAWS: u32 = 2;
+
+/// What `random()` gives in a search from sources: by the end of the seed, so that two protocols can draw the same.
+pub(crate) fn drawn(seed: u64) -> Value {
+    Value::Int(4 + i128::from(seed % u64::from(DRAWS)))
 }

@@ -9,11 +9,10 @@
 //!
 //! [`core::node::Ids::Hashed`]: anabranch_core::node::Ids::Hashed
 
-use crate::interp::MANY;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RelId, RelationKind, Schedule};
+use anabranch_lang::ir::{Protocol, RelId, RelationKind, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -47,7 +46,7 @@ pub struct Outcome {
     /// The fixpoint (*now*): rows of every named relation of the role, events and state. Relations without
     /// rows are absent; instances of roles (`RelationKind::Instances`) are left out.
     pub facts: Facts,
-    /// Messages. The interpreter says in how many ways each is given (up to [`crate::interp::MANY`]), hence how often it may
+    /// Messages. The interpreter says in how many ways each is given (up to [`MANY`]), hence how often it may
     /// arrive; others, how often they send it.
     pub sent: BTreeMap<Sent, u32>,
     /// Answers to requests.
@@ -230,4 +229,31 @@ pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
         let text = payload.downcast_ref::<String>().map(String::as_str);
         text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string()
     })
+}
+
+/// Derivations are counted up to this number, since a recursive event has infinitely many.
+pub const MANY: u32 = 8;
+
+/// For each rule, whether it has ever fired.
+pub type Fired = std::sync::Arc<[std::sync::atomic::AtomicBool]>;
+
+thread_local! {
+    static QUIET: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Catches a panic without printing it. The caller reports it as a finding.
+pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+    static HOOK: std::sync::Once = std::sync::Once::new();
+    HOOK.call_once(|| {
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            if !QUIET.get() {
+                usual(info);
+            }
+        }));
+    });
+    QUIET.set(true);
+    let result = caught(f);
+    QUIET.set(false);
+    result
 }

@@ -12,6 +12,7 @@ pub mod check;
 pub mod compiled;
 pub mod diagram;
 pub mod draw;
+mod durations;
 pub mod engine;
 pub mod equivalence;
 pub mod eval;

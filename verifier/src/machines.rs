@@ -5,7 +5,7 @@ use anabranch_core::data::Data;
 use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{Broken, Leaves};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Machine, MachineId, Protocol, RelId, RoleId};
+use anabranch_lang::ir::{Machine, MachineId, Protocol, RelId, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A machine between two ticks.

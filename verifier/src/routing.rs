@@ -5,7 +5,7 @@
 
 use anabranch_core::node::{Env, Layout, Leaves, NodeIndex, RoleInfo, Seat, partition_of};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Expr, Protocol, RelId, Routing};
+use anabranch_lang::ir::{Expr, Protocol, RelId, Routing};
 
 /// The partitions that take a row of a relation (a request with its `Req` first), in order. So many bits of routes do not count:
 /// none where nodes are compiled, which choose partitions too.
@@ -40,7 +40,7 @@ pub fn partitions(
 
 /// The roles' descriptions, as a compiled protocol gives them: for [`anabranch_core::node::fate_groups`].
 pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
-    let info = |role: &anabranch_dsl::ir::Role| RoleInfo {
+    let info = |role: &anabranch_lang::ir::Role| RoleInfo {
         whole: role.part_of.map(|whole| whole.0 as u16),
         partitioned: role.partitioned,
         shares_fate: role.shares_fate,
@@ -88,4 +88,18 @@ fn value(
     let seat = Seat { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: layout.clone(), seat, params: Default::default() };
     leaves.eval(e.leaf.0, &values, &env)
+}
+
+/// The name of a node, or of a client; clients are numbered after the nodes.
+pub(crate) fn place_name(roles: &[&str], layout: &anabranch_core::node::Layout, place: u32) -> String {
+    match layout.seat(anabranch_core::node::NodeIndex(place)) {
+        Some(seat) => {
+            let name = format!("{}.{}", roles[usize::from(seat.role)], seat.instance);
+            match layout.roles[usize::from(seat.role)].partitions {
+                1 => name,
+                _ => format!("{name}.{}", seat.partition),
+            }
+        }
+        None => format!("client.{}", place - layout.nodes()),
+    }
 }

@@ -425,9 +425,9 @@ fn a_replica_drops_a_growing_backlog_that_others_have_executed() {
     use anabranch_verifier::compiled::Compiled;
     use anabranch_verifier::engine::{Engine, Facts, Input};
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
-    let ir = Arc::new(anabranch_dsl::parse_str(shipped.text()).protocol.unwrap());
+    let ir = Arc::new(anabranch_lang::parse_str(shipped.text()).protocol.unwrap());
     let rel = |name: &str| {
-        anabranch_dsl::ir::RelId(ir.relations.iter().rposition(|r| r.name == name).unwrap() as u32)
+        anabranch_lang::ir::RelId(ir.relations.iter().rposition(|r| r.name == name).unwrap() as u32)
     };
     let layout = Arc::new(Layout::of(&[1, 1, 2]));
     let params =

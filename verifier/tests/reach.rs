@@ -959,7 +959,7 @@ fn timers_of_one_length_may_follow_each_other() {
             suspect(x) <= go(_, x); evicted(x) <= evict(x); evicted(x) <- purge(x);
             reply go(req) <~ go(req, _);
         }";
-    let protocol = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");
     assert_eq!(
         anabranch_verifier::sim::pace::Pace::of(&protocol, &Default::default()).whole_us(),
         120_000_000

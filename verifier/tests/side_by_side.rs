@@ -9,8 +9,8 @@ use anabranch_campaigns::campaign::echo::{self, Echo};
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::RoleId;
-use anabranch_dsl::plan::{RolePlan, lower};
+use anabranch_lang::ir::RoleId;
+use anabranch_lang::plan::{RolePlan, lower};
 use anabranch_protocols::{micro, multi_paxos, two_pc, voting};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
@@ -127,7 +127,7 @@ fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, step
     }
     for role in 0..instances.len() as u16 {
         let program = echo::program(descriptor, layout.clone(), role).expect("its own text");
-        let own = |r: &&anabranch_dsl::ir::Relation| r.role.is_some_and(|r| r.0 == u32::from(role));
+        let own = |r: &&anabranch_lang::ir::Relation| r.role.is_some_and(|r| r.0 == u32::from(role));
         all.extend(program.protocol.relations.iter().filter(own).map(|r| (role, r.name.clone())));
         let compiled = |p: &Program| -> Box<dyn Engine> {
             Box::new(Compiled::new(p.protocol.clone(), descriptor, &p.setup))

@@ -5,7 +5,7 @@ use anabranch_allocator as _;
 use anabranch_campaigns::planted::{Scaled, argued};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::{Call, told};
@@ -34,7 +34,7 @@ fn protocols() -> Vec<(Protocol, Items)> {
     let mut out = Vec::new();
     for path in all {
         let text = std::fs::read_to_string(&path).expect("a file");
-        let found = anabranch_dsl::parse_file(&text).into_iter().filter_map(|f| f.outcome.protocol);
+        let found = anabranch_lang::parse_file(&text).into_iter().filter_map(|f| f.outcome.protocol);
         out.extend(found.map(|protocol| (protocol, Items::of_file(&text))));
     }
     out
@@ -96,10 +96,10 @@ fn planted_faults_are_found() {
 fn a_stale_read_is_found_in_turns() {
     let all = Scaled::checked_in();
     let scaled = all.iter().find(|scaled| scaled.derived.name == "multi_paxos_scaled").expect("checked in");
-    let text = anabranch_dsl::print::print(&scaled.derived);
+    let text = anabranch_lang::print::print(&scaled.derived);
     let wrong = text.replace("confirm(b, n, r, q), promised(b);", "confirm(b, n, r, q);");
     assert_ne!(wrong, text);
-    let wrong = anabranch_dsl::parse_str(&wrong).protocol.expect("a protocol");
+    let wrong = anabranch_lang::parse_str(&wrong).protocol.expect("a protocol");
     let checked =
         scaled.compare(&wrong, &Wanted { budget: USUAL, ..Wanted::default() }).expect("a comparison");
     assert!(
@@ -142,11 +142,11 @@ fn a_repair_that_is_missing_is_found() {
             reply look(req, true) <~ look(req, o), due(o);
             reply look(req, false) <~ look(req, o), !due(o);
         }";
-    let base = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
-    let text = anabranch_dsl::print::print(&base);
+    let base = anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let text = anabranch_lang::print::print(&base);
     let wrong: Vec<&str> = text.lines().filter(|line| !line.contains("<~ news_again")).collect();
     assert_eq!(wrong.len() + 1, text.lines().count());
-    let wrong = anabranch_dsl::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
+    let wrong = anabranch_lang::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
     let checked = of_sources(&base, &wrong, &Items::default(), &Wanted::default()).expect("it runs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
@@ -171,7 +171,7 @@ fn ids_are_tried_at_both_partitions() {
             reply check(req, false) <~ check(req, t), dead(t);
             reply check(req, true) <~ check(req, t), !dead(t);
         }";
-    let parse = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
     let call = |request: &str, args| Call { request: request.into(), at: 0, args };
     let token = || vec![told(0, &[], Value::Id(Id { route: 0, node: 0, serial: 0 }))];
     let asks = vec![call("login", Vec::new()), call("logout", token()), call("check", token())];
@@ -195,7 +195,7 @@ const IMPATIENT: &str = "protocol p; role s; request put() -> (n: u64) at s; mes
 
 #[test]
 fn a_timer_overtakes_a_message_in_a_named_list() {
-    let parse = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
     let wanted =
         Wanted { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Wanted::default() };
     let wrong = parse(&IMPATIENT.replace("req, 2", "req, 3"));
@@ -205,7 +205,7 @@ fn a_timer_overtakes_a_message_in_a_named_list() {
 
 #[test]
 fn pairs_that_two_clients_never_asked_are_told() {
-    let protocol = anabranch_dsl::parse_str(IMPATIENT).protocol.expect("a protocol");
+    let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
     for scripts in [Some(1), None] {
         let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
         let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
@@ -254,7 +254,7 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
     ] {
         let parse = |rules: &str| {
             let parsed =
-                anabranch_dsl::parse_str(&format!("protocol p; role s; require s.len() == 1; {rules}"));
+                anabranch_lang::parse_str(&format!("protocol p; role s; require s.len() == 1; {rules}"));
             parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
         };
         let asks = asks.iter().map(|&name| Call { request: name.into(), at: 0, args: Vec::new() }).collect();
@@ -274,7 +274,7 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
 fn what_would_panic_is_named() {
     let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
         at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
-    let protocol = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+    let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");
     let wanted = Wanted { budget: 5_000, ..Wanted::default() };
     let checked = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs");
     assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
@@ -296,7 +296,7 @@ fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
                 done(req, n) @ s.at(0) <~ new all(req, n), if n == {jobs};
             }}"
         );
-        let parsed = anabranch_dsl::parse_str(&text);
+        let parsed = anabranch_lang::parse_str(&text);
         parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
     };
     let wanted = Wanted { budget: 50_000, ..Wanted::default() };

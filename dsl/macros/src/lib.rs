@@ -1,4 +1,4 @@
-//! The `protocol!` macro of Anabranch. All work is done by `anabranch-dsl`.
+//! The `protocol!` macro of Anabranch. All work is done by `anabranch-codegen`.
 
 use proc_macro::{Span, TokenStream};
 use std::cell::RefCell;
@@ -16,7 +16,7 @@ pub fn protocol(input: TokenStream) -> TokenStream {
         named.borrow_mut().push(path.to_owned());
         Ok(text)
     };
-    let mut out: TokenStream = anabranch_dsl::codegen::protocol(input.into(), &files).into();
+    let mut out: TokenStream = anabranch_codegen::protocol(input.into(), &files).into();
     // So that a change of the file is a reason to compile again.
     for path in named.into_inner() {
         let text = format!("const _: &[u8] = ::core::include_bytes!({path:?});");

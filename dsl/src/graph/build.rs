@@ -1,11 +1,11 @@
 //! From the IR to what a picture shows.
 
 use super::{Cluster, Edge, EdgeKind, Graph, Node, NodeKind, Wire};
-use crate::ir::{
-    Atom, Call, Expr, GroupId, Head, Hole, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId,
-    Rule, Version,
+use anabranch_lang::ir::summary::{Mention, body_mentions, mentions};
+use anabranch_lang::ir::{
+    Atom, Call, GroupId, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Rule, Version,
 };
-use crate::print::{operator, rule_text};
+use anabranch_lang::print::{operator, rule_text};
 use std::collections::BTreeMap;
 
 impl Graph {
@@ -125,7 +125,7 @@ impl Builder<'_> {
                     Rule { head: Head::Nothing, body: rule.body[..n].to_vec(), on: None, ..rule.clone() };
                 format!(
                     "on {} {{\n    {};",
-                    crate::print::body_text(self.ir, &empty.body),
+                    anabranch_lang::print::body_text(self.ir, &empty.body),
                     rest_text(self.ir, rule)
                 )
             }
@@ -152,10 +152,7 @@ impl Builder<'_> {
     }
 
     fn connect(&mut self, rule: &Rule, node: usize) {
-        let mut found = reads(&rule.body);
-        for expr in head_exprs(&rule.head) {
-            lookups(expr, &mut found);
-        }
+        let found: Vec<_> = mentions(rule).iter().map(edge).collect();
         for (rel, kind) in found {
             let kind = if kind == EdgeKind::Read && self.ir.relation(rel).is_event() {
                 EdgeKind::Trigger
@@ -258,47 +255,17 @@ fn rest_text(ir: &Protocol, rule: &Rule) -> String {
 
 /// Relations that a body reads, and how.
 fn reads(body: &[Literal]) -> Vec<(RelId, EdgeKind)> {
-    let mut found = Vec::new();
-    for literal in body {
-        match literal {
-            Literal::Atom(Atom { rel, negated: true, .. }) => found.push((*rel, EdgeKind::Negated)),
-            Literal::Atom(Atom { rel, version: Version::New, .. }) => found.push((*rel, EdgeKind::Trigger)),
-            Literal::Atom(Atom { rel, .. }) => found.push((*rel, EdgeKind::Read)),
-            Literal::NewJoin(inner, _) => {
-                found.extend(reads(inner).into_iter().map(|(rel, kind)| match kind {
-                    EdgeKind::Read => (rel, EdgeKind::Trigger),
-                    kind => (rel, kind),
-                }));
-            }
-            Literal::If(expr) | Literal::Let(_, expr) | Literal::For(_, expr) => lookups(expr, &mut found),
-        }
-    }
-    found
+    body_mentions(body).iter().map(edge).collect()
 }
 
-fn lookups(expr: &Expr, found: &mut Vec<(RelId, EdgeKind)>) {
-    for hole in &expr.holes {
-        match hole {
-            Hole::Lookup { rel, args, .. } => {
-                found.push((*rel, EdgeKind::Read));
-                args.iter().for_each(|e| lookups(e, found));
-            }
-            Hole::Aggregate(aggregate) => aggregate.args.iter().for_each(|e| lookups(e, found)),
-            _ => {}
-        }
-    }
-}
-
-fn head_exprs(head: &Head) -> Vec<&Expr> {
-    match head {
-        Head::Now { args, .. } | Head::Next { args, .. } => args.iter().collect(),
-        Head::Delete { args, .. } => args.iter().flatten().collect(),
-        Head::Send { args, to, .. } => args.iter().chain([to]).collect(),
-        Head::Reply { req, args, .. } => std::iter::once(req).chain(args).collect(),
-        Head::Refuse { req, error, .. } => vec![req, error],
-        Head::Redirect { req, to, .. } => vec![req, to],
-        Head::Nothing => Vec::new(),
-    }
+fn edge(read: &Mention<'_>) -> (RelId, EdgeKind) {
+    let kind = match read.atom {
+        Some(Atom { negated: true, .. }) => EdgeKind::Negated,
+        Some(Atom { version: Version::New, .. }) => EdgeKind::Trigger,
+        _ if read.joined => EdgeKind::Trigger,
+        _ => EdgeKind::Read,
+    };
+    (read.rel, kind)
 }
 
 fn wires(ir: &Protocol) -> Vec<Wire> {

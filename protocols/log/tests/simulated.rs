@@ -72,7 +72,7 @@ use steps::Mistake;
 
 #[test]
 fn the_rules_have_no_diagnostics() {
-    let found = anabranch_dsl::parse_file(include_str!("../src/rules.rs"));
+    let found = anabranch_lang::parse_file(include_str!("../src/rules.rs"));
     let said: Vec<_> = found.iter().flat_map(|protocol| &protocol.outcome.diagnostics).collect();
     assert!(found.len() == 1 && said.is_empty(), "{said:#?}");
 }

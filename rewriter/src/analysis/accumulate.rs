@@ -3,11 +3,11 @@
 use super::against::Against;
 use super::sides::Sides;
 use super::walk::{self, Form};
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, Pattern, Protocol, RelId, RelationKind, Rule,
     RuleId, Version,
 };
-use anabranch_dsl::keys::{Keys, Span};
+use anabranch_lang::keys::{Keys, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a relation grows.
@@ -186,7 +186,7 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 
     fn holds(&mut self, rule: &Rule, body: &[Literal]) -> Result<(), Against> {
-        let body = &anabranch_dsl::strata::with_block(self.s.p, rule, body)[..];
+        let body = &anabranch_lang::strata::with_block(self.s.p, rule, body)[..];
         for m in walk::body_mentions(body) {
             if self.s.is_static(m.rel) {
                 continue;
@@ -312,7 +312,9 @@ impl<'s, 'p> Growing<'s, 'p> {
                 }
             }
             let exported = pattern_name(pattern).is_some_and(|n| {
-                anabranch_dsl::strata::head_exprs(&rule.head).iter().any(|e| walk::expr_vars(e).contains(&n))
+                anabranch_lang::ir::query::head_exprs(&rule.head)
+                    .iter()
+                    .any(|e| walk::expr_vars(e).contains(&n))
             });
             let (item, message, help) = if exported {
                 (
@@ -344,7 +346,7 @@ impl<'s, 'p> Growing<'s, 'p> {
 
 /// Whether a view has one row for a key, if it has a key, whatever the relations hold that it reads. Otherwise it may break in a state that
 /// the original never has.
-pub fn keeps_key(p: &anabranch_dsl::ir::Protocol, view: RelId) -> bool {
+pub fn keeps_key(p: &anabranch_lang::ir::Protocol, view: RelId) -> bool {
     let Some(key) = p.relation(view).key else { return true };
     let width = p.relation(view).columns.len();
     let fixed = |id: RuleId| Keys::of(p).rule(&p.rules[id.index()]).head(&Vec::from_iter(0..key), Span::Tick);
@@ -352,15 +354,15 @@ pub fn keeps_key(p: &anabranch_dsl::ir::Protocol, view: RelId) -> bool {
 }
 
 /// Whether the columns beside a rule's counts tell its groups apart. Otherwise two groups are one row for as long as their counts are equal.
-fn shows_groups(p: &anabranch_dsl::ir::Protocol, rule: &Rule) -> bool {
-    let head = anabranch_dsl::strata::head_exprs(&rule.head);
+fn shows_groups(p: &anabranch_lang::ir::Protocol, rule: &Rule) -> bool {
+    let head = anabranch_lang::ir::query::head_exprs(&rule.head);
     let plain = |column: &usize| !head[*column].holes.iter().any(|hole| matches!(hole, Hole::Aggregate(_)));
     Keys::of(p).rule(rule).head(&Vec::from_iter((0..head.len()).filter(plain)), Span::Tick).len()
         == head.len()
 }
 
 /// The columns of an atom that hold counts, with the counts.
-fn counted<'a>(by: &'a Rule, atom: &'a Atom) -> Vec<(&'a Pattern, &'a anabranch_dsl::ir::Aggregate)> {
+fn counted<'a>(by: &'a Rule, atom: &'a Atom) -> Vec<(&'a Pattern, &'a anabranch_lang::ir::Aggregate)> {
     let Head::Now { args, .. } = &by.head else { return Vec::new() };
     let count =
         |e: &'a Expr| e.holes.iter().find_map(|h| if let Hole::Aggregate(a) = h { Some(a) } else { None });
@@ -370,7 +372,7 @@ fn counted<'a>(by: &'a Rule, atom: &'a Atom) -> Vec<(&'a Pattern, &'a anabranch_
 /// Whether a view's rule counts; other aggregates never grow row by row.
 fn counts(rule: &Rule) -> Result<Option<Growth>, Against> {
     let mut found = None;
-    for expr in anabranch_dsl::strata::head_exprs(&rule.head) {
+    for expr in anabranch_lang::ir::query::head_exprs(&rule.head) {
         for hole in walk::holes(expr) {
             let Hole::Aggregate(a) = hole else { continue };
             let whole = expr.holes.len() == 1 && expr.tokens.0.to_string() == "__hole0";
@@ -400,7 +402,7 @@ fn pattern_name(pattern: &Pattern) -> Option<String> {
 /// Whether a variable stands in its atom and otherwise only in comparisons that stay true while it grows.
 fn tested(rule: &Rule, pattern: &Pattern, body: &[Literal], lattice: Lattice) -> bool {
     let Some(name) = pattern_name(pattern) else { return false };
-    if anabranch_dsl::strata::head_exprs(&rule.head).iter().any(|e| walk::expr_vars(e).contains(&name)) {
+    if anabranch_lang::ir::query::head_exprs(&rule.head).iter().any(|e| walk::expr_vars(e).contains(&name)) {
         return false;
     }
     let mut bound = 0;
@@ -410,7 +412,7 @@ fn tested(rule: &Rule, pattern: &Pattern, body: &[Literal], lattice: Lattice) ->
     bound == 1
         && conditions(body).iter().all(|(e, is_if)| {
             !walk::expr_vars(e).contains(&name)
-                || (*is_if && anabranch_dsl::strata::is_upward(e, &name, lattice))
+                || (*is_if && anabranch_lang::strata::is_upward(e, &name, lattice))
         })
 }
 
@@ -435,8 +437,8 @@ fn conditions(body: &[Literal]) -> Vec<(&Expr, bool)> {
 fn ceiling(
     s: &Sides<'_>,
     view: &Rule,
-    count: &anabranch_dsl::ir::Aggregate,
-) -> Option<anabranch_dsl::ir::RoleId> {
+    count: &anabranch_lang::ir::Aggregate,
+) -> Option<anabranch_lang::ir::RoleId> {
     if count.function != AggregateFn::CountDistinct {
         return None;
     }
@@ -448,7 +450,7 @@ fn ceiling(
                 let ty = column.ty.0.to_string();
                 let role = s.p.roles.iter().position(|r| r.name == ty);
                 if let Some(role) = role {
-                    return Some(anabranch_dsl::ir::RoleId(role as u32));
+                    return Some(anabranch_lang::ir::RoleId(role as u32));
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Reasons against a rewrite, before it is known which rewrite asks.
 
 use crate::verdict::{Item, Refusal};
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::ir::Place;
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::ir::Place;
 
 /// Why an item of a precondition fails: a place, other places, and what would help.
 #[derive(Clone, Debug)]

@@ -20,7 +20,7 @@ use crate::cohash::{find_keys, uses::Scope, uses::Uses};
 use crate::keys::{Read, Term};
 use crate::routing::{Routings, is_input};
 use crate::verdict::Assumption;
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     Head, Invariant, Literal, Pattern, Protocol, RelId, Relation, RoleId, Routing, Rule,
 };
 use std::collections::{BTreeMap, BTreeSet};

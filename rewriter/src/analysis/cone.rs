@@ -7,7 +7,7 @@
 use super::against::Against;
 use super::sides::{Side, Sides};
 use super::walk::{Form, Mention};
-use anabranch_dsl::ir::{Head, Literal, RelId, RelationKind, RuleId};
+use anabranch_lang::ir::{Head, Literal, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;
 
 /// The downstream side of a cut, divided.

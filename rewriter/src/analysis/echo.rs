@@ -8,8 +8,8 @@ use super::against::Against;
 use super::cone::Cone;
 use super::sides::{Sides, local_head};
 use super::walk::{self, Form};
-use anabranch_dsl::ir::{Head, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
-use anabranch_dsl::strata::head_exprs;
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::{Head, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where one key column stands in each relation of the cone, in echoes, and in what the cone sends.

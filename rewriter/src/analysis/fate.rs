@@ -10,7 +10,7 @@
 use super::against::Against;
 use super::sides::{Crossing, Side, Sides, Way};
 use super::walk;
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind,
     RoleId, Rule, RuleId, Schedule, Timer, Version,
 };
@@ -239,7 +239,7 @@ fn selects<'p>(p: &Protocol, rule: &'p Rule) -> Option<&'p Atom> {
     let is_empty =
         |rel: RelId| p.relation(rel).kind == RelationKind::View && walk::writers(p, rel).is_empty();
     let always = |literal: &Literal| matches!(literal, Literal::Atom(a) if a.negated && is_empty(a.rel));
-    let (head, mut seen) = (anabranch_dsl::strata::head_exprs(&rule.head), BTreeSet::new());
+    let (head, mut seen) = (anabranch_lang::ir::query::head_exprs(&rule.head), BTreeSet::new());
     let same = |(pattern, e): (&'p Pattern, &&Expr)| {
         let extreme =
             walk::aggregate(e).filter(|a| matches!(a.function, AggregateFn::Min | AggregateFn::Max));

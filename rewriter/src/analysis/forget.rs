@@ -14,8 +14,8 @@ use super::rust;
 use super::sides::Sides;
 use super::walk::{self, Form};
 use crate::verdict::Assumption;
-use anabranch_dsl::ir::{Atom, Expr, Head, Literal, Pattern, RelId, RelationKind, Rule, RuleId, Version};
-use anabranch_dsl::keys::{Keys, Span};
+use anabranch_lang::ir::{Atom, Expr, Head, Literal, Pattern, RelId, RelationKind, Rule, RuleId, Version};
+use anabranch_lang::keys::{Keys, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A relation whose rows a deletion may take.
@@ -213,7 +213,7 @@ fn spent(
 ) -> Result<Found, Against> {
     let by = trigger.rel;
     let rule = s.rule(id);
-    let not = |place: anabranch_dsl::ir::Place, message: String| {
+    let not = |place: anabranch_lang::ir::Place, message: String| {
         Against::new("forgets", place, message)
             .label(rule.place, "deleted here")
             .help("everything read from it must end in the table that the deletion waits for")
@@ -239,7 +239,7 @@ fn spent(
     // Where the key stands in whatever is derived from the relation.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
     let mut todo = vec![rel];
-    let components = anabranch_dsl::strata::Dependencies::of(s.p, s.role).strata().components;
+    let components = anabranch_lang::strata::Dependencies::of(s.p, s.role).strata().components;
     let recursive: Vec<RelId> =
         components.into_iter().filter(|c| c.recursive).flat_map(|c| c.relations).collect();
     let mut growing = Growing::new(s);
@@ -353,7 +353,7 @@ fn answered(
 ) -> Result<Found, Against> {
     let view = trigger.rel;
     let rule = s.rule(id);
-    let not = |place: anabranch_dsl::ir::Place, message: String| {
+    let not = |place: anabranch_lang::ir::Place, message: String| {
         Against::new("forgets", place, message).label(rule.place, "deleted here").help(
             "answer through a view that joins it with what settles it and negates a tombstone, which the answer raises",
         )

@@ -6,15 +6,15 @@
 use super::against::Against;
 use super::sides::Sides;
 use super::walk::{self, Form};
-use anabranch_dsl::ir::{Hole, RuleId, Version};
+use anabranch_lang::ir::{Hole, RuleId, Version};
 
 /// Whether a rule is a map. Looks at the body and the head's expressions, not at what the head is.
 pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     pure(s, id)?;
     // The literal with the fact that it maps, and where the fact stands.
-    let mut found: Option<(usize, anabranch_dsl::ir::Place)> = None;
-    let second = |first: anabranch_dsl::ir::Place, second: anabranch_dsl::ir::Place, name: &str| {
+    let mut found: Option<(usize, anabranch_lang::ir::Place)> = None;
+    let second = |first: anabranch_lang::ir::Place, second: anabranch_lang::ir::Place, name: &str| {
         Against::new(
             "one-atom",
             second,

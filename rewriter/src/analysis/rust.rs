@@ -3,9 +3,9 @@
 //! Only names are seen. A method is known to be harmless, known to fail for some arguments, or unknown.
 
 use crate::routing::spaced;
-use anabranch_dsl::ir::{Expr, Hole};
-use anabranch_dsl::resolve::types::INTEGERS;
-use anabranch_dsl::syntax::cursor::{is_member, is_punct};
+use anabranch_lang::ir::{Expr, Hole};
+use anabranch_lang::resolve::types::INTEGERS;
+use anabranch_lang::token::cursor::{is_member, is_punct};
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 

@@ -7,7 +7,8 @@
 use super::against::Against;
 use super::walk::{self, Form, Mention, ids};
 use crate::cut::Cut;
-use anabranch_dsl::ir::{
+pub use anabranch_lang::ir::summary::local_head;
+use anabranch_lang::ir::{
     Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind, RoleId, Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -207,7 +208,7 @@ impl<'p> Sides<'p> {
         let inside = self.moving(walk::body_mentions(std::slice::from_ref(literal)));
         let foreign = |rel: RelId| self.side(rel).is_some_and(|s| s != side);
         let all = !inside.is_empty() && inside.iter().all(|m| foreign(m.rel) && m.form != Form::Lookup);
-        all.then(|| (inside[0].rel, anabranch_dsl::print::body_text(self.p, body)))
+        all.then(|| (inside[0].rel, anabranch_lang::print::body_text(self.p, body)))
     }
 
     fn local(&self) -> Vec<RelId> {
@@ -345,16 +346,6 @@ pub fn way(p: &Protocol, m: &Mention<'_>) -> Way {
             Way::Edge(atom.args.iter().map(|a| matches!(a, Pattern::Wild(_))).collect())
         }
         _ => Way::Level,
-    }
-}
-
-/// The relation of the role itself that a rule writes.
-pub fn local_head(p: &Protocol, rule: &Rule) -> Option<RelId> {
-    match &rule.head {
-        Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Delete { rel, .. } => {
-            Some(*rel).filter(|r| p.relation(*r).role == Some(rule.role))
-        }
-        _ => None,
     }
 }
 

@@ -4,7 +4,7 @@ use super::accumulate::Growing;
 use super::against::Against;
 use super::sides::{Sides, Way, local_head};
 use super::walk;
-use anabranch_dsl::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
+use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.

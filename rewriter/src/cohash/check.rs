@@ -7,13 +7,13 @@ use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_requ
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input, is_written, plain, routable};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
-use anabranch_dsl::check::walk::{is_fresh, vars};
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::ir::{
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::expr::branches;
+use anabranch_lang::ir::query::{is_fresh, vars};
+use anabranch_lang::ir::{
     AggregateFn, Call, Expr, Head, Literal, Place, Protocol, RelId, Relation, RelationKind, RoleId, Routing,
     Rule, RuleId, Version,
 };
-use anabranch_dsl::resolve::vars::branches;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The items, named for reports.
@@ -111,7 +111,7 @@ pub(crate) fn check(
     justification.established.insert(0, owed);
     justification.assumptions.extend(assumed);
     let role = || uses.p.role(uses.role).name.clone();
-    if uses.assume.clocks && cutting.runs.keys().any(|id| cutting.deeds[id.index()].clock.is_some()) {
+    if uses.assume.clocks && cutting.runs.keys().any(|id| cutting.effects[id.index()].clock.is_some()) {
         justification.assumptions.push(Assumption::Clocks { role: role() });
     }
     if uses.assume.crashes && lost(uses).is_some() {
@@ -387,8 +387,8 @@ fn always(rule: &Rule, rel: RelId) -> bool {
 
 /// `routed to all` is for what only `forget` rules read that draw nothing: any number of copies, at any time, is right for them.
 fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
-    let deeds = obligations::Deeds::of(uses.p);
-    let draws = |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| deeds[id.index()].is_of_tick(uses.p));
+    let effects = obligations::Effects::of(uses.p);
+    let draws = |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| effects[id.index()].is_of_tick(uses.p));
     for scope in &uses.scopes {
         let read = scope.closure.reads.iter().find(|r| r.rel == rel);
         if let Some(read) = read.filter(|r| !scope.forgets() || r.mode != Mode::Positive || draws(scope)) {
@@ -801,7 +801,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
             && closure.reads.iter().filter(|read| !statics.contains(&read.rel)).count() > 1
         {
             assumptions.extend(
-                rule.map(|(_, rule)| Assumption::Late { rule: anabranch_dsl::print::rule_text(p, rule) }),
+                rule.map(|(_, rule)| Assumption::Late { rule: anabranch_lang::print::rule_text(p, rule) }),
             );
         }
     }

@@ -4,7 +4,7 @@
 use super::near::{blank, holds, start};
 use crate::analysis::walk;
 use crate::verdict::{Assumption, Refusal};
-use anabranch_dsl::ir::{Invariant, Protocol, RelId};
+use anabranch_lang::ir::{Invariant, Protocol, RelId};
 use std::collections::BTreeSet;
 
 /// A protocol without the rules of some ghosts. Rules and relations keep their numbers.
@@ -47,7 +47,7 @@ pub(crate) fn without(p: &Protocol, ghost: RelId, why: &'static str) -> Option<S
     }
     let mut protocol = p.clone();
     protocol.rules.iter_mut().filter(|rule| is_gone(rule.head.relation())).for_each(blank);
-    let reads = |property: &mut Invariant| !anabranch_dsl::print::read_by(property).is_disjoint(&gone);
+    let reads = |property: &mut Invariant| !anabranch_lang::print::read_by(property).is_disjoint(&gone);
     let properties = protocol.invariants.extract_if(.., reads).map(|property| property.name).collect();
     Some(Shed {
         protocol,
@@ -60,7 +60,7 @@ pub(crate) fn unchecked(p: &mut Protocol, state: &BTreeSet<RelId>) -> Vec<Assump
     let mut said = Vec::new();
     for rel in state {
         let over_it =
-            p.invariants.extract_if(.., |property| anabranch_dsl::print::read_by(property).contains(rel));
+            p.invariants.extract_if(.., |property| anabranch_lang::print::read_by(property).contains(rel));
         let properties: Vec<String> = over_it.map(|property| property.name).collect();
         if !properties.is_empty() {
             said.push(Assumption::Unchecked { state: p.relation(*rel).name.clone(), why: SPANS, properties });

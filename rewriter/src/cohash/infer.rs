@@ -8,7 +8,7 @@
 use super::uses::Uses;
 use crate::keys::{Mode, Term, Using};
 use crate::routing::{Key, Routings, constant, find, is_input, is_written, over_columns, routable};
-use anabranch_dsl::ir::{Protocol, RelId, RelationKind, Routing};
+use anabranch_lang::ir::{Protocol, RelId, RelationKind, Routing};
 use std::collections::BTreeMap;
 
 /// How many proposals are tried for one key.

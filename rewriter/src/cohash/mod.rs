@@ -46,7 +46,7 @@ pub use near::{Near, near};
 use crate::obligations::Cutting;
 use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
-use anabranch_dsl::ir::{Protocol, RelId, Relation, RoleId, Routing};
+use anabranch_lang::ir::{Protocol, RelId, Relation, RoleId, Routing};
 use infer::Start;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -191,8 +191,8 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
             relation.routing = Some(routing.clone());
         }
     }
-    anabranch_dsl::print::prune(&mut out);
-    anabranch_dsl::resolve::number_leaves(&mut out);
+    anabranch_lang::print::prune(&mut out);
+    anabranch_lang::ir::number_leaves(&mut out);
     // Places of the result are those of its own text; what cannot be read again is reported by whoever prints it.
     crate::split::finish(&out).unwrap_or(out)
 }

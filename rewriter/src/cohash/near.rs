@@ -10,7 +10,7 @@ use super::{Assume, candidate, keys_of, known};
 use crate::analysis::walk;
 use crate::routing::is_input;
 use crate::verdict::{Justification, Refusal};
-use anabranch_dsl::ir::{Head, Place, Protocol, Relation, RelationKind, RoleId, Rule, RuleId};
+use anabranch_lang::ir::{Head, Place, Protocol, Relation, RelationKind, RoleId, Rule, RuleId};
 use proc_macro2::Span;
 use std::cmp::Reverse;
 

@@ -19,10 +19,10 @@ use super::check::{acts_outside, keeps_apart, refuse, sends};
 use super::uses::Uses;
 use crate::analysis::{Sides, units, walk};
 use crate::keys::{Closure, Mode, Term};
-use crate::obligations::Deeds;
+use crate::obligations::Effects;
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::{Assumption, Refusal};
-use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
+use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
 /// Gives what is taken on trust: a timer at either end may fire for a key whose unit has been overtaken.
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assumption>, Box<Refusal>> {
@@ -225,13 +225,13 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let Some(&(stream, first)) = apart.or(sending.iter().find(|(_, rule)| !is_prompt(p, rule.role))) else {
         return Ok(());
     };
-    let deeds = Deeds::of(p);
+    let effects = Effects::of(p);
     let other = sending.iter().find(|(_, rule)| rule.role != first.role);
     let other = other.map(|(_, rule)| {
         (rule.place, "two partitions may take the units of two senders in different orders")
     });
     // Also a rule that a timer drives may tell the tick of a unit, by what is not old yet.
-    let whole = p.rules_of(uses.role).map(|(id, _)| id).find(|id| deeds[id.index()].is_of_tick(p));
+    let whole = p.rules_of(uses.role).map(|(id, _)| id).find(|id| effects[id.index()].is_of_tick(p));
     let whole =
         whole.map(|id| (p.rules[id.index()].place, "this draws, numbers or sends `once` for the whole unit"));
     let lasts = lasting(p, uses.role)
@@ -262,27 +262,27 @@ fn agrees(p: &Protocol, rule: &Rule, routing: Option<&Routing>) -> bool {
 
 /// A rule of a role that [`ties_keys`].
 fn tying<'p>(p: &'p Protocol, role: RoleId, routings: &Routings) -> Option<&'p Rule> {
-    Deeds::of(p)
+    Effects::of(p)
         .into_iter()
-        .find(|deeds| deeds.rule.role == role && ties_keys(p, deeds, routings))
-        .map(|deeds| deeds.rule)
+        .find(|effects| effects.rule.role == role && ties_keys(p, effects, routings))
+        .map(|effects| effects.rule)
 }
 
 /// Whether a rule may show that two keys were in one tick: it numbers them, or does once for both what it would do for each.
-fn ties_keys(p: &Protocol, deeds: &Deeds<'_>, routings: &Routings) -> bool {
-    let Some(rel) = deeds.rule.head.relation().filter(|_| deeds.is_of_tick(p)) else { return false };
+fn ties_keys(p: &Protocol, effects: &Effects<'_>, routings: &Routings) -> bool {
+    let Some(rel) = effects.rule.head.relation().filter(|_| effects.is_of_tick(p)) else { return false };
     let relation = p.relation(rel);
     let carries = |i: usize| {
         let mut all = routings.clone();
         all.0.extend(over_columns(relation, &relation.columns[i].name).map(|by| (rel, Routing::By(by))));
-        alike(p, deeds.rule.role, deeds.rule, &all)
+        alike(p, effects.rule.role, effects.rule, &all)
     };
     let keyed = || {
-        deeds.answers.is_some()
+        effects.answers.is_some()
             || routings.0.contains_key(&rel)
             || routable(relation).into_iter().any(carries)
     };
-    deeds.numbers.is_some() || !keyed()
+    effects.numbers.is_some() || !keyed()
 }
 
 /// Whether what a rule derives or sends is routed like what the rule reads.

@@ -4,10 +4,10 @@ use crate::analysis::rust::may_stop;
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, aggregates_of};
 use crate::routing::is_input;
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::{
     Call, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
-use anabranch_dsl::strata::head_exprs;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
@@ -219,7 +219,7 @@ impl<'p> Uses<'p> {
         }
         // Invariants read the union of the partitions: what is taken away must be taken away where it lies.
         for invariant in &self.p.invariants {
-            for (atom, _) in anabranch_dsl::check::walk::atoms(&invariant.body) {
+            for (atom, _) in anabranch_lang::ir::query::atoms(&invariant.body) {
                 let of_role =
                     self.p.relation(atom.rel).role == Some(self.role) && !self.same.contains(&atom.rel);
                 let deleted = self.scopes.iter().any(|s| s.writes == Some(atom.rel) && s.deletes());

@@ -1,5 +1,5 @@
 //! Key agreement: which terms of a rule are equal in every binding of it, and which are routed alike. (What determines
-//! what is asked of [`anabranch_dsl::keys`], to which an e-graph is a body like others.)
+//! what is asked of [`anabranch_lang::keys`], to which an e-graph is a body like others.)
 //!
 //! The terms of a rule live in an e-graph (Willsey and others: *egg: fast and extensible equality saturation*, POPL
 //! 2021), whose congruence closure draws the conclusions and whose explanations say what they rest on. Equalities
@@ -20,7 +20,7 @@ mod terms;
 pub(crate) use terms::takes_its_type;
 
 use crate::dependencies::{Dependencies, kept};
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     Aggregate, Atom, Call, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
     Version,
 };
@@ -359,7 +359,7 @@ pub fn aggregates_of(head: &Head) -> Vec<&Aggregate> {
         }
     }
     let mut out = Vec::new();
-    for e in anabranch_dsl::strata::head_exprs(head) {
+    for e in anabranch_lang::ir::query::head_exprs(head) {
         within(e, &mut out);
     }
     out

@@ -2,8 +2,8 @@
 
 use super::{ARGUMENT, Closure, Term, Using};
 use crate::verdict::Assumption;
-use anabranch_dsl::ir::{Expr, RelId};
-use anabranch_dsl::keys::body::Body;
+use anabranch_lang::ir::{Expr, RelId};
+use anabranch_lang::keys::body::Body;
 use egg::{FlatTerm, SymbolLang};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@
 
 use super::{ARGUMENT, Closure, Mode, Read, Term};
 use crate::analysis::rust;
-use anabranch_dsl::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
-use anabranch_dsl::resolve::types::{INTEGERS, is_everybodys};
+use anabranch_lang::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
+use anabranch_lang::resolve::types::{INTEGERS, is_everybodys};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
@@ -454,7 +454,7 @@ impl Closure<'_> {
 
     /// A function of the variables in its text.
     fn opaque(&mut self, e: &syn::Expr, names: &Names) -> Term {
-        let free = anabranch_dsl::resolve::vars::free(e);
+        let free = anabranch_lang::expr::free(e);
         let found: Vec<Term> = free.iter().filter_map(|f| names.get(&f.ident.to_string()).copied()).collect();
         rust::parts(e, &mut |part| self.functions.extend(rust::called(part)));
         self.node(&format!("opaque {}", text(e)), &found)
@@ -518,7 +518,7 @@ impl Closure<'_> {
             syn::Pat::Wild(_) | syn::Pat::Rest(_) => {}
             // Which alternative matched is not known; what it binds is a function of the value all the same.
             _ => {
-                for name in anabranch_dsl::resolve::vars::bound(pattern) {
+                for name in anabranch_lang::expr::bound(pattern) {
                     let Some(var) = vars.get(&name.to_string()) else { continue };
                     let part = self.node(&format!("pattern {} {name}", text(pattern)), &[value]);
                     self.merge(*var, part, reason);

@@ -14,25 +14,25 @@
 //! A redirection may come late: a client without `resend` has gone on under another `Req`, if it was answered before, and one that
 //! repeats its request comes back.
 
-use super::deeds::all_or_nothing;
+use super::effects::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
 use crate::analysis::{Against, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId,
     Version,
 };
-use anabranch_dsl::keys::{Keys, Span};
-use anabranch_dsl::resolve::types::is_everybodys;
-use anabranch_dsl::strata::head_exprs;
+use anabranch_lang::keys::{Keys, Span};
+use anabranch_lang::resolve::types::is_everybodys;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
 pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
     let p = c.p;
     let mut out = Vec::new();
-    let answering = |id: &RuleId| c.deeds[id.index()].answers;
+    let answering = |id: &RuleId| c.effects[id.index()].answers;
     // A partition may take its share of a unit after another one has taken a later unit.
     let streamed = p.relations.iter().any(|r| r.role == Some(c.role) && r.delivery.ordered);
     // Late ones first: they are what the report is about.
@@ -54,7 +54,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             }
             if at_once(p, rule, rival) {
                 // A client that was sent away in that tick may come back with the same request, and be answered anew.
-                if resent && c.deeds[other.index()].redirects != c.deeds[id.index()].redirects {
+                if resent && c.effects[other.index()].redirects != c.effects[id.index()].redirects {
                     out.push(Assumption::Other(format!("no tick both answers and redirects a `{name}`")));
                 }
                 continue;
@@ -96,7 +96,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             .here("this need not say the same each time")
             .help("answer from a record by `Req` (the machine `Sessions`), or leave this rule where the request is taken"));
         }
-        let text = anabranch_dsl::print::rule_text(p, rule);
+        let text = anabranch_lang::print::rule_text(p, rule);
         out.push(Assumption::Answers { rule: text });
     }
     let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(c, &p.rules[id.index()]);
@@ -231,7 +231,7 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
 /// one request all come from one partition; a request that travels in messages may be answered from several.
 fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
     fn body(p: &Protocol, body: &[Literal], var: &str, request: RelId, seen: &mut Seen) -> bool {
-        let atoms = anabranch_dsl::check::walk::atoms(body);
+        let atoms = anabranch_lang::ir::query::atoms(body);
         atoms.into_iter().filter(|(a, _)| !a.negated).any(|(a, _)| {
             let holds = |i: &usize| matches!(&a.args[*i], Pattern::Var(v) if v.name == var);
             (0..a.args.len()).filter(holds).any(|i| {

@@ -2,7 +2,7 @@
 //!
 //! A rewrite is a *cut*, which says where each rule of a role runs afterwards, and a *mechanism*, which carries the facts that
 //! cross. Its own file argues about order alone: why a client cannot tell when facts arrive. All else follows from where a
-//! rule runs ([`Run`]) and from what it does ([`Deeds`]), and is asked here, once.
+//! rule runs ([`Run`]) and from what it does ([`Effects`]), and is asked here, once.
 //!
 //! Of a rule, a cut changes the *node* that runs it, or the *ticks* in which it runs:
 //!
@@ -33,26 +33,26 @@
 //! | `place` | nobody reads a partition's number, or how many there are, of a role that becomes partitioned |
 //!
 //! What a crash of one part means is [`crate::analysis::fate`]'s (`durable`). New names come from
-//! [`anabranch_dsl::fresh`]. How often a message may arrive is the language's affair: unless it says `once`, one that is given in
+//! [`anabranch_lang::fresh`]. How often a message may arrive is the language's affair: unless it says `once`, one that is given in
 //! several ways may repeat, so no cut has to prove that two rules, or two facts, never send the same.
 
 mod answers;
-mod deeds;
+mod effects;
 
 pub(crate) use answers::commute;
-pub(crate) use deeds::{Deeds, all_or_nothing};
+pub(crate) use effects::{Effects, all_or_nothing};
 
 use crate::analysis::rust::has_bare_number;
 use crate::analysis::{Against, Cone, Side, Sides, walk};
 use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     Call, GroupId, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
     Schedule, Timer,
 };
-use anabranch_dsl::print::body_text;
-use anabranch_dsl::resolve::typed::{Known, typed};
+use anabranch_lang::print::body_text;
+use anabranch_lang::resolve::typed::{Known, typed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which node runs a rule.
@@ -89,7 +89,7 @@ pub(crate) struct Cutting<'p> {
     pub p: &'p Protocol,
     pub role: RoleId,
     /// What each rule of the protocol does.
-    pub deeds: Vec<Deeds<'p>>,
+    pub effects: Vec<Effects<'p>>,
     /// Where each rule of the role runs.
     pub runs: BTreeMap<RuleId, Run>,
     /// Which node takes each message and request.
@@ -137,7 +137,7 @@ pub(crate) fn answers(
     let said = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),
         "gone" => c.p.watched().next().is_some(),
-        "block" => c.rules().any(|(_, deeds, _)| deeds.whole.is_some()),
+        "block" => c.rules().any(|(_, effects, _)| effects.whole.is_some()),
         _ => true,
     };
     let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
@@ -148,11 +148,11 @@ pub(crate) fn answers(
 /// The `forget` rules that get their events late, and then read other rows than they would have.
 fn late(c: &Cutting<'_>) -> Vec<Assumption> {
     let statics = crate::analysis::sides::statics(c.p);
-    let late = c.rules().filter_map(|(id, deeds, run)| {
+    let late = c.rules().filter_map(|(id, effects, run)| {
         let rule = &c.p.rules[id.index()];
         let forgets = run.ticks == Ticks::Late && matches!(rule.head, Head::Delete { forget: true, .. });
-        let reads = || deeds.reads.iter().any(|m| !m.drives(c.p) && !statics.contains(&m.rel));
-        (forgets && reads()).then(|| Assumption::Late { rule: anabranch_dsl::print::rule_text(c.p, rule) })
+        let reads = || effects.reads.iter().any(|m| !m.drives(c.p) && !statics.contains(&m.rel));
+        (forgets && reads()).then(|| Assumption::Late { rule: anabranch_lang::print::rule_text(c.p, rule) })
     });
     late.collect()
 }
@@ -177,7 +177,7 @@ impl<'p> Cutting<'p> {
         Cutting {
             p: s.p,
             role: s.role,
-            deeds: Deeds::of(s.p),
+            effects: Effects::of(s.p),
             runs: s.rules.iter().map(run).collect(),
             taken: s.relations.iter().map(|(rel, side)| (*rel, node(*side))).collect(),
             unread: s.unread.clone(),
@@ -197,7 +197,7 @@ impl<'p> Cutting<'p> {
         Cutting {
             p,
             role,
-            deeds: Deeds::of(p),
+            effects: Effects::of(p),
             runs: p.rules_of(role).map(|(id, _)| (id, run(id))).collect(),
             taken: BTreeMap::new(),
             unread: BTreeSet::new(),
@@ -211,11 +211,11 @@ impl<'p> Cutting<'p> {
         self.taken.get(&rel).is_some_and(|taker| *taker != node)
             || self
                 .rules()
-                .any(|(_, deeds, run)| run.node != node && deeds.reads.iter().any(|m| m.rel == rel))
+                .any(|(_, effects, run)| run.node != node && effects.reads.iter().any(|m| m.rel == rel))
     }
 
-    fn rules(&self) -> impl Iterator<Item = (RuleId, &Deeds<'p>, Run)> {
-        self.runs.iter().map(|(id, run)| (*id, &self.deeds[id.index()], *run))
+    fn rules(&self) -> impl Iterator<Item = (RuleId, &Effects<'p>, Run)> {
+        self.runs.iter().map(|(id, run)| (*id, &self.effects[id.index()], *run))
     }
 
     fn name(&self, rel: RelId) -> &'p str {
@@ -227,19 +227,19 @@ impl<'p> Cutting<'p> {
     }
 
     /// The first rule of a group that runs on another node than the group's first.
-    fn apart<K: Ord>(&self, group: impl Fn(&Deeds<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
+    fn apart<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
         self.unlike(|a, b| a.node != b.node, group)
     }
 
     /// The same, or in other ticks: a sealed answer leaves the sequencer later than what it belongs to.
-    fn parted<K: Ord>(&self, group: impl Fn(&Deeds<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
+    fn parted<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
         self.unlike(|a, b| a != b, group)
     }
 
     /// The same for the rules of a block.
     fn broken_up(
         &self,
-        block: impl Fn(&Deeds<'p>) -> Option<GroupId>,
+        block: impl Fn(&Effects<'p>) -> Option<GroupId>,
     ) -> Option<(GroupId, Running, Running)> {
         self.unlike(|a, b| a != b || a.ticks == Ticks::Sealed, block)
     }
@@ -247,11 +247,11 @@ impl<'p> Cutting<'p> {
     fn unlike<K: Ord>(
         &self,
         differ: impl Fn(Run, Run) -> bool,
-        group: impl Fn(&Deeds<'p>) -> Option<K>,
+        group: impl Fn(&Effects<'p>) -> Option<K>,
     ) -> Option<(K, Running, Running)> {
         let mut first: BTreeMap<K, Running> = BTreeMap::new();
-        for (id, deeds, run) in self.rules() {
-            let Some(key) = group(deeds) else { continue };
+        for (id, effects, run) in self.rules() {
+            let Some(key) = group(effects) else { continue };
             match first.get(&key) {
                 Some(found) if differ(found.1, run) => return Some((key, *found, (id, run))),
                 Some(_) => {}
@@ -267,7 +267,7 @@ fn heads(c: &Cutting<'_>) -> Result<(), Against> {
         let machine = c.p.machines.iter().find(|m| m.inputs().contains(&rel));
         machine.map_or(rel, |m| m.feed)
     };
-    let head = |d: &Deeds<'_>| d.writes.filter(|rel| !c.unread.contains(rel)).map(bundled);
+    let head = |d: &Effects<'_>| d.writes.filter(|rel| !c.unread.contains(rel)).map(bundled);
     let Some((rel, (one, run), (other, _))) = c.apart(head) else { return Ok(()) };
     let (moved, stays) = if run.node == Node::Stays { (other, one) } else { (one, other) };
     Err(Against::new("heads", c.place(moved), format!("the rules of `{}` cannot be parted", c.name(rel)))
@@ -280,7 +280,7 @@ fn heads(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn stream(c: &Cutting<'_>) -> Result<(), Against> {
-    let to = |d: &Deeds<'_>| {
+    let to = |d: &Effects<'_>| {
         let message = c.p.relation(d.sends?);
         message.role.filter(|_| message.delivery.ordered)
     };
@@ -317,7 +317,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
         let words = [("once", delivery.once), ("logged", delivery.logged), ("ordered", delivery.ordered)];
         words.into_iter().find(|(_, said)| *said).map(|(word, _)| word)
     };
-    let sent = |d: &Deeds<'_>| d.sends.filter(|rel| word(*rel).is_some());
+    let sent = |d: &Effects<'_>| d.sends.filter(|rel| word(*rel).is_some());
     let twice = |rel: RelId, place| {
         let (name, word) = (c.name(rel), word(rel).unwrap_or_default());
         // A stream has its own item, for what it asks besides.
@@ -335,8 +335,9 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
             .label(c.place(one), "sent by the other")
             .help(format!("move all rules that send it, or none{}", without(rel))));
     }
-    for (id, deeds, run) in c.rules().filter(|(_, _, run)| matches!(run.ticks, Ticks::Late | Ticks::Steps)) {
-        if let Some(rel) = sent(deeds) {
+    for (id, effects, run) in c.rules().filter(|(_, _, run)| matches!(run.ticks, Ticks::Late | Ticks::Steps))
+    {
+        if let Some(rel) = sent(effects) {
             return Err(twice(rel, c.place(id))
                 .here(match run.ticks {
                     Ticks::Steps => "sent by each partition",
@@ -355,13 +356,13 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn event_driven(c: &Cutting<'_>) -> Result<(), Against> {
-    for (id, deeds, _) in c.rules() {
-        let acts = match &deeds.rule.head {
+    for (id, effects, _) in c.rules() {
+        let acts = match &effects.rule.head {
             Head::Now { rel, .. } => c.p.relation(*rel).is_event(),
             Head::Nothing => false,
             _ => true,
         };
-        if acts && !deeds.reads.iter().any(|m| m.drives(c.p)) {
+        if acts && !effects.reads.iter().any(|m| m.drives(c.p)) {
             let message = "this rule does something without an event";
             return Err(
                 Against::new("event-driven", c.place(id), message).help("give it an event, or a timer")
@@ -373,9 +374,9 @@ fn event_driven(c: &Cutting<'_>) -> Result<(), Against> {
 
 fn ends(c: &Cutting<'_>) -> Result<(), Against> {
     let mut warnings = Vec::new();
-    anabranch_dsl::check::endless::check(c.p, &mut warnings);
+    anabranch_lang::check::endless::check(c.p, &mut warnings);
     let start = |place: Place| (place.0.start().line, place.0.start().column);
-    let mine = |w: &anabranch_dsl::diag::Diagnostic| {
+    let mine = |w: &anabranch_lang::diag::Diagnostic| {
         c.runs.keys().any(|id| start(c.place(*id)) == start(Place(w.primary.0)))
     };
     match warnings.into_iter().find(mine) {
@@ -391,10 +392,10 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
 fn start(c: &Cutting<'_>) -> Result<(), Against> {
     let sequenced = c.runs.values().any(|run| run.node == Node::Partition);
     let noted = if sequenced { Node::Moves } else { Node::Stays };
-    let tells = |(_, deeds, run): (RuleId, &Deeds<'_>, Run)| {
-        let harmless = deeds.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
-        let of_loss = deeds.reads.iter().any(|m| c.p.role(c.role).replaced == Some(m.rel));
-        deeds.starts.filter(|_| !harmless).map(|place| (place, of_loss))
+    let tells = |(_, effects, run): (RuleId, &Effects<'_>, Run)| {
+        let harmless = effects.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
+        let of_loss = effects.reads.iter().any(|m| c.p.role(c.role).replaced == Some(m.rel));
+        effects.starts.filter(|_| !harmless).map(|place| (place, of_loss))
     };
     let Some((place, of_loss)) = c.rules().find_map(tells) else { return first_step(c) };
     if of_loss {
@@ -421,7 +422,7 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
 fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
-    let read = c.rules().find_map(|(_, deeds, _)| deeds.reads.iter().find(|m| m.rel == start));
+    let read = c.rules().find_map(|(_, effects, _)| effects.reads.iter().find(|m| m.rel == start));
     let Some(place) = read.map(|m| m.place) else { return Ok(()) };
     let readers = walk::readers(c.p, start);
     for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
@@ -432,7 +433,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
                 || relation.delivery.ordered
                 || relation.kind.machine().is_some()
         };
-        let deeds = &c.deeds[id.index()];
+        let effects = &c.effects[id.index()];
         let number = |m: &walk::Mention<'_>| {
             m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
         };
@@ -444,17 +445,17 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         });
         let (message, there) = if let Some(lasting) = &lasting {
             (lasting.as_str(), "this lasts")
-        } else if deeds.clock.is_some() && c.runs[&id].node != Node::Partition {
+        } else if effects.clock.is_some() && c.runs[&id].node != Node::Partition {
             (
                 "another node of the role may have answered before this one starts",
                 "this tells when it started",
             )
-        } else if deeds.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
+        } else if effects.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
             (
                 "a start is one tick for all keys, and would be one in each partition",
                 "this draws, numbers or sends `once` for the whole tick",
             )
-        } else if deeds.reads.iter().any(number) && c.runs[&id].node == Node::Partition {
+        } else if effects.reads.iter().any(number) && c.runs[&id].node == Node::Partition {
             ("each partition numbers its starts by itself", "this needs one number for all keys")
         } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
             (
@@ -481,7 +482,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
 /// To the rules it is a message that the request's node sends to itself. Partitions get it [where the request went](crate::cohash).
 fn gone(c: &Cutting<'_>) -> Result<(), Against> {
     for (request, gone) in c.p.watched() {
-        for (id, _, run) in c.rules().filter(|(_, deeds, _)| deeds.reads.iter().any(|m| m.rel == gone)) {
+        for (id, _, run) in c.rules().filter(|(_, effects, _)| effects.reads.iter().any(|m| m.rel == gone)) {
             let elsewhere =
                 [request, gone].iter().any(|rel| c.taken.get(rel).is_some_and(|node| *node != run.node));
             if elsewhere || c.sequenced || run.ticks != Ticks::Own {
@@ -499,8 +500,9 @@ fn gone(c: &Cutting<'_>) -> Result<(), Against> {
 
 fn calls(c: &Cutting<'_>) -> Result<(), Against> {
     let called = |rel: &RelId| c.p.relation(*rel).call.is_some_and(|part| part != Call::Gone);
-    for (id, deeds, run) in c.rules() {
-        let Some(rel) = deeds.writes.into_iter().chain(deeds.reads.iter().map(|m| m.rel)).find(called) else {
+    for (id, effects, run) in c.rules() {
+        let Some(rel) = effects.writes.into_iter().chain(effects.reads.iter().map(|m| m.rel)).find(called)
+        else {
             continue;
         };
         // Partitions must call under their own keys, which co-hashing sees to.
@@ -537,7 +539,7 @@ fn place(c: &Cutting<'_>) -> Result<(), Against> {
             .here("read here")
             .help("leave this rule where it is"));
     }
-    match deeds::counts_partitions(c.p, c.role) {
+    match effects::counts_partitions(c.p, c.role) {
         None => Ok(()),
         Some((what, place)) => Err(Against::new(
             "place",
@@ -595,14 +597,14 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 /// Whether a relation is an event that only rules hear of. Others are acts themselves: commands of a machine, calls, and what the application is told.
-fn passes_on(r: &anabranch_dsl::ir::Relation) -> bool {
+fn passes_on(r: &anabranch_lang::ir::Relation) -> bool {
     r.kind == RelationKind::Event && r.call.is_none() && !r.durable
 }
 
 /// The timers that some rules read, each with a rule by which it does something, there or where an event crosses to. What a timer that repeats only sends is a retry, which could come at any time;
 /// unless some rule tells the time, and so that it cannot have fired.
 fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
-    let timed = Deeds::of(p).iter().any(|deeds| deeds.clock.is_some());
+    let timed = Effects::of(p).iter().any(|effects| effects.clock.is_some());
     let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
         let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
         let retries = !timed && !matches!(schedule, Schedule::After { .. });
@@ -639,7 +641,7 @@ pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
 }
 
 fn pure(c: &Cutting<'_>) -> Result<(), Against> {
-    for (id, deeds, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
+    for (id, effects, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
         // Groups of one tick choose alike. Inputs and timers may come apart in the original, too, if nobody else has seen them together.
         let derived = |m: &walk::Mention<'_>| {
             let relation = c.p.relation(m.rel);
@@ -647,17 +649,18 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
             m.drives(c.p) && (!comes || c.is_shared(m.rel, run.node))
         };
         let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
-        let tells = match deeds.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input()) {
+        let tells = match effects.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input()) {
             true => "feeds a durable machine in the order of ticks",
             false => "tells the application in the order of ticks",
         };
-        let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
+        let chooses =
+            effects.lots.first().map(|(_, place)| *place).filter(|_| effects.reads.iter().any(derived));
         let what = [
-            ("draws a value", deeds.draws),
-            ("reads the clock", deeds.clock),
-            ("numbers the facts of one tick", deeds.numbers),
+            ("draws a value", effects.draws),
+            ("reads the clock", effects.clock),
+            ("numbers the facts of one tick", effects.numbers),
             ("chooses by the seed of its tick", chooses),
-            (tells, deeds.writes.filter(told).map(|_| c.place(id))),
+            (tells, effects.writes.filter(told).map(|_| c.place(id))),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
             return Err(Against::new(
@@ -684,8 +687,8 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
         .label(c.place(one), "on the other side, or earlier")
         .help("name what the rule sends (`naming`): what was drawn is then in an event, which both read"));
     }
-    for (id, deeds, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Steps) {
-        if let Some(place) = deeds.draws.or(deeds.lots.first().map(|(_, place)| *place)) {
+    for (id, effects, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Steps) {
+        if let Some(place) = effects.draws.or(effects.lots.first().map(|(_, place)| *place)) {
             return Err(Against::new(
                 "draws",
                 place,
@@ -699,10 +702,10 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
     // An id is routed by the first column of its event, and a timer leaves its durations behind.
     let unnamed =
         |m: &&walk::Mention<'_>| c.p.relation(m.rel).named() == 0 && !c.p.relation(m.rel).columns.is_empty();
-    for (_, deeds, run) in c.rules() {
+    for (_, effects, run) in c.rules() {
         let elsewhere = c.sequenced || run.ticks != Ticks::Own || run.node == Node::Moves;
-        let timer = deeds.reads.iter().filter(unnamed).find(|m| elsewhere || c.is_shared(m.rel, run.node));
-        if let (Some(place), Some(timer)) = (deeds.draws, timer) {
+        let timer = effects.reads.iter().filter(unnamed).find(|m| elsewhere || c.is_shared(m.rel, run.node));
+        if let (Some(place), Some(timer)) = (effects.draws, timer) {
             return Err(Against::new(
                 "draws",
                 place,
@@ -715,8 +718,9 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
     }
     // Rules that choose among the same values in one tick choose the same: not so on two nodes, which have two seeds.
     let all = || {
-        c.rules()
-            .flat_map(|(id, deeds, run)| deeds.lots.iter().map(move |(lots, place)| (id, run, lots, place)))
+        c.rules().flat_map(|(id, effects, run)| {
+            effects.lots.iter().map(move |(lots, place)| (id, run, lots, place))
+        })
     };
     for (id, run, lots, place) in all() {
         let before = all().take_while(|(earlier, ..)| *earlier != id);
@@ -762,7 +766,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
     }
     let mut apart = before.clone();
     apart.rules.iter_mut().for_each(|rule| rule.on = None);
-    anabranch_dsl::resolve::number_leaves(&mut apart);
+    anabranch_lang::ir::number_leaves(&mut apart);
     for (rule, alone) in before.rules.iter().zip(typed(&apart).rules) {
         let untold = |literal: &Literal| {
             let (Literal::Let(pattern, e) | Literal::For(pattern, e)) = literal else { return None };
@@ -772,7 +776,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
             };
             let is_open =
                 |name: &String| alone.get(name).map_or_else(is_inferred, |told| told.known == Known::Guessed);
-            anabranch_dsl::check::walk::vars(pattern).into_iter().find(is_open)
+            anabranch_lang::ir::query::vars(pattern).into_iter().find(is_open)
         };
         let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(untold) else { continue };
         // Of all such blocks: what is left of one may be as large as another one was.

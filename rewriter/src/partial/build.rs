@@ -12,8 +12,8 @@ use crate::analysis::rust::may_panic;
 use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
 use crate::keys::aggregates_of;
 use crate::routing::is_input;
-use anabranch_dsl::fresh;
-use anabranch_dsl::ir::{
+use anabranch_lang::fresh;
+use anabranch_lang::ir::{
     Aggregate, AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol,
     RelId, Relation, RelationKind, Role, RoleId, Rule, Tokens, Var, Version,
 };
@@ -30,7 +30,7 @@ pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -
     b.rules();
     b.sealing();
     b.steps();
-    anabranch_dsl::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses).map_err(|errors| {
+    anabranch_lang::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses).map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         format!("{}\n{}", errors.join("\n"), b.uses.join("\n"))
     })
@@ -403,7 +403,7 @@ impl<'d> Builder<'d> {
         let mut sides: BTreeMap<_, BTreeSet<bool>> = BTreeMap::new();
         for (i, rule) in self.out.rules.iter().enumerate() {
             if let Some((group, _)) = rule.on {
-                let kind = self.d.kinds.get(&anabranch_dsl::ir::RuleId(i as u32));
+                let kind = self.d.kinds.get(&anabranch_lang::ir::RuleId(i as u32));
                 let there = matches!(kind, Some(Kind::Sequencer | Kind::Sealed));
                 sides.entry(group).or_default().insert(there);
             }

@@ -9,8 +9,8 @@ use crate::keys::{Closure, Mode, Term, aggregates_of};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::ir::{
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::ir::{
     AggregateFn, Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Routing,
     Rule, RuleId, Schedule, Version,
 };
@@ -619,7 +619,7 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
         let message = "this cannot be kept until the parts are together";
         return Err(refuse("sealing", "lookup", place, message, here, &[], help));
     }
-    let head = anabranch_dsl::strata::head_exprs(&rule.head);
+    let head = anabranch_lang::ir::query::head_exprs(&rule.head);
     if let Some(e) = head.into_iter().find(|e| walk::holes(e).contains(&&Hole::Unique)) {
         let (message, here) =
             ("this cannot be kept until the parts are together", "the id would be routed by another value");
@@ -679,7 +679,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
         ))
     };
     // The parts are added up, or compared, as they are.
-    let head = anabranch_dsl::strata::head_exprs(&rule.head);
+    let head = anabranch_lang::ir::query::head_exprs(&rule.head);
     if !head.iter().any(|e| walk::aggregate(e).is_some()) {
         return apart(
             "each partition would compute this with its own part",
@@ -824,7 +824,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     for id in rules(Kind::Part) {
         let rule = &p.rules[id.index()];
         if aggregates_of(&rule.head).iter().any(|a| a.function == AggregateFn::Sum) {
-            let text = anabranch_dsl::print::rule_text(p, rule);
+            let text = anabranch_lang::print::rule_text(p, rule);
             assumptions.push(Assumption::Other(format!("`{text}` has a value in each partition")));
         }
     }

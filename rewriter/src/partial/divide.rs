@@ -6,7 +6,7 @@ use crate::cohash::{infer, infer::Start};
 use crate::dependencies::Dependencies;
 use crate::keys::{Mode, Read};
 use crate::routing::{Key, Routings, is_input};
-use anabranch_dsl::ir::{
+use anabranch_lang::ir::{
     Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -253,7 +253,7 @@ fn mask(
 /// Takes a rule's head away. What it looks up must still meet the body.
 fn behead(rule: &mut Rule) {
     let head = std::mem::replace(&mut rule.head, Head::Nothing);
-    for e in anabranch_dsl::strata::head_exprs(&head) {
+    for e in anabranch_lang::ir::query::head_exprs(&head) {
         if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Lookup { .. })) {
             rule.body.push(Literal::Let(Pattern::Wild(e.place), e.clone()));
         }

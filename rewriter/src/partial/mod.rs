@@ -42,9 +42,9 @@ use crate::cohash::ghosts;
 use crate::cohash::uses::Uses;
 use crate::routing::Key;
 use crate::verdict::{Item, Outcome, Refusal, Rewritten};
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Protocol, RelId, RoleId};
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{Protocol, RelId, RoleId};
 use divide::Division;
 
 /// The rewrite's name in items.

@@ -3,10 +3,10 @@
 use super::{Plan, Rewrite};
 use crate::analysis::fate;
 use crate::{Justification, Outcome, Refusal, cohash, cuts, naming, partial};
-use anabranch_dsl::diag::Diagnostic;
-use anabranch_dsl::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
-use anabranch_dsl::keys::{Keys, Span};
-use anabranch_dsl::print::print;
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
+use anabranch_lang::keys::{Keys, Span};
+use anabranch_lang::print::print;
 use std::fmt;
 
 /// What a plan made of a protocol.
@@ -80,7 +80,7 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
         let rewritten = carry_out(&protocol, &step.rewrite).map_err(stuck)?;
         // Places of the next refusal are those of the text that it is shown with.
         let after = print(&rewritten.protocol);
-        protocol = anabranch_dsl::reparse(&after).map_err(|errors| {
+        protocol = anabranch_lang::reparse(&after).map_err(|errors| {
             stuck(crate::split::no_protocol(&protocol, &errors).refuse(step.rewrite.name()))
         })?;
         let justification = rewritten.justification;

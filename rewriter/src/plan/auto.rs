@@ -17,8 +17,8 @@ use super::traffic::{Traffic, asked, broadcasts};
 use super::{Plan, Rewrite, Step, carry_out};
 use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::{Assumption, Cut, Justification, Moved, cohash, explain};
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Head, Literal, Protocol, RelationKind, RoleId, Rule};
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{Head, Literal, Protocol, RelationKind, RoleId, Rule};
 use std::collections::BTreeMap;
 
 /// How many partitions the emitted deployment gives a role that can be partitioned.
@@ -129,7 +129,7 @@ fn groups(p: &Protocol, role: RoleId) -> Vec<Vec<Moved>> {
     groups
 }
 
-fn outgoing(rule: &Rule) -> Option<anabranch_dsl::ir::RelId> {
+fn outgoing(rule: &Rule) -> Option<anabranch_lang::ir::RelId> {
     match &rule.head {
         Head::Send { rel, .. } | Head::Reply { rel, .. } | Head::Refuse { rel, .. } => Some(*rel),
         _ => None,

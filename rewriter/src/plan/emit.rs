@@ -5,7 +5,7 @@
 use super::auto::PARTITIONS;
 use super::{Derivation, Plan};
 use crate::Assumption;
-use anabranch_dsl::print::print_macro;
+use anabranch_lang::print::print_macro;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 

@@ -8,7 +8,7 @@
 use super::auto::INSTANCES;
 use crate::Cut;
 use crate::analysis::{local_head, sides, walk};
-use anabranch_dsl::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId};
+use anabranch_lang::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The relations of a protocol that requests lead to.

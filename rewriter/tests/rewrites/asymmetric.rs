@@ -55,7 +55,7 @@ fn the_new_part_feeds_what_stays() {
     ] {
         assert!(whole.contains(line), "{line}\nis not in\n{whole}");
     }
-    let plain = anabranch_dsl::expand::expand(&out.protocol);
+    let plain = anabranch_lang::expand::expand(&out.protocol);
     plain.unwrap_or_else(|e| panic!("{}", e.iter().map(|e| e.to_string()).collect::<Vec<_>>().join("\n")));
 }
 

@@ -1,7 +1,7 @@
 //! Co-hashing, accepted and refused.
 
 use super::parse;
-use anabranch_dsl::ir::{Protocol, RoleId, Routing};
+use anabranch_lang::ir::{Protocol, RoleId, Routing};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::cohash::*;
 use anabranch_rewriter::routing::Routings;
@@ -11,7 +11,7 @@ const TWO_PC: &str = include_str!("../../../protocols/two_pc/src/lib.rs");
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
 
 fn shipped(text: &str) -> Protocol {
-    anabranch_dsl::parse_file(text).remove(0).outcome.protocol.expect("no errors")
+    anabranch_lang::parse_file(text).remove(0).outcome.protocol.expect("no errors")
 }
 
 fn role(p: &Protocol, name: &str) -> RoleId {
@@ -82,7 +82,8 @@ fn printed_and_read_again() {
     for (text, name, key) in [(TWO_PC, "participant", "txn"), (TWO_PC, "coordinator", "txn")] {
         let p = shipped(text);
         let done = cohash_by(&p, role(&p, name), key).unwrap().protocol;
-        let printed = anabranch_dsl::print::print(&anabranch_dsl::print::settle(&done).expect("a protocol"));
+        let printed =
+            anabranch_lang::print::print(&anabranch_lang::driver::settle(&done).expect("a protocol"));
         assert!(printed.contains(&format!("role {name}, partitioned")), "{printed}");
         assert!(printed.contains("routed by txn"), "{printed}");
         let again = parse(&printed);
@@ -744,7 +745,7 @@ fn ghosts_over_several_keys_are_left_out() {
         "never much(n) <= over(n) at _; never odd(k) <= ever(k) at _, if k == 9;",
         "ghost view total(sum(c)) <= t(_, c); ghost view over(n) <= total(n), if n > 9; ghost view ever(k) <= t(k, _);",
     );
-    let text = anabranch_dsl::print::print(&done.protocol);
+    let text = anabranch_lang::print::print(&done.protocol);
     assert!(!text.contains("total") && !text.contains("much") && text.contains("never odd"), "{text}");
     let said = done.justification.assumptions.last().expect("it says so").to_string();
     assert!(said.contains("`total`") && said.contains("(much)"), "{said}");
@@ -764,7 +765,7 @@ fn a_request_may_travel_if_it_is_answered_where_it_was_taken() {
 #[test]
 fn durable_rows_that_nobody_reads_can_be_moved() {
     let done = by_k("", "durable table sold(c: u64, k: u64); sold(c, k) <= ask(_, k, c);");
-    let text = anabranch_dsl::print::print(&done.protocol);
+    let text = anabranch_lang::print::print(&done.protocol);
     assert!(text.contains("sold(c: u64, k: u64) routed by k;"), "{text}");
 }
 

@@ -51,7 +51,7 @@ fn multi_paxos() {
 fn told(p: &Protocol, role: &str) -> Vec<String> {
     let id = p.roles.iter().position(|r| r.name == role).expect("a role");
     let say = |w: explain::Way| format!("{} {}", if w.verdict.is_ok() { "yes" } else { "no" }, w.title);
-    explain::ways(p, anabranch_dsl::ir::RoleId(id as u32)).into_iter().map(say).collect()
+    explain::ways(p, anabranch_lang::ir::RoleId(id as u32)).into_iter().map(say).collect()
 }
 
 #[test]
@@ -62,12 +62,12 @@ fn explain_tries_every_rewrite() {
         "{acceptor:#?}"
     );
     assert!(acceptor.iter().any(|w| w.starts_with("no partition acceptor by ")), "{acceptor:#?}");
-    let micro = anabranch_dsl::parse_file(include_str!("../../../protocols/micro/src/state_machine.rs"));
+    let micro = anabranch_lang::parse_file(include_str!("../../../protocols/micro/src/state_machine.rs"));
     let micro = micro.into_iter().next().and_then(|f| f.outcome.protocol).expect("no errors");
     let leader = told(&micro, "leader");
     assert!(leader.iter().any(|w| w.starts_with("yes state_machine: split ")), "{leader:#?}");
     // What no decoupling admits says what each of them finds.
-    let all = explain::ways(&micro, anabranch_dsl::ir::RoleId(0));
+    let all = explain::ways(&micro, anabranch_lang::ir::RoleId(0));
     let refused =
         all.iter().find(|w| w.verdict.is_err() && w.title.starts_with("monotone")).expect("some are");
     let also: Vec<&str> = refused.also.iter().map(|item| item.rewrite).collect();

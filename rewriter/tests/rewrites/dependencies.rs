@@ -10,7 +10,7 @@ fn check(node: &str, peer: &str, expect: &[&str]) {
     let p = parse(&text);
     let found = Dependencies::of(&p);
     let mut all = Vec::new();
-    for rel in (0..p.relations.len() as u32).map(anabranch_dsl::ir::RelId) {
+    for rel in (0..p.relations.len() as u32).map(anabranch_lang::ir::RelId) {
         let name = &p.relation(rel).name;
         all.extend(found.text(&p, rel).into_iter().map(|t| format!("{name}: {t}")));
     }

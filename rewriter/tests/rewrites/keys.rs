@@ -1,6 +1,6 @@
 //! `check(rule, question, answer)` over the terms of the first rule of a program.
 
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::keys::{Closure, Using};
 
 const HEAD: &str = "protocol p; use crate::{f, g, h}; role node; request get(k: u64) -> () at node; \

@@ -17,13 +17,13 @@ mod state_machine;
 mod two_pc;
 
 use anabranch_allocator as _;
-use anabranch_dsl::ir::Protocol;
-use anabranch_dsl::print::print;
+use anabranch_lang::ir::Protocol;
+use anabranch_lang::print::print;
 use anabranch_rewriter::{Outcome, Rewritten};
 
 /// The checked protocol of a text.
 pub(crate) fn parse(text: &str) -> Protocol {
-    let outcome = anabranch_dsl::parse_str(text);
+    let outcome = anabranch_lang::parse_str(text);
     let errors: Vec<String> = outcome.diagnostics.iter().map(|d| d.to_string()).collect();
     outcome.protocol.unwrap_or_else(|| panic!("{}", errors.join("\n")))
 }
@@ -32,7 +32,7 @@ pub(crate) fn parse(text: &str) -> Protocol {
 pub(crate) fn shipped(name: &str) -> Protocol {
     let path = format!("{}/../protocols/{name}/src/lib.rs", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(path).expect("a protocol of the library");
-    let found = anabranch_dsl::parse_file(&text);
+    let found = anabranch_lang::parse_file(&text);
     found.into_iter().next().expect("a protocol").outcome.protocol.expect("a right one")
 }
 

@@ -1,7 +1,7 @@
 //! What `explain` tells first.
 
 use super::*;
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{Outlook, outlook, table};
 
 /// The outlook on the first role.
@@ -135,8 +135,8 @@ fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
         event batch(name => count(req)) <= add(req, name); table seen(name: String, n: u64); seen(name, n) <= batch(name, n);
         event known(req) <= add(req, name), old seen(name, _); reply add(req) <~ add(req, _), !known(req);
         timer round every 1s; seen(name, n) <- round(), seen(name, n); }";
-    let p = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
-    let node = anabranch_rewriter::explain::outlook(&p, anabranch_dsl::ir::RoleId(0));
+    let p = anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let node = anabranch_rewriter::explain::outlook(&p, anabranch_lang::ir::RoleId(0));
     assert_eq!(node.tried.as_deref(), Some("name"), "{node:#?}");
 }
 

@@ -1,7 +1,7 @@
 //! Partial partitioning and sealing, accepted and refused.
 
 use super::parse;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::partial::*;
 
@@ -9,7 +9,7 @@ const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.r
 const MICRO: &str = include_str!("../../../protocols/micro/src/partial.rs");
 
 fn shipped(text: &str) -> Protocol {
-    anabranch_dsl::parse_file(text).remove(0).outcome.protocol.expect("no errors")
+    anabranch_lang::parse_file(text).remove(0).outcome.protocol.expect("no errors")
 }
 
 fn role(p: &Protocol, name: &str) -> RoleId {
@@ -24,7 +24,7 @@ fn check(text: &str, key: &str, expect: Result<&[&str], (&str, &str)>) {
 fn judge(p: &Protocol, name: &str, key: &str, expect: Result<&[&str], (&str, &str)>) {
     match (partial(p, role(p, name), key, "order"), expect) {
         (Ok(done), Ok(parts)) => {
-            let text = anabranch_dsl::print::print(&done.protocol);
+            let text = anabranch_lang::print::print(&done.protocol);
             let again = parse(&text);
             assert!(again == done.protocol, "printed and read again");
             for part in parts {
@@ -38,7 +38,7 @@ fn judge(p: &Protocol, name: &str, key: &str, expect: Result<&[&str], (&str, &st
             assert!(refusal.diagnostic.help.is_some());
         }
         (Ok(done), Err((item, _))) => {
-            panic!("accepted in spite of {item}:\n{}", anabranch_dsl::print::print(&done.protocol))
+            panic!("accepted in spite of {item}:\n{}", anabranch_lang::print::print(&done.protocol))
         }
         (Err(refusal), Ok(_)) => panic!("{}", refusal.diagnostic),
     }
@@ -274,7 +274,7 @@ fn a_ghost_that_would_be_copied_is_left_out() {
     let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|why| panic!("{}", why.diagnostic));
     let left_out = |said: &Assumption| matches!(said, Assumption::Unchecked { state, .. } if state == "tops");
     assert!(done.justification.assumptions.iter().any(left_out));
-    assert!(!anabranch_dsl::print::print(&done.protocol).contains("under(k, b) <="));
+    assert!(!anabranch_lang::print::print(&done.protocol).contains("under(k, b) <="));
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn generated_names_capture_nothing() {
     .replace("table step(n: u64); step(n) <= set(n, _, _);", "table step(k: u64); step(k) <= set(k, _, _);");
     let p = parse(&text);
     let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|r| panic!("{}", r.diagnostic));
-    let whole = anabranch_dsl::print::print(&done.protocol);
+    let whole = anabranch_lang::print::print(&done.protocol);
     assert!(whole.contains("(n_2") && !whole.contains("(n)") && !whole.contains("(x1"), "{whole}");
 }
 

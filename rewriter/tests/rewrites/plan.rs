@@ -70,8 +70,8 @@ fn mistakes_have_places() {
 }
 
 /// A protocol of the library.
-fn shipped(text: &str) -> anabranch_dsl::ir::Protocol {
-    anabranch_dsl::parse_file(text).remove(0).outcome.protocol.expect("no errors")
+fn shipped(text: &str) -> anabranch_lang::ir::Protocol {
+    anabranch_lang::parse_file(text).remove(0).outcome.protocol.expect("no errors")
 }
 
 /// The plan that is chosen, a line for each step, and carried out.
@@ -111,11 +111,11 @@ fn parts_must_take_work_with_them() {
         at node { var sum(n: u64) = 0; event took(choose(req)) <= put(req, _);
         on took(req), put(req, k), sum(n) { sum(n + k) <+; } event done(req, n) <= took(req), sum(n);
         reply put(req, n) <~ done(req, n); }";
-    let base = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
     assert_eq!(auto::choose(&base).steps, []);
     // Work makes it worth while.
     let text = text.replace("reply put(req, n)", "reply put(req, slowly(n))");
-    let base = anabranch_dsl::parse_str(&text).protocol.expect("no errors");
+    let base = anabranch_lang::parse_str(&text).protocol.expect("no errors");
     let steps = auto::choose(&base).steps;
     assert!(steps.iter().any(|s| s.rewrite.name() != "cohash"), "{steps:#?}");
 }
@@ -127,7 +127,7 @@ fn each_request_has_one_answer() {
         at node { event done(add: bool, req: Req, n: u64);
         done(false, req, k) <= put(req, k); done(true, req, k) <= add(req, k);
         reply put(req, n) <~ done(false, req, n); reply add(req, n) <~ done(true, req, n); }";
-    let base = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
     let steps = auto::choose(&base).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() == "cohash"), "{steps:#?}");
 }
@@ -141,7 +141,7 @@ fn nothing_is_taken_on_trust() {
         table hits(k: u64 => n: u64); hits(k, 1) <+ got(k), !hits(k, _);
         on got(k), hits(k, n), let m = n + 1 { hits(k, m) <+; third(k) @ s <~ sink(s), if n == 2; } }
         at sink { table all(k: u64); all(k) <= third(k); }";
-    let base = anabranch_dsl::parse_str(text).protocol.expect("no errors");
+    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
     let steps = auto::choose(&base).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() != "echo"), "{steps:#?}");
 }
@@ -164,7 +164,7 @@ fn a_block_whose_rules_share_the_type_of_a_number_stays_whole() {
             "protocol b; role s; request o(k: u64) -> (n: u64) at s; request p() -> (n: u8) at s; message m(z: u8) to s; message n(z: u8) to s;
              at s {{ on m(_) {{}} on n(_) {{}} on o(r, k), {binding} {{ m(z) @ me <~; reply o(r, !z as u64) <~; }} {more} }}"
         );
-        let stuck = apply(&anabranch_dsl::reparse(&text).expect("a program"), &plan).err();
+        let stuck = apply(&anabranch_lang::reparse(&text).expect("a program"), &plan).err();
         assert_eq!(stuck.map(|stuck| stuck.refusal.item.name), refused.then_some("block"), "{binding}");
     }
 }

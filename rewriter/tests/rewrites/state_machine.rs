@@ -55,7 +55,7 @@ fn a_running_sum() {
     }
     assert!(out.protocol.roles.iter().filter(|r| r.name != "sink").all(|r| r.shares_fate));
     // Its streams can be put into plain rules.
-    let plain = anabranch_dsl::expand::expand(&out.protocol);
+    let plain = anabranch_lang::expand::expand(&out.protocol);
     let plain = plain
         .unwrap_or_else(|e| panic!("{}", e.iter().map(|e| e.to_string()).collect::<Vec<_>>().join("\n")));
     assert!(plain.relations.iter().all(|r| !r.delivery.ordered));
@@ -64,14 +64,14 @@ fn a_running_sum() {
 #[test]
 fn a_program_without_streams_is_left_alone() {
     let p = parse(&program(SUM));
-    assert_eq!(anabranch_dsl::expand::expand(&p).expect("nothing to expand"), p);
+    assert_eq!(anabranch_lang::expand::expand(&p).expect("nothing to expand"), p);
 }
 
 #[test]
 fn the_responder_of_the_microbenchmark() {
     let path = format!("{}/../protocols/micro/src/state_machine.rs", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(path).expect("a protocol of the library");
-    let p = anabranch_dsl::parse_file(&text).remove(0).outcome.protocol.expect("a right one");
+    let p = anabranch_lang::parse_file(&text).remove(0).outcome.protocol.expect("a right one");
     let out = fires(state_machine(&p, &Cut::new("leader", "responder", &["history", "answer", "put"])));
     assert!(block(&out, "responder").contains("taken_to_responder(req, payload), history(h)"));
 }

@@ -5,8 +5,9 @@
 
 use crate::random::Dice;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
-use anabranch_dsl::print::{rule_text, settle};
+use anabranch_lang::driver::settle;
+use anabranch_lang::ir::*;
+use anabranch_lang::print::rule_text;
 use anabranch_verifier::equivalence::check::{Checked, Wanted, of_sources};
 use anabranch_verifier::eval::Items;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
@@ -55,8 +56,8 @@ pub fn plant(protocol: &Protocol, place: usize, dice: &mut Dice) -> Option<Plant
             continue;
         }
         let Ok(settled) = settle(&changed) else { continue };
-        let text = anabranch_dsl::print::print(&settled);
-        if anabranch_dsl::parse_str(&text).protocol.is_some() {
+        let text = anabranch_lang::print::print(&settled);
+        if anabranch_lang::parse_str(&text).protocol.is_some() {
             let role = &protocol.role(protocol.rules[place].role).name;
             let routed = |r: &Relation| match &r.routing {
                 Some(Routing::By(e)) => format!("{} routed by {}", r.name, e.tokens.0),
@@ -233,7 +234,7 @@ impl Scaled {
             let declared = format!("protocol {name};");
             let (_, text) =
                 texts.iter().find(|(_, text)| text.contains(&declared)).expect("a protocol's file");
-            let mut found = anabranch_dsl::parse_file(text).into_iter().filter_map(|f| f.outcome.protocol);
+            let mut found = anabranch_lang::parse_file(text).into_iter().filter_map(|f| f.outcome.protocol);
             (found.find(|p| p.name == name).expect("a protocol"), Items::of_file(text))
         };
         let said = |text: &str, key: &str| {
@@ -256,7 +257,7 @@ impl Scaled {
     pub fn of_files(base: &Path, derived: &Path) -> Result<Scaled, String> {
         let read = |path: &Path| {
             let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-            let first = anabranch_dsl::parse_file(&text).into_iter().find_map(|f| f.outcome.protocol);
+            let first = anabranch_lang::parse_file(&text).into_iter().find_map(|f| f.outcome.protocol);
             Ok::<_, String>((
                 first.ok_or_else(|| format!("{}: no protocol without errors", path.display()))?,
                 text,

@@ -5,7 +5,7 @@ use crate::pinned::parse;
 use crate::program::{Source, program};
 use crate::{system, with_sizes};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::Assumption;
 use anabranch_verifier::equivalence::{Budget, Compared, Permitted, Verdict};
 use anabranch_verifier::random::Dice;

@@ -10,7 +10,7 @@
 
 #![allow(clippy::arc_with_non_send_sync)]
 
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_verifier::world::System;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! What the rewriter makes of a program.
 
-use anabranch_dsl::ir::{Head, Protocol, RelationKind, RoleId};
-use anabranch_dsl::print::print;
+use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
+use anabranch_lang::print::print;
 use anabranch_rewriter::plan::{Plan, Rewrite, Step, carry_out, file};
 use anabranch_rewriter::{Assumption, Cut, Naming, cuts};
 use anabranch_verifier::random::Dice;

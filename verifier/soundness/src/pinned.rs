@@ -5,8 +5,8 @@
 
 use crate::{system, with_sizes};
 use anabranch_core::value::Value;
-use anabranch_dsl::diag::Severity;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::diag::Severity;
+use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::plan;
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
 use anabranch_verifier::world::{Call, Scope};
@@ -69,7 +69,7 @@ impl fmt::Display for Outcome {
 
 /// A program's rules, or its first mistake.
 pub fn parse(text: &str) -> Result<Protocol, String> {
-    let parsed = anabranch_dsl::parse_str(text);
+    let parsed = anabranch_lang::parse_str(text);
     match parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
         Some(error) => Err(format!("line {}: {}", error.primary.0.start().line, error.message)),
         None => parsed.protocol.ok_or_else(|| "no protocol".into()),

@@ -2,7 +2,7 @@
 //! it what to ask.
 
 use anabranch_campaigns::pairs::ALL;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
@@ -27,8 +27,8 @@ const UNSEEN: &[(&str, &str)] = &[
     ("sealing.lookup", STEPS),
 ];
 
-fn program(text: &str) -> anabranch_dsl::ir::Protocol {
-    let parsed = anabranch_dsl::parse_str(&format!("protocol p;\n{text}"));
+fn program(text: &str) -> anabranch_lang::ir::Protocol {
+    let parsed = anabranch_lang::parse_str(&format!("protocol p;\n{text}"));
     parsed.protocol.unwrap_or_else(|| panic!("{text}: {:?}", parsed.diagnostics))
 }
 
@@ -75,7 +75,7 @@ fn forced_rewrites_are_found_out_without_a_hint() {
     let mut missed = Vec::new();
     let unseen = |item: &str| UNSEEN.iter().any(|(known, _)| *known == item);
     for entry in all().into_iter().filter(|e| matches!(e.forced, Forced::Differs(_)) && !unseen(e.item)) {
-        let program = anabranch_dsl::parse_str(&entry.text()).protocol.expect("a program");
+        let program = anabranch_lang::parse_str(&entry.text()).protocol.expect("a program");
         let derived =
             entry.rewrite(&program, true).unwrap_or_else(|r| panic!("{}: {}", entry.item, r.diagnostic));
         let checked = of_sources(&program, &derived, &Items::default(), &wanted);

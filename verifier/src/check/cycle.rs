@@ -1,5 +1,7 @@
 //! Cycles in graphs whose edges have reasons.
 
+use petgraph::algo::kosaraju_scc;
+use petgraph::graph::{DiGraph, NodeIndex};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A directed graph over `0..n`.
@@ -64,38 +66,16 @@ impl<E: Clone> Graph<E> {
         best
     }
 
-    /// Nodes that are left after taking away, again and again, those without predecessor or successor.
+    /// The nodes that lie on a cycle of allowed edges, ascending.
     fn core(&self, allowed: &impl Fn(u8) -> bool) -> Vec<usize> {
-        let n = self.out.len();
-        let (mut ins, mut outs) = (vec![0usize; n], vec![0usize; n]);
-        let mut before: Vec<Vec<usize>> = vec![Vec::new(); n];
-        for (from, out) in self.out.iter().enumerate() {
-            for (to, _) in out.keys().filter(|(_, rank)| allowed(*rank)) {
-                before[*to].push(from);
-                ins[*to] += 1;
-                outs[from] += 1;
-            }
-        }
-        let mut gone = vec![false; n];
-        let mut todo: Vec<usize> = (0..n).filter(|&i| ins[i] == 0 || outs[i] == 0).collect();
-        while let Some(node) = todo.pop() {
-            if std::mem::replace(&mut gone[node], true) {
-                continue;
-            }
-            for (to, _) in self.out[node].keys().filter(|(_, rank)| allowed(*rank)) {
-                ins[*to] = ins[*to].saturating_sub(1);
-                if ins[*to] == 0 {
-                    todo.push(*to);
-                }
-            }
-            for &from in &before[node] {
-                outs[from] = outs[from].saturating_sub(1);
-                if outs[from] == 0 {
-                    todo.push(from);
-                }
-            }
-        }
-        (0..n).filter(|&i| !gone[i]).collect()
+        let edges = self.out.iter().enumerate().flat_map(|(from, out)| {
+            out.keys().filter(|(_, rank)| allowed(*rank)).map(move |(to, _)| (from as u32, *to as u32))
+        });
+        let components = kosaraju_scc(&DiGraph::<(), ()>::from_edges(edges));
+        let cyclic = components.into_iter().filter(|component| component.len() > 1);
+        let mut nodes: Vec<usize> = cyclic.flatten().map(NodeIndex::index).collect();
+        nodes.sort_unstable();
+        nodes
     }
 
     /// A shortest way of at least one edge.

@@ -34,18 +34,18 @@ use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
+use crate::world::coverage::{rule_text, silent, texts_of};
 use crate::world::local::endless;
 use crate::world::system::{plain, rules_of};
 use crate::world::{Call, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Constant, Head, Protocol, Relation, RelationKind};
+use anabranch_lang::ir::{Constant, Head, Protocol, Relation, RelationKind};
 use stages::Stages;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// A protocol and the one that it was made from, as one reading has them.
 #[derive(Clone)]
@@ -741,7 +741,7 @@ pub fn check(
         .iter()
         .filter(|r| {
             r.is_event() && r.durable && r.kind.machine().is_none()
-                || r.call == Some(anabranch_dsl::ir::Call::Made)
+                || r.call == Some(anabranch_lang::ir::Call::Made)
         })
         .map(|r| r.name.clone())
         .collect();
@@ -777,7 +777,7 @@ pub fn check(
         watched.iter().copied().filter(|rule| is_made(&base, &derived, *rule)).collect();
     if made.is_empty() {
         // Partitioning makes no rule; it changes where those of its role run.
-        let divided = |role: &anabranch_dsl::ir::Role| {
+        let divided = |role: &anabranch_lang::ir::Role| {
             role.partitioned && base.roles.iter().any(|r| r.name == role.name && !r.partitioned)
         };
         made.extend(watched.into_iter().filter(|rule| divided(derived.role(derived.rules[*rule].role))));
@@ -793,7 +793,7 @@ fn fits(base: &Protocol, derived: &Protocol, wanted: &Wanted) -> Result<(), Stri
     if let Some(name) = wanted.instances.keys().chain(wanted.partitions.keys()).find(|name| !role(name)) {
         return Err(format!("there is no role `{name}`"));
     }
-    super::scopes::have_timers(&[base, derived], &wanted.limits)
+    crate::world::sizes::have_timers(&[base, derived], &wanted.limits)
 }
 
 /// Whether a rule runs in a role, or writes a relation, that the base does not have.
@@ -803,13 +803,6 @@ fn is_made(base: &Protocol, derived: &Protocol, rule: usize) -> bool {
     let head = rule.head.relation().map(|head| &derived.relation(head).name);
     !base.roles.iter().any(|known| known.name == *role)
         || head.is_some_and(|head| !base.relations.iter().any(|known| known.name == *head))
-}
-
-/// The rules that never gave anything, in none of the systems of a protocol, where that is known.
-pub(crate) fn silent<'s>(systems: impl Iterator<Item = &'s System>) -> Vec<usize> {
-    let fired: Vec<_> = systems.filter_map(|system| system.fired.as_ref()).collect();
-    let rules = fired.first().map_or(0, |fired| fired.len());
-    (0..rules).filter(|rule| !fired.iter().any(|fired| fired[*rule].load(Relaxed))).collect()
 }
 
 /// Compares two compiled protocols. Parameters that have no default get their values from `params`.
@@ -868,17 +861,6 @@ fn few(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeMap<S
 
 /// What a script costs besides its moves.
 const FIXED: usize = 100;
-
-/// Those of some rules that do something and are no ghosts, each in a line.
-pub(crate) fn texts_of(p: &Protocol, rules: Vec<usize>) -> Vec<String> {
-    let does = |rule: &usize| p.rules[*rule].head.relation().is_some_and(|rel| !p.relation(rel).ghost);
-    rules.into_iter().filter(does).map(|rule| rule_text(p, rule)).collect()
-}
-
-fn rule_text(p: &Protocol, rule: usize) -> String {
-    let text = anabranch_dsl::print::rule_text(p, &p.rules[rule]);
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
 
 /// How many readings of symbols are tried.
 const READINGS: u64 = 5;

@@ -4,12 +4,12 @@
 //! the base is given all of them: what such a rule deletes travels as a message to the node itself, which may take any time, and which a
 //! crash may lose.
 
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{
+use anabranch_lang::driver::reread;
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{
     Atom, Column, Delivery, Expr, Head, Literal, Pattern, Protocol, RelId, Relation, RelationKind, Rule, Var,
     Version,
 };
-use anabranch_dsl::print::reread;
 
 /// A protocol whose `forget` rules take their time. None if it has none, or if this cannot be said of it.
 pub fn late(p: &Protocol) -> Option<Protocol> {

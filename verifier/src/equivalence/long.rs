@@ -14,13 +14,13 @@
 use super::shown::Shown;
 use super::{Difference, Worlds, breaks, talk};
 use crate::draw::hash;
+use crate::durations::first_ms;
 use crate::random::Dice;
-use crate::sim::pace::first_ms;
 use crate::world::local::SEEDS;
 use crate::world::state::Flight;
 use crate::world::{Call, Message, Move, STEP, Scope, State, World};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{self, RelId, RelationKind, RoleId};
+use anabranch_lang::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 

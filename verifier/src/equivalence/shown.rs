@@ -3,7 +3,7 @@
 use crate::world::{History, World};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

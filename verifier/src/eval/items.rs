@@ -5,12 +5,11 @@
 //! lies outside of the subset, is a symbol ([`super::symbol`]). Paths are not resolved: a name counts if it can mean one thing only.
 
 use super::ty::Ty;
-use crate::workload::Request;
 use anabranch_core::data::Schema;
-use anabranch_dsl::check::walk::idents;
-use anabranch_dsl::ir::Protocol;
-use anabranch_dsl::print::print;
-use anabranch_dsl::resolve::imported;
+use anabranch_lang::expr::idents;
+use anabranch_lang::ir::Protocol;
+use anabranch_lang::names::imported;
+use anabranch_lang::print::print;
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use std::cell::RefCell;
@@ -295,12 +294,6 @@ impl Items {
             idents(bodies.entry(name).or_insert(written.body.to_token_stream()), &mut named);
         }
         bodies.into_values().collect()
-    }
-
-    /// A protocol's requests, with what is known here of their types.
-    pub fn requests(&self, protocol: &Protocol) -> Vec<Request> {
-        let shapes = self.shapes(protocol);
-        Request::of_columns(protocol, &|column| schema(&Ty::parse(&column.ty, protocol), &shapes))
     }
 
     /// The shapes of all types that are known.

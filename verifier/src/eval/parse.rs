@@ -6,7 +6,7 @@ use super::tree::{Arm, Function, Method, ORDERINGS, Op, RoleMethod, Target, Tree
 use super::ty::{Ty, Width};
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use proc_macro2::{TokenStream, TokenTree};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -1191,8 +1191,7 @@ fn shape_of(tokens: TokenStream, frame: &Frame, used: &mut Vec<usize>) -> String
                 continue;
             }
             TokenTree::Literal(text) => {
-                let captured =
-                    anabranch_dsl::resolve::vars::captured(&text).into_iter().map(TokenTree::Ident);
+                let captured = anabranch_lang::expr::captured(&text).into_iter().map(TokenTree::Ident);
                 out += &format!("{text}{}", shape_of(captured.collect(), frame, used));
             }
             other => out.push_str(&other.to_string()),

@@ -59,7 +59,7 @@ impl Pat {
                 if name == "None" {
                     return Ok(Pat::Const(Value::Option(None)));
                 }
-                if anabranch_dsl::resolve::vars::is_constant(&p.ident) && p.subpat.is_none() {
+                if anabranch_lang::expr::is_constant(&p.ident) && p.subpat.is_none() {
                     let constant = about.items.and_then(|items| items.written(&name, about.protocol));
                     return match constant.map(|constant| &constant.body.stmts[..]) {
                         Some([syn::Stmt::Expr(syn::Expr::Lit(e), None)]) => {

@@ -1,7 +1,7 @@
 use super::{Closed, Items};
 use anabranch_core::node::{Env, Layout, Leaves, Seat};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Head, Protocol};
+use anabranch_lang::ir::{Head, Protocol};
 use std::collections::BTreeMap;
 
 /// Functions as people write them beside their protocols.
@@ -92,7 +92,7 @@ fn program(e: &str) -> Protocol {
         "protocol p; role n; request ask(x: u64) -> (y: u64) at n; at n {{ table t(k: u64 => v: u64); event e(r: Req, y: u64); \
          e(r, 0) <= ask(r, _); reply ask(r, {e}) <~ ask(r, x); }}"
     );
-    let parsed = anabranch_dsl::parse_str(&text);
+    let parsed = anabranch_lang::parse_str(&text);
     parsed.protocol.unwrap_or_else(|| panic!("{e}: {:?}", parsed.diagnostics))
 }
 

@@ -2,7 +2,7 @@
 
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RoleId, Tokens};
+use anabranch_lang::ir::{Protocol, RoleId, Tokens};
 
 /// A type. Parts that are not understood are [`Ty::Unknown`], which fits everything.
 #[derive(Clone, PartialEq, Eq, Debug)]

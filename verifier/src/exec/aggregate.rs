@@ -6,8 +6,8 @@ use crate::engine::Row;
 use crate::eval::symbol;
 use crate::eval::ty::Ty;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{AggregateFn as F, Protocol};
-use anabranch_dsl::plan::{AggregateColumn, AggregateSpec, PExpr, Slot};
+use anabranch_lang::ir::{AggregateFn as F, Protocol};
+use anabranch_lang::plan::{AggregateColumn, AggregateSpec, PExpr, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The contributions to one group, with how often each was made.

@@ -7,8 +7,8 @@ use super::store::project;
 use crate::engine::Row;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::Lattice;
-use anabranch_dsl::plan::*;
+use anabranch_lang::ir::Lattice;
+use anabranch_lang::plan::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::Exec;
 use crate::engine::Row;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::MachineId;
+use anabranch_lang::ir::MachineId;
 
 impl Exec {
     /// The step of a machine.

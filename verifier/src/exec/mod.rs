@@ -16,17 +16,17 @@ pub mod store;
 pub mod tick;
 pub mod timers;
 
+pub use crate::engine::Fired;
 use crate::engine::{Engine, Facts, Input, Outcome, Row};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{LeafId, MachineId, Protocol, RelId, RoleId};
-use anabranch_dsl::plan::*;
+use anabranch_lang::ir::{LeafId, MachineId, Protocol, RelId, RoleId};
+use anabranch_lang::plan::*;
 use apply::ViewState;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use store::Store;
 use timers::Waits;
 
@@ -76,9 +76,6 @@ pub struct Exec {
     /// Durable tables and machines after the last tick that did not break.
     durable: (BTreeMap<RelIx, Arc<Store>>, BTreeMap<MachineId, MachineState>),
 }
-
-/// By rule, whether it ever gave anything.
-pub type Fired = Arc<[AtomicBool]>;
 
 impl Exec {
     /// A fresh node. `setup.params` must hold all parameters without default; `defaults` the others.

@@ -2,17 +2,17 @@
 
 use super::Exec;
 use super::store::project;
+use crate::draw::drawn;
 use crate::draw::{self, Minter};
 use crate::engine::{Row, no_value};
 use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
-use crate::world::local::drawn;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk::{exprs, lookups};
-use anabranch_dsl::ir;
-use anabranch_dsl::plan::*;
-use anabranch_dsl::print::rule_text;
+use anabranch_lang::ir;
+use anabranch_lang::ir::query::{exprs, lookups};
+use anabranch_lang::plan::*;
+use anabranch_lang::print::rule_text;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -2,7 +2,7 @@
 
 use crate::engine::Row;
 use anabranch_core::value::Value;
-use anabranch_dsl::plan::{Index, Relation, Track};
+use anabranch_lang::plan::{Index, Relation, Track};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rows by the values that they have in the columns of an index.

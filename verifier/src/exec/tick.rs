@@ -9,7 +9,7 @@ use crate::engine::{Answer, Answered, Facts, Input, Outcome, Row, Sent, endless}
 use crate::eval::symbol::{instance, request};
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::plan::*;
+use anabranch_lang::plan::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -198,7 +198,7 @@ impl Exec {
         Ok(())
     }
 
-    fn answer(&self, rel: anabranch_dsl::ir::RelId, req: &Value, answer: Answer, wishes: &mut Wishes) {
+    fn answer(&self, rel: anabranch_lang::ir::RelId, req: &Value, answer: Answer, wishes: &mut Wishes) {
         let answered = Answered { rel, req: request(req), answer };
         if self.plan.answers[&rel] == Dedup::Never || !wishes.answered.contains(&answered) {
             wishes.answered.push(answered);

@@ -3,8 +3,8 @@
 use super::Exec;
 use crate::draw;
 use crate::engine::{Facts, Row, Waiting};
-use anabranch_dsl::ir::{Delay, RelId, RelationKind, Schedule};
-use anabranch_dsl::plan::{Class, InputKind};
+use anabranch_lang::ir::{Delay, RelId, RelationKind, Schedule};
+use anabranch_lang::plan::{Class, InputKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -5,20 +5,20 @@
 
 use super::search::search;
 use super::{Bound, Options, Report};
-use crate::equivalence::check::{silent, texts_of};
-use crate::equivalence::scopes::{counted, timers};
-use crate::sim::catch_quietly;
-use crate::sim::pace::first_ms;
+use crate::durations::first_ms;
+use crate::engine::catch_quietly;
 use crate::workload::{self, Constants};
 use crate::world::ask::{reference, replaced};
+use crate::world::coverage::{silent, texts_of};
 use crate::world::local::SEEDS;
+use crate::world::sizes::{counted, timers};
 use crate::world::{Call, Scope, System, World, flow, told};
 use anabranch_core::data::Schema;
 use anabranch_core::id::Id;
 use anabranch_core::node::{Layout, instance_of, partition_of};
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
+use anabranch_lang::ir::{Protocol as Rules, Relation, RelationKind, RoleId, Timer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -359,7 +359,7 @@ impl Wanted {
         let mut notes = String::from_iter(late.iter().map(|name| {
             format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
         }));
-        if system.protocol.relations.iter().any(|r| r.call == Some(anabranch_dsl::ir::Call::Made)) {
+        if system.protocol.relations.iter().any(|r| r.call == Some(anabranch_lang::ir::Call::Made)) {
             notes += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
         }
         if (0..system.protocol.roles.len() as u32).any(|role| flow::seeded(&system.protocol, RoleId(role))) {

@@ -1,14 +1,18 @@
 //! Where runs end: sets of states that no run leaves any more by what it must do.
 //!
 //! A complete run does sooner or later all that it must: it delivers what is not at risk and goes on firing
-//! timers. So it ends in a strongly connected set of states without a way out over such moves (found with Tarjan's
-//! algorithm), and goes through all of its states again and again. As a history only grows, all states of such
+//! timers. So it ends in a strongly connected set of states without a way out over such moves,
+//! and goes through all of its states again and again. As a history only grows, all states of such
 //! a set have one.
 
 use super::Found;
 use super::search::Search;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Expr, Hole, Literal, PropertyKind, Protocol, RelId, RelationKind, Rule};
+use anabranch_lang::ir::query;
+use anabranch_lang::ir::{Expr, Hole, Literal, PropertyKind, Protocol, RelId, RelationKind, Rule};
+use petgraph::algo::kosaraju_scc;
+use petgraph::graph::{DiGraph, NodeIndex};
+use petgraph::visit::Dfs;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Complete histories, and `eventually` properties that fail.
@@ -76,11 +80,11 @@ pub(super) fn rests_on_clock(p: &Protocol, property: &str) -> bool {
     let bodies = p.invariants.iter().filter(|i| i.name == property).map(|i| &i.body);
     let (mut left, mut seen) = (Vec::new(), BTreeSet::new());
     let read = |body: &[Literal], exprs: Vec<&Expr>, left: &mut Vec<RelId>| {
-        left.extend(walk::atoms(body).iter().map(|(atom, _)| atom.rel));
-        left.extend(exprs.iter().flat_map(|e| walk::lookups(e)).map(|(rel, ..)| rel));
-        exprs.into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::NowMs)
+        left.extend(query::atoms(body).iter().map(|(atom, _)| atom.rel));
+        left.extend(exprs.iter().flat_map(|e| query::lookups(e)).map(|(rel, ..)| rel));
+        exprs.into_iter().flat_map(query::holes).any(|hole| *hole == Hole::NowMs)
     };
-    let mut clock = bodies.fold(false, |clock, body| clock | read(body, walk::body_exprs(body), &mut left));
+    let mut clock = bodies.fold(false, |clock, body| clock | read(body, query::body_exprs(body), &mut left));
     while let Some(rel) = left.pop() {
         if !seen.insert(rel) {
             continue;
@@ -91,69 +95,46 @@ pub(super) fn rests_on_clock(p: &Protocol, property: &str) -> bool {
         let gives =
             |rule: &&Rule| rule.head.relation() == Some(rel) || opaque && Some(rule.role) == relation.role;
         for rule in p.rules.iter().filter(gives) {
-            clock |= read(&rule.body, walk::exprs(rule), &mut left);
+            clock |= read(&rule.body, query::exprs(rule), &mut left);
         }
         if let RelationKind::Timer(timer) = &relation.kind {
-            clock |= read(&timer.rows, walk::body_exprs(&timer.rows), &mut left);
+            clock |= read(&timer.rows, query::body_exprs(&timer.rows), &mut left);
         }
     }
     clock
 }
 
-/// The strongly connected sets without a way out.
+/// The strongly connected components that no edge leaves.
+///
+/// Each begins with the state that a depth-first search from state 0 reaches last. Reports lead to that state.
 fn bottoms(edges: &[Vec<u32>]) -> Vec<Vec<u32>> {
-    const NONE: u32 = u32::MAX;
-    let n = edges.len();
-    let (mut index, mut low) = (vec![NONE; n], vec![0u32; n]);
-    let mut component = vec![NONE; n];
-    let (mut next, mut components) = (0u32, Vec::<Vec<u32>>::new());
-    let mut stack = Vec::new();
-    let mut calls: Vec<(u32, usize)> = Vec::new();
-    for root in 0..n as u32 {
-        if index[root as usize] != NONE {
-            continue;
-        }
-        calls.push((root, 0));
-        while let Some((v, i)) = calls.pop() {
-            let here = v as usize;
-            if i == 0 {
-                index[here] = next;
-                low[here] = next;
-                next += 1;
-                stack.push(v);
-            }
-            if let Some(w) = edges[here].get(i) {
-                calls.push((v, i + 1));
-                let there = *w as usize;
-                if index[there] == NONE {
-                    calls.push((*w, 0));
-                } else if component[there] == NONE {
-                    low[here] = low[here].min(index[there]);
-                }
-                continue;
-            }
-            if low[here] == index[here] {
-                let mut set = Vec::new();
-                while let Some(w) = stack.pop() {
-                    component[w as usize] = components.len() as u32;
-                    set.push(w);
-                    if w == v {
-                        break;
-                    }
-                }
-                components.push(set);
-            }
-            if let Some((parent, _)) = calls.last() {
-                let parent = *parent as usize;
-                low[parent] = low[parent].min(low[here]);
-            }
+    let mut graph = DiGraph::<(), ()>::with_capacity(edges.len(), edges.iter().map(Vec::len).sum());
+    edges.iter().for_each(|_| _ = graph.add_node(()));
+    for (from, successors) in (0u32..).zip(edges) {
+        successors.iter().for_each(|to| _ = graph.add_edge(from.into(), (*to).into(), ()));
+    }
+    // Kosaraju's algorithm is the one that petgraph runs without recursion, which long runs need.
+    let components = kosaraju_scc(&graph);
+    let (mut component_of, mut visited_at) = (vec![0; edges.len()], vec![0; edges.len()]);
+    for (number, states) in components.iter().enumerate() {
+        states.iter().for_each(|state| component_of[state.index()] = number);
+    }
+    let (mut search, mut count) = (Dfs::empty(&graph), 0u32);
+    for root in graph.node_indices() {
+        search.move_to(root);
+        while let Some(state) = search.next(&graph) {
+            (visited_at[state.index()], count) = (count, count + 1);
         }
     }
-    let leaves = |set: &Vec<u32>| {
-        let own = component[set[0] as usize];
-        set.iter().any(|s| edges[*s as usize].iter().any(|t| component[*t as usize] != own))
+    let is_closed = |(number, states): &(usize, Vec<NodeIndex>)| {
+        states.iter().flat_map(|state| graph.neighbors(*state)).all(|to| component_of[to.index()] == *number)
     };
-    components.into_iter().filter(|set| !leaves(set)).collect()
+    let closed = components.into_iter().enumerate().filter(is_closed);
+    let mut sets: Vec<Vec<u32>> =
+        closed.map(|(_, states)| states.iter().map(|state| state.index() as u32).collect()).collect();
+    sets.iter_mut().for_each(|set| set.sort_unstable_by_key(|state| Reverse(visited_at[*state as usize])));
+    sets.sort_unstable_by_key(|set| visited_at[set[0] as usize]);
+    sets
 }
 
 #[cfg(test)]

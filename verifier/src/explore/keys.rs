@@ -26,7 +26,7 @@
 //! inputs in one tick; a clock that goes on; histories and ends of runs.
 
 use crate::world::{Move, State, World};
-use anabranch_dsl::ir::{Protocol, RelId};
+use anabranch_lang::ir::{Protocol, RelId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// By message or request, the column whose routing value is the key; empty if nothing is known.

@@ -5,7 +5,7 @@ use super::{Bound, Found, Options, Order, Report, ends, keys, sleep};
 use crate::property::Properties;
 use crate::world::intern::mix;
 use crate::world::{History, Move, STEP, State, World};
-use anabranch_dsl::ir::PropertyKind;
+use anabranch_lang::ir::PropertyKind;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;

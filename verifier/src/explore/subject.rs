@@ -1,16 +1,16 @@
 //! What a search is about: compiled nodes, or a protocol as it is written.
 
 use super::command::{Told, Wanted};
-use crate::equivalence::scopes::layout;
 use crate::eval::closed::none_guessed;
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
 use crate::workload::Request;
 use crate::world::System;
+use crate::world::sizes::layout;
 use crate::world::system::{plain, rules_of};
 use anabranch_core::node::{self, Layout};
-use anabranch_dsl::ir::{Protocol, Relation, RoleId};
+use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use std::sync::Arc;
 
 impl Wanted {

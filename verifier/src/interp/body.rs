@@ -6,15 +6,15 @@
 //! `sum` and `collect` go by combinations. An item of a `for` counts as a row, `if` and `let` as nothing.
 
 use super::Program;
-use super::ways::{MANY, Ways, add};
+use super::walk::{self, exprs_of, head_exprs};
+use super::ways::{Ways, add};
 use crate::draw::{self, Minter};
+use crate::engine::MANY;
 use crate::engine::{Facts, Row};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::*;
-use anabranch_dsl::resolve::vars;
-use anabranch_dsl::strata::head_exprs;
+use anabranch_lang::expr;
+use anabranch_lang::ir::*;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ fn is_bound(atom: &Atom, binding: &Binding<'_>) -> bool {
     atom.args.iter().all(|pattern| {
         let mut names = walk::vars(pattern);
         if let Pattern::Value(e) = pattern {
-            let keys = walk::lookups(e).into_iter().flat_map(|(_, args, _)| args);
+            let keys = walk::lookups(e).into_iter().flat_map(|(_, args)| args);
             names.extend(keys.chain([e]).flat_map(|e| e.vars.clone()));
         }
         names.iter().all(|name| binding.get(name).is_some())
@@ -162,7 +162,7 @@ impl Program {
     /// conditions before it: if not, the whole block does nothing for that match.
     fn has_values(&self, rule: &Rule, n: usize, b: &Binding<'_>, world: &World<'_>, moment: Moment) -> bool {
         let told = |e: &Expr| {
-            e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && vars::calculates(&e.tokens.0)
+            e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::calculates(&e.tokens.0)
         };
         for literal in &rule.body[n..] {
             match literal {
@@ -462,27 +462,6 @@ fn draws(body: &[Literal]) -> bool {
     let mut all = Vec::new();
     exprs_of(body, &mut all);
     all.iter().any(|e| e.holes.iter().any(|h| matches!(h, Hole::Unique | Hole::Random)))
-}
-
-/// All expressions of a body, holes' included, in a fixed order.
-fn exprs_of<'e>(body: &'e [Literal], out: &mut Vec<&'e Expr>) {
-    fn add<'e>(e: &'e Expr, out: &mut Vec<&'e Expr>) {
-        out.push(e);
-        for hole in &e.holes {
-            match hole {
-                Hole::Lookup { args, .. } => args.iter().for_each(|e| add(e, out)),
-                Hole::Aggregate(a) => a.args.iter().for_each(|e| add(e, out)),
-                Hole::Unique | Hole::NowMs | Hole::Random => {}
-            }
-        }
-    }
-    for literal in body {
-        match literal {
-            Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => add(e, out),
-            Literal::NewJoin(body, _) => exprs_of(body, out),
-            Literal::Atom(_) => {}
-        }
-    }
 }
 
 /// By expression in an `on` block's prefix: the same one in the block's first rule. Every rule has its own

@@ -5,13 +5,13 @@ use super::body::{Moment, Versions, World, is_idle};
 use super::head::rows;
 use super::strata::Stratum;
 use super::table::Conflict;
+use super::walk::atoms;
 use super::ways::Ways;
 use crate::engine::{Facts, Row, endless};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk::atoms;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The rule that put each row under a key, for messages; `None` for inputs.

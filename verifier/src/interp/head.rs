@@ -7,7 +7,7 @@ use crate::draw;
 use crate::engine::Row;
 use crate::eval::symbol::number;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The rows of a rule, each with the number of ways to give it: values of the head's expressions, `None` for `_` in a

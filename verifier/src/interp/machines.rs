@@ -6,7 +6,7 @@ use crate::engine::Facts;
 use crate::machines::MachineState;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::BTreeMap;
 
 impl Program {

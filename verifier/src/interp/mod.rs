@@ -33,6 +33,7 @@ mod schedule;
 mod strata;
 mod table;
 mod timers;
+mod walk;
 mod ways;
 
 #[cfg(test)]
@@ -42,13 +43,14 @@ use crate::engine::{Engine, Facts, Input, Outcome, Row, tidy};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use timers::Waits;
 use ways::Ways;
 
-pub use ways::{MANY, Onlooker};
+pub use crate::engine::MANY;
+pub use ways::Onlooker;
 
 /// The reference interpreter of one node.
 #[derive(Clone)]

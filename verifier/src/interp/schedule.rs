@@ -11,7 +11,7 @@ use anabranch_core::code::forgets;
 use anabranch_core::data::StableHasher;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a tick's rules want.

@@ -6,7 +6,7 @@
 //!
 //! Stratum numbers are the least that satisfy all edges, found by raising them until they do.
 
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::BTreeMap;
 
 /// What is evaluated together.

@@ -2,7 +2,7 @@
 
 use super::Program;
 use crate::engine::{Facts, Row};
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 
 /// A row that stands in the way: another value under the same key.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use super::ways::Ways;
 use crate::draw;
 use crate::engine::{Facts, Row, Waiting};
 use anabranch_core::node::TickArgs;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The rows of all timers that hold.

@@ -5,19 +5,17 @@
 
 use super::body::{Moment, World};
 use super::head::rows;
+use super::walk::{atoms, exprs_of, lookups};
 use super::{Interp, Program};
+use crate::engine::MANY;
 use crate::engine::{Facts, Row, Sent};
 use anabranch_core::node::TickArgs;
-use anabranch_dsl::check::walk::{atoms, body_exprs, lookups};
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// By event: how often each row is given. Rows of relations that are not here count once.
 pub type Ways = BTreeMap<RelId, BTreeMap<Row, u32>>;
-
-/// More ways are not told apart from so many: an event that follows from itself has no end of them.
-pub const MANY: u32 = 8;
 
 /// Adds ways up to [`MANY`].
 pub fn add(to: &mut u32, more: u32) {
@@ -105,7 +103,7 @@ pub struct Onlooker {
 
 impl Onlooker {
     /// Looks on a node like this one. `repeated`: the messages that may be given in several ways
-    /// ([`Keys::repeated`](anabranch_dsl::keys::Keys::repeated)).
+    /// ([`Keys::repeated`](anabranch_lang::keys::Keys::repeated)).
     ///
     /// `None` if it never gives a message in several ways.
     pub fn new(like: &Interp, repeated: &BTreeSet<RelId>) -> Option<Onlooker> {
@@ -124,7 +122,8 @@ impl Onlooker {
                 }
             }
             for literal in rule.body.iter().filter(|l| matches!(l, Literal::NewJoin(..))) {
-                let exprs = body_exprs(std::slice::from_ref(literal));
+                let mut exprs = Vec::new();
+                exprs_of(std::slice::from_ref(literal), &mut exprs);
                 reads.extend(exprs.into_iter().flat_map(lookups).map(|l| l.0));
             }
         }

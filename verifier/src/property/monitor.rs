@@ -4,7 +4,7 @@ use super::solve::Driver;
 use super::{NodeState, Properties, Violation, Witness};
 use crate::engine::{Facts, Row};
 use anabranch_core::node::Seat;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What came to a relation of a node and what went.

@@ -3,7 +3,7 @@
 use super::{Held, NodeState, Properties, Witness};
 use crate::engine::Row;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::BTreeSet;
 
 /// Where a search begins: a positive atom (its position in the body) with a row that it must take.
@@ -119,7 +119,7 @@ impl Properties {
             _ => None,
         });
         let values: Vec<String> = named.chain(totals).collect();
-        let condition = anabranch_dsl::print::body_text(&self.protocol, &body[place..=place]);
+        let condition = anabranch_lang::print::body_text(&self.protocol, &body[place..=place]);
         (!values.is_empty()).then(|| format!("`{condition}` fails for {}", values.join(", ")))
     }
 

@@ -10,7 +10,7 @@ use crate::property::{Change, Monitor, Properties};
 use anabranch_core::node::{Layout, Node, NodeIndex, Seat};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
-use anabranch_dsl::ir::{PropertyKind, RelId};
+use anabranch_lang::ir::{PropertyKind, RelId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A check besides the protocol's properties. One is made for every run.

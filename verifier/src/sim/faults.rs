@@ -6,7 +6,7 @@
 use super::pace::Span;
 use super::tester::Tester;
 use crate::random::Dice;
-use anabranch_dsl::ir::{Head, Relation};
+use anabranch_lang::ir::{Head, Relation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

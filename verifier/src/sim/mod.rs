@@ -45,7 +45,7 @@ pub mod pace;
 pub mod plan;
 pub mod reach;
 mod shadow;
-pub(crate) mod shapes;
+mod shapes;
 pub mod shrink;
 
 mod storm;
@@ -60,7 +60,6 @@ pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
 pub use reach::Reach;
 pub use shapes::Shapes;
-pub(crate) use tester::catch_quietly;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;
 

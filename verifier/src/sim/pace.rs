@@ -3,17 +3,14 @@
 //! A failure detector that waits for two seconds never sees a death of half a second, however many runs there are.
 
 use super::faults::{Fault, FaultKind};
+use crate::durations::{Estimate, UNKNOWN_MS};
 use crate::random::Dice;
 use crate::workload::Constants;
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{
-    Constant, Delay, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Schedule, Timer, Tokens,
-};
+use anabranch_lang::ir::{Delay, Protocol, RelationKind, Schedule};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use syn::{BinOp, Expr, ExprBinary, ExprGroup, ExprLit, ExprParen, Lit, LitInt};
 
 /// The times that a protocol's timers know.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,142 +39,6 @@ pub struct Span {
 /// So often at most does a timer fire in a run that fires whatever happens, and one that waits for something.
 const FIRINGS: [u64; 2] = [2_000, 20_000];
 
-/// What a duration is taken for that the text does not tell. With none, a run would have all its faults at its first moment.
-const UNTOLD_MS: u64 = 500;
-
-/// How long a timer takes until it first fires, as far as text and parameters tell it.
-pub(crate) fn first_ms(protocol: &Protocol, params: &BTreeMap<String, Value>, timer: &Timer) -> u64 {
-    Estimate::of(protocol, params, timer).delay(timer.schedule.delays()[0]).unwrap_or(UNTOLD_MS)
-}
-
-/// The unit of `Duration::from_secs` and its like.
-pub(crate) fn unit_ms(function: &str) -> Option<u64> {
-    let units = [("from_millis", 1), ("from_secs", 1000), ("from_mins", 60_000), ("from_hours", 3_600_000)];
-    units.into_iter().find(|(name, _)| *name == function).map(|(_, unit)| unit)
-}
-
-/// Tells the durations that rules compute from params and literals, in milliseconds. A factor that only the rows tell counts as 1, as
-/// that of a backoff does at first.
-#[derive(Clone, Copy)]
-struct Estimate<'p> {
-    protocol: &'p Protocol,
-    params: &'p BTreeMap<String, Value>,
-    /// What binds the variables.
-    body: &'p [Literal],
-    /// How many more variables are followed: rules may be recursive.
-    depth: u32,
-}
-
-impl<'p> Estimate<'p> {
-    fn of(protocol: &'p Protocol, params: &'p BTreeMap<String, Value>, timer: &'p Timer) -> Estimate<'p> {
-        Estimate { protocol, params, body: &timer.rows, depth: 6 }
-    }
-
-    fn delay(self, delay: &Delay) -> Option<u64> {
-        match delay {
-            Delay::Millis(ms) => Some(*ms),
-            Delay::Param(name) | Delay::Column(name) => self.named(name),
-        }
-    }
-
-    /// A param, or a variable.
-    fn named(self, name: &str) -> Option<u64> {
-        let next = Estimate { depth: self.depth.checked_sub(1)?, ..self };
-        if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {
-            let is_duration = param.ty.0.to_string().ends_with("Duration");
-            return match self.params.get(name) {
-                Some(Value::Duration(d)) => Some(d.as_millis() as u64),
-                Some(Value::Int(ms)) => u64::try_from(*ms).ok().filter(|_| is_duration),
-                _ => match param.default.as_ref()? {
-                    Constant::Millis(ms) => Some(*ms),
-                    Constant::Rust(default) => next.tokens(default),
-                },
-            };
-        }
-        let is_it = |pattern: &Pattern| matches!(pattern, Pattern::Var(var) if var.name == name);
-        self.body.iter().find_map(|literal| match literal {
-            Literal::Let(pattern, e) if is_it(pattern) => next.tokens(&e.tokens),
-            Literal::Atom(atom) if !atom.negated => next.column(atom.rel, atom.args.iter().position(is_it)?),
-            _ => None,
-        })
-    }
-
-    /// A variable's first value, or the least that rules write into a column.
-    fn column(self, of: RelId, at: usize) -> Option<u64> {
-        if let RelationKind::Var(Some(first)) = &self.protocol.relation(of).kind {
-            return Estimate { body: &[], ..self }.tokens(&first.tokens).filter(|ms| *ms > 0);
-        }
-        // Those that read it make it grow.
-        let begins =
-            |rule: &&Rule| walk::atoms(&rule.body).iter().all(|(atom, _)| atom.rel != of || atom.negated);
-        let written = self.protocol.rules.iter().filter(begins).filter_map(|rule| match &rule.head {
-            Head::Now { rel, args } | Head::Next { rel, args } | Head::Send { rel, args, .. }
-                if *rel == of =>
-            {
-                Some(Estimate { body: &rule.body, ..self }.tokens(&args[at].tokens))
-            }
-            _ => None,
-        });
-        written.min()?
-    }
-
-    fn tokens(self, tokens: &Tokens) -> Option<u64> {
-        self.duration(&syn::parse2(tokens.0.clone()).ok()?)
-    }
-
-    fn duration(self, e: &Expr) -> Option<u64> {
-        match e {
-            Expr::Paren(ExprParen { expr, .. }) | Expr::Group(ExprGroup { expr, .. }) => self.duration(expr),
-            Expr::Path(name) => self.named(&name.path.get_ident()?.to_string()),
-            Expr::Call(call) => {
-                let Expr::Path(function) = &*call.func else { return None };
-                unit_ms(&function.path.segments.last()?.ident.to_string())?
-                    .checked_mul(self.number(call.args.first()?)?)
-            }
-            Expr::MethodCall(call) if call.method == "min" => {
-                self.duration(&call.receiver).min(self.duration(call.args.first()?))
-            }
-            Expr::Binary(ExprBinary { left, op, right, .. }) => {
-                let times =
-                    |duration, factor| self.duration(duration)?.checked_mul(self.number(factor).unwrap_or(1));
-                match op {
-                    BinOp::Mul(_) => times(left, right).or_else(|| times(right, left)),
-                    BinOp::Div(_) => self.duration(left)?.checked_div(self.number(right)?),
-                    BinOp::Add(_) => self.duration(left)?.checked_add(self.duration(right)?),
-                    _ => None,
-                }
-            }
-            _ => None,
-        }
-    }
-
-    fn number(self, e: &Expr) -> Option<u64> {
-        match e {
-            Expr::Paren(ExprParen { expr, .. }) | Expr::Group(ExprGroup { expr, .. }) => self.number(expr),
-            Expr::Cast(cast) => self.number(&cast.expr),
-            Expr::Lit(ExprLit { lit: Lit::Int(n), .. }) => n.base10_parse().ok(),
-            Expr::Path(name) => {
-                let param = self.protocol.params.iter().find(|param| name.path.is_ident(&param.name))?;
-                match (self.params.get(&param.name), &param.default) {
-                    (Some(Value::Int(n)), _) => u64::try_from(*n).ok(),
-                    (_, Some(Constant::Rust(default))) => {
-                        syn::parse2::<LitInt>(default.0.clone()).ok()?.base10_parse().ok()
-                    }
-                    _ => None,
-                }
-            }
-            Expr::Binary(ExprBinary { left, op, right, .. }) => match op {
-                BinOp::Mul(_) => {
-                    self.number(left).into_iter().chain(self.number(right)).reduce(u64::saturating_mul)
-                }
-                BinOp::Shl(_) => self.number(left)?.checked_mul(1 << self.number(right).unwrap_or(0).min(63)),
-                _ => None,
-            },
-            _ => None,
-        }
-    }
-}
-
 /// The timer that takes longest until it first fires, of those whose duration is known.
 pub fn longest_timer<'p>(
     protocol: &'p Protocol,
@@ -198,7 +59,7 @@ impl Pace {
         for relation in &protocol.relations {
             let RelationKind::Timer(timer) = &relation.kind else { continue };
             let estimate = Estimate::of(protocol, params, timer);
-            let millis = |delay: &Delay| estimate.delay(delay).unwrap_or(UNTOLD_MS);
+            let millis = |delay: &Delay| estimate.delay(delay).unwrap_or(UNKNOWN_MS);
             if let Schedule::After { delay: Delay::Column(_), .. } = &timer.schedule {
                 let longest =
                     protocol.params.iter().filter_map(|p| estimate.named(&p.name)).max().unwrap_or(0);
@@ -206,7 +67,9 @@ impl Pace {
             }
             let (first, jitter) = match &timer.schedule {
                 Schedule::After { delay, jitter } => (millis(delay), jitter),
-                Schedule::Every { from, jitter, .. } if estimate.delay(from).is_none() => (UNTOLD_MS, jitter),
+                Schedule::Every { from, jitter, .. } if estimate.delay(from).is_none() => {
+                    (UNKNOWN_MS, jitter)
+                }
                 Schedule::Every { from, jitter, .. } => {
                     let firings = FIRINGS[usize::from(!timer.rows.is_empty())];
                     most_us = most_us.min(millis(from).max(1).saturating_mul(1000 * firings));
@@ -281,10 +144,10 @@ mod tests {
             ("grown * 6", 12_000),
             ("Duration::from_secs(x * 60)", 60_000),
             ("doubled", 4000),
-            ("3 * asked", UNTOLD_MS),
-            ("mercy.min(asked)", UNTOLD_MS),
+            ("3 * asked", UNKNOWN_MS),
+            ("mercy.min(asked)", UNKNOWN_MS),
         ] {
-            let parsed = anabranch_dsl::parse_str(&format!(
+            let parsed = anabranch_lang::parse_str(&format!(
                 "protocol p; role n; param mercy: Duration = 2s; param count: u64 = 1_200;
                  request go(x: u64, d: Duration) -> () at n;
                  use module backoff(n, u64, late, timeout, least = mercy, memory = 1ms);
@@ -306,7 +169,7 @@ mod tests {
     #[test]
     fn clocks_leap_over_multiples_of_params() {
         for time in ["ttl * 1000", "10 * ttl * 100", "Duration::from_secs(ttl).as_millis() as u64"] {
-            let parsed = anabranch_dsl::parse_str(&format!(
+            let parsed = anabranch_lang::parse_str(&format!(
                 "protocol p; role n; param ttl: u64 = 60; request go() -> (until: u64) at n;
                  at n {{ reply go(req, now_ms() + {time}) <~ go(req); }}"
             ));
@@ -322,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_run_is_long_enough_for_a_chain_of_timers() {
-        let parsed = anabranch_dsl::parse_str(
+        let parsed = anabranch_lang::parse_str(
             "protocol p; role n; param mercy: Duration = 2s;
              at n {
                  table doubt(x: u64);

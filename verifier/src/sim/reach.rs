@@ -4,7 +4,7 @@ use super::client::{Call, End};
 use super::pace::longest_timer;
 use super::tester::Tester;
 use anabranch_core::node::NodeIndex;
-use anabranch_dsl::ir::{Literal, Pattern, Protocol, RelationKind, RoleId, Rule, RuleId};
+use anabranch_lang::ir::{Literal, Pattern, Protocol, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one run, or several, have reached.
@@ -139,7 +139,7 @@ impl Reach {
         }
         self.ways(tester, &mut out);
         for (i, rule) in self.silent(tester) {
-            let text = anabranch_dsl::print::rule_text(tester.ir(), rule);
+            let text = anabranch_lang::print::rule_text(tester.ir(), rule);
             let (place, runs) = (tester.place(i), self.watched);
             out.push(format!("the rule at {place}, in the {runs} runs in which rules were watched: {text}"));
         }

@@ -10,7 +10,7 @@ use crate::sim::check::items;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, Ids, Layout, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{self, RelId, RoleId, RuleId};
+use anabranch_lang::ir::{self, RelId, RoleId, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! A protocol's descriptions, arranged for quick look-ups.
 
+use crate::routing::place_name;
 use crate::workload::{Constants, Request};
 use anabranch_core::data::Schema;
-use anabranch_core::node::{CallInfo, Layout, MessageInfo, NodeIndex, Protocol, RequestInfo};
+use anabranch_core::node::{CallInfo, Layout, MessageInfo, Protocol, RequestInfo};
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 
@@ -163,19 +164,5 @@ pub fn single(mut values: Vec<Value>) -> Value {
         0 => Value::Unit,
         1 => values.remove(0),
         _ => Value::tuple(values),
-    }
-}
-
-/// The name of a node, or of a client: these follow the nodes.
-pub(crate) fn place_name(roles: &[&str], layout: &Layout, place: u32) -> String {
-    match layout.seat(NodeIndex(place)) {
-        Some(seat) => {
-            let name = format!("{}.{}", roles[usize::from(seat.role)], seat.instance);
-            match layout.roles[usize::from(seat.role)].partitions {
-                1 => name,
-                _ => format!("{name}.{}", seat.partition),
-            }
-        }
-        None => format!("client.{}", place - layout.nodes()),
     }
 }

@@ -21,7 +21,7 @@ use anabranch_core::session::frame::{self, Kind as FrameKind};
 use anabranch_core::session::points::Point;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
-use anabranch_dsl::ir;
+use anabranch_lang::ir;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -192,7 +192,7 @@ impl Teller {
     fn rule(&self, number: usize, rule: &ir::Rule) -> RuleRef {
         let told = self.rules[number].get_or_init(|| {
             let place = super::tester::place(self.protocol, &self.ir, number);
-            RuleRef { place, text: anabranch_dsl::print::rule_text(&self.ir, rule) }
+            RuleRef { place, text: anabranch_lang::print::rule_text(&self.ir, rule) }
         });
         told.clone()
     }

@@ -10,18 +10,19 @@ use super::tell::Teller;
 use super::workload::Workload;
 use super::world::World;
 use super::{Outcome, Violation};
+use crate::engine::catch_quietly;
 use crate::property::Properties;
 use crate::trace::Trace;
 use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{Env, Layout, Leaves, Protocol, Setup};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
-use anabranch_dsl::diag::Severity;
-use anabranch_dsl::ir;
-use std::cell::{Cell, OnceCell, RefCell};
+use anabranch_lang::diag::Severity;
+use anabranch_lang::ir;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 /// Makes a check for a run.
 pub type CheckMaker = Arc<dyn Fn() -> Box<dyn Check> + Send + Sync>;
@@ -310,31 +311,10 @@ pub(super) fn rules_of(protocol: &dyn Protocol) -> Result<Arc<ir::Protocol>, Vec
     if let Some((_, rules)) = LAST.with_borrow(Clone::clone).filter(|(last, _)| *last == text) {
         return Ok(rules);
     }
-    let parsed = anabranch_dsl::parse_str(text);
+    let parsed = anabranch_lang::parse_str(text);
     let errors = parsed.diagnostics.iter().filter(|d| d.severity == Severity::Error);
     let errors: Vec<String> = errors.map(|d| d.message.clone()).collect();
     let rules = Arc::new(parsed.protocol.filter(|_| errors.is_empty()).ok_or(errors)?);
     LAST.set(Some((text, rules.clone())));
     Ok(rules)
-}
-
-thread_local! {
-    static QUIET: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs something whose panics are findings, to be told once and not on the way.
-pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            if !QUIET.get() {
-                usual(info);
-            }
-        }));
-    });
-    QUIET.set(true);
-    let result = crate::engine::caught(f);
-    QUIET.set(false);
-    result
 }

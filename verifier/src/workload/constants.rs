@@ -1,11 +1,12 @@
 //! The constants that a program mentions.
 
-use crate::sim::pace::unit_ms;
+use crate::durations::unit_ms;
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Constant, Head, Literal, NestedPattern, Pattern, Protocol, RelationKind, Rule};
-use anabranch_dsl::syntax::cursor::is_member;
+use anabranch_lang::ir::query;
+use anabranch_lang::ir::visit::Visit;
+use anabranch_lang::ir::{Constant, Head, Literal, NestedPattern, Pattern, Protocol, RelationKind, Rule};
+use anabranch_lang::token::cursor::is_member;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl Constants {
             // No rule compares with the words of a refusal or an alarm, and as a name they would read like an error.
             let head = rule.head.relation().map(|rel| protocol.relation(rel).name.as_str());
             let tells = matches!(rule.head, Head::Refuse { .. }) || matches!(head, Some("alarm" | "warning"));
-            for expr in if tells { walk::body_exprs(&rule.body) } else { walk::exprs(rule) } {
+            for expr in if tells { query::body_exprs(&rule.body) } else { query::exprs(rule) } {
                 out.expr(expr);
             }
             out.patterns(&rule.body);
@@ -59,7 +60,7 @@ impl Constants {
             });
             for name in ranges.flatten() {
                 out.lengths.insert(name.clone());
-                for (atom, _) in walk::atoms(&rule.body) {
+                for (atom, _) in query::atoms(&rule.body) {
                     let columns = atom.args.iter().zip(&protocol.relation(atom.rel).columns);
                     let bound = columns.filter(|(arg, _)| matches!(arg, Pattern::Var(v) if v.name == *name));
                     out.lengths.extend(bound.map(|(_, column)| column.name.clone()));
@@ -70,7 +71,7 @@ impl Constants {
             match &relation.kind {
                 RelationKind::Var(Some(first)) => out.expr(first),
                 RelationKind::Timer(timer) => {
-                    walk::body_exprs(&timer.rows).into_iter().for_each(|e| out.expr(e));
+                    query::body_exprs(&timer.rows).into_iter().for_each(|e| out.expr(e));
                     out.patterns(&timer.rows);
                 }
                 _ => {}
@@ -97,17 +98,17 @@ impl Constants {
     /// Where a rule looks into a text: those that have its literals as parts, and those that are as long as its numbers.
     fn texts(&mut self, protocol: &Protocol, rule: &Rule) {
         const LONGEST: i128 = 1024;
-        let atoms = walk::atoms(&rule.body);
+        let atoms = query::atoms(&rule.body);
         for (arg, column) in
             atoms.iter().flat_map(|(a, _)| a.args.iter().zip(&protocol.relation(a.rel).columns))
         {
             let ty = column.ty.0.to_string();
             let (Pattern::Var(var), "String" | "Bytes") = (arg, ty.as_str()) else { continue };
-            for e in walk::exprs(rule).into_iter().filter(|e| e.vars.contains(&var.name)) {
+            for e in query::exprs(rule).into_iter().filter(|e| e.vars.contains(&var.name)) {
                 let (text, mut own, mut words) =
                     (e.tokens.0.to_string(), Constants::default(), BTreeSet::new());
                 own.expr(e);
-                walk::idents(&e.tokens.0, &mut words);
+                anabranch_lang::expr::idents(&e.tokens.0, &mut words);
                 let calls = |method: &str| text.contains(&format!("{} . {method}", var.name));
                 let numbers = own.ints.iter().chain(words.iter().filter_map(|word| self.params.get(word)));
                 let lengths =
@@ -168,8 +169,8 @@ impl Constants {
         }
     }
 
-    fn expr(&mut self, expr: &anabranch_dsl::ir::Expr) {
-        use anabranch_dsl::ir::Hole;
+    fn expr(&mut self, expr: &anabranch_lang::ir::Expr) {
+        use anabranch_lang::ir::Hole;
         self.tokens(expr.tokens.0.clone());
         for hole in &expr.holes {
             match hole {
@@ -182,20 +183,16 @@ impl Constants {
     }
 
     fn patterns(&mut self, body: &[Literal]) {
-        for literal in body {
-            match literal {
-                Literal::Atom(atom) => atom.args.iter().for_each(|p| self.pattern(p)),
-                Literal::NewJoin(inner, _) => self.patterns(inner),
-                Literal::Let(p, _) | Literal::For(p, _) => self.pattern(p),
-                Literal::If(_) => {}
+        struct Nested<'c>(&'c mut Constants);
+        impl Visit<'_> for Nested<'_> {
+            fn pattern(&mut self, pattern: &Pattern) {
+                if let Pattern::Nested(NestedPattern { tokens, .. }) = pattern {
+                    self.0.tokens(tokens.0.clone());
+                }
             }
+            fn expr(&mut self, _: &anabranch_lang::ir::Expr) {}
         }
-    }
-
-    fn pattern(&mut self, pattern: &Pattern) {
-        if let Pattern::Nested(NestedPattern { tokens, .. }) = pattern {
-            self.tokens(tokens.0.clone());
-        }
+        Nested(self).body(body);
     }
 
     /// Notes what the names in a product are multiplied by.

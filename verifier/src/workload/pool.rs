@@ -222,8 +222,8 @@ mod tests {
         at store { table t(x: u64); t(x) <= m(x); }
     "#;
 
-    fn program() -> anabranch_dsl::ir::Protocol {
-        let parsed = anabranch_dsl::parse_str(PROGRAM);
+    fn program() -> anabranch_lang::ir::Protocol {
+        let parsed = anabranch_lang::parse_str(PROGRAM);
         parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
     }
 

@@ -10,7 +10,7 @@ use crate::random::Dice;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{self, RelationKind};
+use anabranch_lang::ir::{self, RelationKind};
 use std::sync::Arc;
 
 /// A request as workloads see it.
@@ -598,7 +598,7 @@ mod tests {
     fn a_limit_is_no_length_to_try() {
         let text = "protocol p; role s; request open(show: u64, seats: u64) -> () at s; at s { table free(show: u64, seat: u64);
             free(k, i) <= open(_, k, n), if n <= 10_000, for i in 0..n; reply open(r) <~ open(r, ..); }";
-        let program = anabranch_dsl::parse_str(text).protocol.expect("a protocol");
+        let program = anabranch_lang::parse_str(text).protocol.expect("a protocol");
         let constants = Constants::of(&program);
         let requests =
             Requests::new(Request::of_source(&program, &constants), &constants, Arc::new(Layout::of(&[1])));
@@ -634,7 +634,7 @@ mod tests {
     /// `ack` needs the token that `lease` gave, for the job of the same lease, in the queue that it was asked of.
     #[test]
     fn a_request_takes_what_belongs_together_from_one_answer() {
-        let parsed = anabranch_dsl::parse_str(QUEUE);
+        let parsed = anabranch_lang::parse_str(QUEUE);
         let program = parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics));
         let constants = Constants::of(&program);
         let all = Request::of_source(&program, &constants);

@@ -1,9 +1,12 @@
 //! Shapes of columns whose types are known from the program's text alone.
 
 use super::Constants;
+use super::Request;
+use crate::eval::Items;
+use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use anabranch_core::data::Schema;
-use anabranch_dsl::ir::{Column, Protocol};
+use anabranch_lang::ir::{Column, Protocol};
 
 /// The shape of a column. A type that is declared in Rust, outside of the program, becomes an enum of the variants that
 /// the program mentions, their fields being opaque; one that it never takes apart has two values that differ.
@@ -67,4 +70,12 @@ fn of(ty: &syn::Type, protocol: &Protocol, constants: &Constants) -> Schema {
 fn opaque(name: &str) -> Schema {
     let variant = |i: u32| (format!("{name}#{i}"), Vec::new());
     Schema::Enum(name.to_string(), (0..2).map(variant).collect())
+}
+
+impl Items {
+    /// A protocol's requests, with what is known here of their types.
+    pub fn requests(&self, protocol: &Protocol) -> Vec<Request> {
+        let shapes = self.shapes(protocol);
+        Request::of_columns(protocol, &|column| schema(&Ty::parse(&column.ty, protocol), &shapes))
+    }
 }

@@ -3,104 +3,33 @@
 //!
 //! All of it errs on the safe side.
 
-pub(crate) use anabranch_dsl::check::walk::atoms;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::query::{
+    atoms, body_exprs, nested_body_exprs, nested_exprs, nested_literals, pattern_vars,
+};
+use anabranch_lang::ir::summary::{Generated, Mention, Summary};
+use anabranch_lang::ir::*;
 use proc_macro2::TokenStream;
 use std::collections::BTreeSet;
-
-/// All expressions of a rule, those inside of holes included.
-pub(crate) fn exprs(rule: &Rule) -> Vec<&Expr> {
-    let mut out = Vec::new();
-    body_exprs(&rule.body, &mut out);
-    match &rule.head {
-        Head::Now { args, .. } | Head::Next { args, .. } => args.iter().for_each(|e| add(e, &mut out)),
-        Head::Delete { args, .. } => args.iter().flatten().for_each(|e| add(e, &mut out)),
-        Head::Send { args, to, .. } => args.iter().chain([to]).for_each(|e| add(e, &mut out)),
-        Head::Reply { req, args, .. } => args.iter().chain([req]).for_each(|e| add(e, &mut out)),
-        Head::Refuse { req, error: other, .. } | Head::Redirect { req, to: other, .. } => {
-            [req, other].into_iter().for_each(|e| add(e, &mut out));
-        }
-        Head::Nothing => {}
-    }
-    out
-}
-
-fn add<'e>(e: &'e Expr, out: &mut Vec<&'e Expr>) {
-    out.push(e);
-    for hole in &e.holes {
-        match hole {
-            Hole::Lookup { args, .. } => args.iter().for_each(|e| add(e, out)),
-            Hole::Aggregate(a) => {
-                body_exprs(&a.over, out);
-                a.args.iter().for_each(|e| add(e, out));
-            }
-            Hole::Unique | Hole::NowMs | Hole::Random => {}
-        }
-    }
-}
-
-fn body_exprs<'e>(body: &'e [Literal], out: &mut Vec<&'e Expr>) {
-    for literal in body {
-        match literal {
-            Literal::If(e) => add(e, out),
-            Literal::Let(p, e) | Literal::For(p, e) => {
-                pattern(p, out);
-                add(e, out);
-            }
-            Literal::NewJoin(body, _) => body_exprs(body, out),
-            Literal::Atom(atom) => atom.args.iter().chain(&atom.at).for_each(|p| pattern(p, out)),
-        }
-    }
-}
-
-fn pattern<'e>(p: &'e Pattern, out: &mut Vec<&'e Expr>) {
-    if let Pattern::Value(e) = p {
-        add(e, out);
-    }
-}
-
-/// All literals of a body from the left, with those inside of `new (..)` and of a property's sums.
-fn literals(body: &[Literal]) -> Vec<&Literal> {
-    fn inside(literal: &Literal) -> Vec<&Literal> {
-        match literal {
-            Literal::Atom(_) => Vec::new(),
-            Literal::NewJoin(inner, _) => literals(inner),
-            Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => e
-                .holes
-                .iter()
-                .flat_map(|hole| if let Hole::Aggregate(a) = hole { literals(&a.over) } else { Vec::new() })
-                .collect(),
-        }
-    }
-    body.iter().flat_map(|literal| inside(literal).into_iter().chain([literal])).collect()
-}
 
 /// The relations of a role that may change, or have events, in a tick with an event of `from` or in a deferred tick
 /// after it, and the rules that may give something then.
 pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
     let mut changed = BTreeSet::from([from]);
     let mut rules = BTreeSet::new();
+    let summaries = Vec::from_iter(p.rules_of(role).map(|(id, rule)| (id, rule, Summary::of(p, rule))));
     loop {
         let before = (changed.len(), rules.len());
-        for (id, rule) in p.rules_of(role) {
-            let event_driven = atoms(&rule.body).iter().any(|(a, joined)| {
-                *joined || !a.negated && (a.version == Version::New || p.relation(a.rel).is_event())
-            });
-            let triggers = |(a, joined): &(&Atom, bool)| {
-                let event = *joined || a.version == Version::New || p.relation(a.rel).is_event();
-                (!event_driven || event && !a.negated) && changed.contains(&a.rel)
+        for (id, rule, summary) in &summaries {
+            let event_driven = summary.driving_event.is_some();
+            // A lookup follows changes in a standing rule, and in any rule that has `new (..)`.
+            let follows = !event_driven || summary.reads.iter().any(|read| read.joined);
+            let triggers = |read: &Mention<'_>| {
+                let fires = if read.atom.is_some() { !event_driven || read.drives(p) } else { follows };
+                fires && changed.contains(&read.rel)
             };
-            let looked_up = |e: &&Expr| {
-                e.holes.iter().any(|h| matches!(h, Hole::Lookup { rel, .. } if changed.contains(rel)))
-            };
-            let follows =
-                !event_driven || rule.body.iter().any(|literal| matches!(literal, Literal::NewJoin(..)));
             let stands = !event_driven && rule.head.relation().is_some_and(|rel| p.relation(rel).is_table());
-            if stands && from == p.role(role).start
-                || atoms(&rule.body).iter().any(triggers)
-                || follows && exprs(rule).iter().any(looked_up)
-            {
-                rules.insert(id);
+            if stands && from == p.role(role).start || summary.reads.iter().any(triggers) {
+                rules.insert(*id);
                 if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Delete { rel, .. } = &rule.head
                 {
                     changed.insert(*rel);
@@ -118,14 +47,10 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
     }
 }
 
-fn draws_an_id(rule: &Rule) -> bool {
-    exprs(rule).iter().any(|e| e.holes.contains(&Hole::Unique))
-}
-
 /// The heads of a role's rules that draw an id.
 pub(crate) fn drawn_into(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     p.rules_of(role)
-        .filter(|(_, rule)| draws_an_id(rule))
+        .filter(|(_, rule)| Summary::of(p, rule).generates.id.is_some())
         .filter_map(|(_, rule)| rule.head.relation())
         .collect()
 }
@@ -140,7 +65,14 @@ pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
         );
         input && relation.role == Some(role)
     });
-    inputs.filter(|r| reached(p, role, *r).1.iter().any(|id| draws_an_id(&p.rules[id.index()]))).collect()
+    inputs
+        .filter(|r| {
+            reached(p, role, *r)
+                .1
+                .iter()
+                .any(|id| Summary::of(p, &p.rules[id.index()]).generates.id.is_some())
+        })
+        .collect()
 }
 
 /// Whether what a role's ticks do depends on their seed.
@@ -150,25 +82,22 @@ pub(crate) fn seeded(p: &Protocol, role: RoleId) -> bool {
         Hole::Aggregate(a) => matches!(a.function, AggregateFn::Choose | AggregateFn::Index),
         _ => false,
     };
-    p.rules_of(role).any(|(_, rule)| exprs(rule).iter().any(|e| e.holes.iter().any(depends)))
+    p.rules_of(role).any(|(_, rule)| nested_exprs(rule).iter().any(|e| e.holes.iter().any(depends)))
 }
 
 /// Whether a role's rules draw random numbers.
 pub(crate) fn draws(p: &Protocol, role: RoleId) -> bool {
-    p.rules_of(role).any(|(_, rule)| exprs(rule).iter().any(|e| e.holes.contains(&Hole::Random)))
+    p.rules_of(role).any(|(_, rule)| Summary::of(p, rule).generates.random.is_some())
 }
 
 /// Whether a protocol draws at most one random number for what a tick takes: by one rule, or one `on` block, from one request
 /// or message alone. What ticks draw apart it can then draw in ticks of their own, so a search may try several numbers.
 pub(crate) fn draws_apart(p: &Protocol) -> bool {
-    let random = |literal: &Literal| {
-        let mut all = Vec::new();
-        body_exprs(std::slice::from_ref(literal), &mut all);
-        all.iter().any(|e| e.holes.contains(&Hole::Random))
-    };
+    let random =
+        |literal: &Literal| Generated::by(body_exprs(std::slice::from_ref(literal))).random.is_some();
     let mut blocks = BTreeSet::new();
     for (number, rule) in p.rules.iter().enumerate() {
-        if !exprs(rule).iter().any(|e| e.holes.contains(&Hole::Random)) {
+        if Summary::of(p, rule).generates.random.is_none() {
             continue;
         }
         let before = rule.body.iter().position(random).unwrap_or(rule.body.len());
@@ -257,12 +186,13 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
         .relations
         .iter()
         .filter_map(|r| if let RelationKind::Timer(t) = &r.kind { Some((&t.rows, &[][..])) } else { None });
-    let others = p.invariants.iter().map(|i| (&i.body, &i.args[..])).chain(timers).map(|(body, args)| {
-        let mut all: Vec<&Expr> = args.iter().collect();
-        body_exprs(body, &mut all);
-        (body, all, None)
-    });
-    let bodies = p.rules.iter().map(|r| (&r.body, exprs(r), Some(&r.head))).chain(others);
+    let others = p
+        .invariants
+        .iter()
+        .map(|i| (&i.body, &i.args[..]))
+        .chain(timers)
+        .map(|(body, args)| (body, args.iter().chain(nested_body_exprs(body)).collect(), None));
+    let bodies = p.rules.iter().map(|r| (&r.body, nested_exprs(r), Some(&r.head))).chain(others);
     // Only ids that were drawn are renamed, but all addresses.
     let of_addresses = p.roles.iter().any(|role| own(&role.name));
     let is_answer = |r: &&Relation| of_addresses && r.call == Some(Call::Done);
@@ -276,7 +206,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
             let columns = &p.relation(atom.rel).columns;
             for (arg, column) in atom.args.iter().zip(columns) {
                 if holds(&column.ty) {
-                    named.extend(bound(arg));
+                    named.extend(pattern_vars(arg));
                 }
             }
             if let Some(Pattern::Var(v)) = &atom.at {
@@ -291,11 +221,11 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
             return false;
         }
         // What is bound by an expression over an address may be one.
-        for literal in literals(body) {
+        for literal in nested_literals(body) {
             if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal {
                 let from = e.vars.iter().any(|v| named.contains(v.as_str()));
                 if from || words(&e.tokens.0).contains("me") || !e.holes.is_empty() {
-                    named.extend(bound(pattern));
+                    named.extend(pattern_vars(pattern));
                 }
             }
         }
@@ -363,22 +293,14 @@ fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
 /// The variables that such expressions bind.
 fn made_up(body: &[Literal]) -> BTreeSet<&str> {
     let mut made = BTreeSet::new();
-    for literal in literals(body) {
+    for literal in nested_literals(body) {
         if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal
             && makes_up(e, &made)
         {
-            made.extend(bound(pattern));
+            made.extend(pattern_vars(pattern));
         }
     }
     made
-}
-
-fn bound(pattern: &Pattern) -> Vec<&str> {
-    match pattern {
-        Pattern::Var(v) => vec![&v.name],
-        Pattern::Nested(n) => n.vars.iter().map(|v| v.name.as_str()).collect(),
-        _ => Vec::new(),
-    }
 }
 
 /// The expressions that stand in a column, or name a receiver, each with the type of its place.
@@ -439,7 +361,7 @@ const PLAIN: &[&str] = &[
 
 fn words(tokens: &TokenStream) -> BTreeSet<String> {
     let mut out = BTreeSet::new();
-    anabranch_dsl::check::walk::idents(tokens, &mut out);
+    anabranch_lang::expr::idents(tokens, &mut out);
     out
 }
 
@@ -485,7 +407,7 @@ mod tests {
                 "protocol p; role w; role b; message hi(k: u64, from: w) to b;
                 at b {{ table first(k: u64 => who: w); first(k, x) <= hi(k, x); }} {more}"
             );
-            super::interchangeable(&anabranch_dsl::reparse(&text).unwrap(), 0)
+            super::interchangeable(&anabranch_lang::reparse(&text).unwrap(), 0)
         };
         assert!(swaps(""));
         assert!(swaps("at b { view all(k) <= first(k, _), if k >= w.len(); }"));

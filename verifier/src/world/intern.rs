@@ -4,7 +4,7 @@ use super::System;
 use crate::engine::Row;
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::RelId;
+use anabranch_lang::ir::RelId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::hash::Hash;
 

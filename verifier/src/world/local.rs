@@ -7,11 +7,12 @@
 use super::intern::{Facts, Interner, mix};
 use super::state::Flight;
 use super::{Given, Message, System, World, flow};
+use crate::draw::DRAWS;
 use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome};
 use crate::property::Properties;
 use anabranch_core::node::{Seat, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -30,17 +31,9 @@ pub(crate) fn endless() -> String {
     format!("a macro-step did not end within {ENDLESS} ticks")
 }
 
-/// At most so many numbers are drawn where a search tries several.
-const DRAWS: u32 = 2;
-
 /// Where histories are compared, ticks that only choose have one of so many seeds, and a base tries them all. Otherwise it might
 /// never come upon what the other has chosen.
 pub(crate) const SEEDS: u32 = 4;
-
-/// What `random()` gives in a search from sources: by the end of the seed, so that two protocols can draw the same.
-pub(crate) fn drawn(seed: u64) -> Value {
-    Value::Int(4 + i128::from(seed % u64::from(DRAWS)))
-}
 
 /// What tells a node's states apart.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -44,12 +44,14 @@
 
 pub mod ask;
 mod copies;
+pub(crate) mod coverage;
 pub mod flow;
 pub mod history;
 pub mod intern;
 pub mod local;
 pub mod moves;
 mod outside;
+pub(crate) mod sizes;
 pub mod state;
 mod story;
 pub mod system;
@@ -63,7 +65,7 @@ pub use system::{Call, Scope, System};
 
 use crate::property::{NodeState, Properties, Violation};
 use anabranch_core::node::{NodeIndex, Seat};
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use ask::Ask;
 use history::Histories;
 use intern::{Facts, Interner};
@@ -125,7 +127,7 @@ impl World {
         if let Some(what) = system.unsupported() {
             return Err(format!("the explorer does not know {what} yet"));
         }
-        crate::equivalence::scopes::have_timers(&[&system.protocol], &scope.limits)?;
+        sizes::have_timers(&[&system.protocol], &scope.limits)?;
         let layout = system.layout.clone();
         let seats: Vec<Seat> = (0..layout.nodes()).map_while(|i| layout.seat(NodeIndex(i))).collect();
         let (facts, locals) = (Facts::new(&system), Locals::new(&system, &seats));

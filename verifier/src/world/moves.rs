@@ -8,7 +8,7 @@ use crate::random::Dice;
 use crate::workload::BEGIN_MS;
 use anabranch_core::node::instance_of;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Call, Head, Relation, RelationKind, Request, RoleId, Rule};
+use anabranch_lang::ir::{Call, Head, Relation, RelationKind, Request, RoleId, Rule};
 use std::rc::Rc;
 
 /// With more inputs than this at a node, a random run is offered only a [`SAMPLE`] of its messages, and of its timer rows.

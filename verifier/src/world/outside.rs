@@ -9,7 +9,7 @@ use super::local::turned;
 use crate::engine::{Facts, Row};
 use crate::eval::symbol::nameless;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Call, RelId, RoleId};
+use anabranch_lang::ir::{Call, RelId, RoleId};
 use std::sync::Arc;
 
 /// In how many ways a call is answered: twice with results, and by a failure.

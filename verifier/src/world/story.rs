@@ -3,7 +3,7 @@
 use super::{Move, World};
 use crate::engine::Row;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Call, RelId};
+use anabranch_lang::ir::{Call, RelId};
 use std::fmt::Write;
 
 impl World {

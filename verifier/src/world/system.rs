@@ -19,10 +19,10 @@ use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
 use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup, instance_of};
 use anabranch_core::value::Value;
-use anabranch_dsl::diag::Severity;
-use anabranch_dsl::ir::*;
-use anabranch_dsl::keys::Keys;
-use anabranch_dsl::plan::{RolePlan, lower};
+use anabranch_lang::diag::Severity;
+use anabranch_lang::ir::*;
+use anabranch_lang::keys::Keys;
+use anabranch_lang::plan::{RolePlan, lower};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -171,7 +171,7 @@ impl Leaves for Thunks {
 
 /// Parses a text; its first mistake as one line.
 fn parse(text: &str) -> Result<Arc<Protocol>, String> {
-    let parsed = anabranch_dsl::parse_str(text);
+    let parsed = anabranch_lang::parse_str(text);
     if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
         return Err(format!("{}: {}", error.primary.0.start().line, error.message));
     }
@@ -207,7 +207,7 @@ pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
             logged.insert(relation.name.clone());
         }
     }
-    let mut out = anabranch_dsl::expand::expand(&rest)
+    let mut out = anabranch_lang::expand::expand(&rest)
         .map_err(|all| all.iter().map(|d| d.message.clone()).collect::<Vec<_>>().join("; "))?;
     for relation in out.relations.iter_mut().filter(|r| r.kind == RelationKind::Message) {
         relation.delivery.logged = logged.contains(&relation.name);
@@ -228,10 +228,10 @@ impl System {
     }
 
     /// The same with what scaled protocols say beyond plain rules put into those
-    /// ([`anabranch_dsl::expand`]), as it is before it is compiled. Otherwise `logged` is an axiom here: a crash takes nothing of it.
+    /// ([`anabranch_lang::expand`]), as it is before it is compiled. Otherwise `logged` is an axiom here: a crash takes nothing of it.
     pub fn in_plain_rules(text: &str, instances: &[u32]) -> Result<System, String> {
         let said = parse(text)?;
-        let plain = anabranch_dsl::expand::expand(&said).map_err(|errors| errors[0].message.clone())?;
+        let plain = anabranch_lang::expand::expand(&said).map_err(|errors| errors[0].message.clone())?;
         System::of_protocol(Arc::new(plain), instances, true)
     }
 
@@ -612,6 +612,6 @@ impl System {
     /// A node number's name.
     pub fn node_name(&self, node: u32) -> String {
         let roles: Vec<&str> = self.protocol.roles.iter().map(|role| role.name.as_str()).collect();
-        crate::sim::shapes::place_name(&roles, &self.layout, node)
+        crate::routing::place_name(&roles, &self.layout, node)
     }
 }

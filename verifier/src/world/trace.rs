@@ -9,7 +9,7 @@ use crate::engine::{Facts, Input, Outcome, Row};
 use crate::property::Violation;
 use crate::trace::{Answer, Derived, Fact, NodeName, Peer, Reply, RuleRef, Step, TickStep, Trace, What};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Head, RelId, RelationKind, RoleId};
+use anabranch_lang::ir::{Head, RelId, RelationKind, RoleId};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A trace under way.

@@ -181,7 +181,7 @@ fn lists_grow_while_they_lead_somewhere() {
              reply look(r, Some({answer})) <~ look(r, k), done4(k); reply look(r, None) <~ look(r, k), !done4(k); }}",
             (1..=4).map(step).collect::<String>()
         );
-        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+        anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |answer: u32| {
         let wanted = Wanted { budget: 200_000, ..Wanted::default() };
@@ -200,7 +200,7 @@ fn lists_grow_while_they_lead_somewhere() {
 /// A program against itself with one change.
 fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Checked {
     assert!(text.contains(from), "{from}");
-    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
     let wanted = check::Wanted { budget, ..Default::default() };
     check::of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
         .expect("two programs")
@@ -214,7 +214,7 @@ fn a_timer_meets_the_request_of_a_single_client() {
         timer late(x: u64) after 2s while runs(x); opened(0) <= open(_); offered(x) <= offer(_), old opened(x);
         end(x, true) <+ take(_), old offered(x), runs(x), !late(x); end(x, false) <+ late(x);
         reply open(r) <~ open(r); reply offer(r) <~ offer(r); reply take(r) <~ take(r); }";
-    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
     let asks = ["open", "offer", "take"]
         .map(|request| Call { request: request.into(), at: 0, args: Vec::new() })
         .to_vec();
@@ -281,7 +281,7 @@ fn a_named_list_is_compared_at_rest_and_params_are_told() {
     let text = "protocol p; role front; role back; param most: u64 = 20; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
         message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
-    let program = |text: &str| anabranch_dsl::parse_str(text).protocol.expect("a program");
+    let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
     let call = |request: &str| Call { request: request.into(), at: 0, args: vec![Value::Int(0)] };
     let wanted = check::Wanted { asks: vec![call("add"), call("has")], ..Default::default() };
     let lossy = program(&text.replace("<= copy(k)", "<= copy(k), if k > 0"));
@@ -387,7 +387,7 @@ fn instances_that_talk_are_compared_with_several() {
              copied(r, me) @ from <~ copy(r, from), if {copied};
              view all(r => count(by)) <= has(r, by); reply add(r, n) <~ new all(r, n), if n >= node.len(); }}"
         );
-        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+        anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |copied: &str| {
         let wanted = Wanted { budget: 100_000, ..Wanted::default() };
@@ -409,7 +409,7 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
                 "protocol p; role node; {first} request draw(k: u64) -> (card: String) at node;
                  at node {{ table used(k: u64); used(k) <= draw(_, k); {answer}; }}"
             );
-            anabranch_dsl::parse_str(&text).protocol.expect("a program")
+            anabranch_lang::parse_str(&text).protocol.expect("a program")
         };
         let wanted = Wanted { budget: 50_000, ..Wanted::default() };
         let (base, derived) = (program(base, ""), program(derived, "message other() to node;"));
@@ -432,7 +432,7 @@ fn an_order_that_few_seeds_do_not_give_is_no_difference() {
             "protocol p; role n; request q() -> (i: u64) at n;
              at n {{ event e(r: Req, s: u64); e(r, {constant}) <= q(r); reply q(r, index() + s - s) <~ e(r, s); }}"
         );
-        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+        anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     for constant in [4, 5, 10] {
         let wanted = Wanted { budget: 20_000, ..Wanted::default() };
@@ -453,7 +453,7 @@ fn constants_are_found_in_products_and_in_the_rust_around() {
             "protocol p; use crate::{{big, NEVER}}; role node; request ask(x: u64) -> (yes: bool) at node;
              at node {{ reply ask(r, {condition}) <~ ask(r, x); }}"
         );
-        anabranch_dsl::parse_str(&text).protocol.expect("a program")
+        anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let wanted = Wanted { budget: 50_000, ..Wanted::default() };
     let compared =

@@ -3,7 +3,7 @@
 use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RelationKind, RoleId};
+use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use anabranch_verifier::engine::difference;
 use anabranch_verifier::engine::{Engine, Facts, Input, Row};
 use anabranch_verifier::eval::Closed;
@@ -44,7 +44,7 @@ fn value(ty: &str, protocol: &Protocol, dice: &mut Dice) -> Value {
 
 /// Runs both on random inputs, and compares all that can be seen.
 fn compare(text: &str, seeds: u64) {
-    let outcome = anabranch_dsl::parse_str(text);
+    let outcome = anabranch_lang::parse_str(text);
     let protocol = Arc::new(outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics)));
     let closed = Arc::new(Closed::new(&protocol).unwrap_or_else(|e| panic!("{e:?}")));
     let defaults = closed.defaults();
@@ -111,7 +111,7 @@ fn compare(text: &str, seeds: u64) {
 }
 
 fn exec_plan(protocol: &Protocol) -> String {
-    anabranch_dsl::plan::lower(protocol, RoleId(0)).to_string()
+    anabranch_lang::plan::lower(protocol, RoleId(0)).to_string()
 }
 
 fn arrivals(protocol: &Protocol, role: RoleId, dice: &mut Dice) -> Facts {
@@ -124,7 +124,7 @@ fn arrivals(protocol: &Protocol, role: RoleId, dice: &mut Dice) -> Facts {
             for _ in 0..dice.below(4) {
                 let row =
                     relation.columns.iter().map(|c| value(&c.ty.0.to_string(), protocol, dice)).collect();
-                facts.entry(anabranch_dsl::ir::RelId(i as u32)).or_default().insert(row);
+                facts.entry(anabranch_lang::ir::RelId(i as u32)).or_default().insert(row);
             }
         }
     }

@@ -107,7 +107,7 @@ fn reductions_lose_nothing() {
         if system.unsupported().is_some() {
             continue;
         }
-        if !system.protocol.rules.iter().any(|r| matches!(r.head, anabranch_dsl::ir::Head::Send { .. })) {
+        if !system.protocol.rules.iter().any(|r| matches!(r.head, anabranch_lang::ir::Head::Send { .. })) {
             continue;
         }
         let calls = calls(&system, seed);
@@ -154,7 +154,7 @@ fn reductions_lose_nothing() {
 
 /// Requests and messages stand for each other: clients can only make requests, so programs without are left out.
 fn calls(system: &System, seed: u64) -> Vec<Call> {
-    use anabranch_dsl::ir::RelationKind;
+    use anabranch_lang::ir::RelationKind;
     let mut dice = anabranch_verifier::random::Dice::part(seed, 7);
     let mut calls = Vec::new();
     for _ in 0..2 {

@@ -1,6 +1,6 @@
 use anabranch_core::node::{Layout, Seat};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::RelId;
+use anabranch_lang::ir::RelId;
 use anabranch_verifier::engine::Facts;
 use anabranch_verifier::eval::Closed;
 use anabranch_verifier::property::*;
@@ -20,7 +20,7 @@ fn properties() -> Properties {
 }
 
 fn properties_of(text: &str) -> Properties {
-    let parsed = anabranch_dsl::parse_str(text);
+    let parsed = anabranch_lang::parse_str(text);
     assert!(parsed.protocol.is_some(), "{:?}", parsed.diagnostics.first().map(|d| &d.message));
     let protocol = Arc::new(parsed.protocol.unwrap_or_else(|| unreachable!()));
     let leaves = Arc::new(Closed::new(&protocol).expect("a closed program"));
@@ -130,7 +130,7 @@ fn what_a_property_cannot_say_is_an_error() {
         ("never x(n) <= let n = max(y <= t(_, y) at _), if n > 1;", "not `max`"),
         ("never x(n) <= let n = sum(n), if n > 1;", "`sum` cannot stand"),
     ] {
-        let parsed = anabranch_dsl::parse_str(&format!("{TEXT}\n{property}"));
+        let parsed = anabranch_lang::parse_str(&format!("{TEXT}\n{property}"));
         let all: Vec<&String> = parsed.diagnostics.iter().map(|d| &d.message).collect();
         assert!(all.iter().any(|text| text.contains(message)), "{property}: {all:?}");
     }

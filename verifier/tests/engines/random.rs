@@ -3,8 +3,8 @@
 use anabranch_campaigns::campaign::run::Program;
 use anabranch_campaigns::random::claims::campaign;
 use anabranch_campaigns::random::program;
-use anabranch_dsl::ir::{Protocol, RelId};
-use anabranch_dsl::keys::body::{Columns, Dependency};
+use anabranch_lang::ir::{Protocol, RelId};
+use anabranch_lang::keys::body::{Columns, Dependency};
 use std::collections::BTreeMap;
 
 #[test]

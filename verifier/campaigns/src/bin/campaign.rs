@@ -4,7 +4,7 @@
 
 use anabranch_campaigns::campaign::faults::Fault;
 use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
-use anabranch_dsl::codegen::generate;
+use anabranch_codegen::generate;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -73,9 +73,9 @@ fn codegen(options: &Options) -> ExitCode {
     let (mut all, mut not) = (0, 0);
     for seed in options.seed..options.seed + options.programs as u64 {
         let text = anabranch_campaigns::random::program(seed).to_string();
-        let Some(protocol) = anabranch_dsl::parse_str(&text).protocol else { continue };
+        let Some(protocol) = anabranch_lang::parse_str(&text).protocol else { continue };
         all += 1;
-        if let Err(errors) = generate(&protocol, &anabranch_dsl::codegen::Options::default()) {
+        if let Err(errors) = generate(&protocol, &anabranch_codegen::Options::default()) {
             not += 1;
             let (at, message) = (errors[0].primary.0.start(), errors[0].message.clone());
             let line = text.lines().nth(at.line.saturating_sub(1)).unwrap_or_default().trim().to_string();

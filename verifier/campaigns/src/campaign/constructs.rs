@@ -1,6 +1,6 @@
 //! Which constructs of the language a rule uses: for reports on what a campaign really exercised.
 
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use std::collections::BTreeSet;
 
 /// Names of the constructs that a rule uses.
@@ -167,7 +167,7 @@ fn body(protocol: &Protocol, literals: &[Literal], add: &mut dyn FnMut(&str), po
                 }
                 let relation = protocol.relation(atom.rel);
                 match relation.call {
-                    Some(anabranch_dsl::ir::Call::Gone) => add("client gone"),
+                    Some(anabranch_lang::ir::Call::Gone) => add("client gone"),
                     Some(_) => add("answer to a call"),
                     None => {}
                 }

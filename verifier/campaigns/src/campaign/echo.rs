@@ -13,7 +13,7 @@ use anabranch_core::id::{Id, Req};
 use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use anabranch_verifier::engine::Outcome;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub fn program(
     layout: Layout,
     role: u16,
 ) -> Result<Program, String> {
-    let parsed = anabranch_dsl::parse_str(descriptor.text());
+    let parsed = anabranch_lang::parse_str(descriptor.text());
     let protocol = parsed.protocol.ok_or_else(|| format!("{:?}", parsed.diagnostics))?;
     let params = descriptor.params().into_iter();
     let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default?))).collect();

@@ -5,8 +5,8 @@
 //! code that lowers or runs plans.
 
 use crate::random::Dice;
-use anabranch_dsl::ir::AggregateFn;
-use anabranch_dsl::plan::*;
+use anabranch_lang::ir::AggregateFn;
+use anabranch_lang::plan::*;
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $name:ident)*) => {
@@ -197,7 +197,7 @@ impl Fault {
                 relations(p, dice, |r| r.columns.iter_mut().filter_map(|c| c.lattice.take()).count() > 0)
             }
             Fault::LatticeUpsideDown => relations(p, dice, |r| {
-                use anabranch_dsl::ir::Lattice::*;
+                use anabranch_lang::ir::Lattice::*;
                 let flip =
                     |c: &mut Column| with(c.lattice.as_mut(), |l| *l = if *l == Max { Min } else { Max });
                 r.columns.iter_mut().filter_map(|c| flip(c).then_some(())).count() > 0

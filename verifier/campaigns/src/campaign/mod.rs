@@ -10,8 +10,8 @@ pub mod shrink;
 pub mod stats;
 
 use crate::random::{self, Dice};
-use anabranch_dsl::ir::RoleId;
-use anabranch_dsl::plan::lower;
+use anabranch_lang::ir::RoleId;
+use anabranch_lang::plan::lower;
 use anabranch_verifier::engine::Engine;
 use anabranch_verifier::engine::caught;
 use anabranch_verifier::exec::Exec;

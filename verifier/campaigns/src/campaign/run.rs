@@ -5,8 +5,8 @@ use super::script::{Promised, Script, Step, draw};
 use crate::random::Dice;
 use anabranch_core::node::{Broken, Ids, Layout, Leaves, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::diag::Severity;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::diag::Severity;
+use anabranch_lang::ir::Protocol;
 use anabranch_verifier::engine::{Engine, Facts, Input, Outcome, ROWS, caught, difference, is_endless};
 use anabranch_verifier::eval::Closed;
 use anabranch_verifier::interp::Interp;
@@ -65,7 +65,7 @@ const ENDLESS: usize = 10;
 impl Program {
     /// Takes in a program's text; what is wrong with it as one text.
     pub fn new(text: &str) -> Result<Program, Refused> {
-        let parsed = anabranch_dsl::parse_str(text);
+        let parsed = anabranch_lang::parse_str(text);
         if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
             let text = format!("{}: {}", error.primary.0.start().line, error.message);
             return Err(Refused { code: error.code.to_string(), text });

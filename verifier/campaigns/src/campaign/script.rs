@@ -5,7 +5,7 @@ use crate::random::Dice;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RelId, Relation, RelationKind};
+use anabranch_lang::ir::{Protocol, RelId, Relation, RelationKind};
 use anabranch_verifier::engine::{Facts, Input, Outcome, Row};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -100,7 +100,7 @@ impl Step {
         let mut input = Input::empty(TickArgs { now_ms: self.now_ms, seed: self.seed });
         let add = |into: &mut Facts, facts: &[(String, Row)]| {
             for (name, row) in facts {
-                let own = |r: &anabranch_dsl::ir::Relation| {
+                let own = |r: &anabranch_lang::ir::Relation| {
                     r.name == *name
                         && r.role.is_some_and(|r| r.0 == u32::from(role))
                         && r.columns.len() == row.len()
@@ -125,7 +125,7 @@ pub fn draw(
     now_ms: u64,
 ) -> Step {
     let mut arrived = Vec::new();
-    let inputs: Vec<&anabranch_dsl::ir::Relation> = (protocol.relations.iter())
+    let inputs: Vec<&anabranch_lang::ir::Relation> = (protocol.relations.iter())
         .filter(|r| r.role.is_some_and(|r| r.0 == 0))
         .filter(|r| matches!(r.kind, RelationKind::Message | RelationKind::Request(_)))
         .collect();

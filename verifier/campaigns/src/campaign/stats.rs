@@ -1,7 +1,7 @@
 //! How often each construct did something.
 
 use super::constructs;
-use anabranch_dsl::ir::*;
+use anabranch_lang::ir::*;
 use anabranch_verifier::engine::{Facts, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

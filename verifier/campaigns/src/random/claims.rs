@@ -1,13 +1,13 @@
-//! What [`anabranch_dsl::keys`] says of random programs, held against the rows of their runs on the reference interpreter:
+//! What [`anabranch_lang::keys`] says of random programs, held against the rows of their runs on the reference interpreter:
 //! no two rows of one tick, of one life, or of all that two nodes ever did may contradict a dependency.
 
 use super::Dice;
 use crate::campaign::run::{Inputs, Program, run};
 use crate::campaign::script::Script;
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RelId};
-use anabranch_dsl::keys::Keys;
-use anabranch_dsl::keys::body::{Columns, Dependency};
+use anabranch_lang::ir::{Protocol, RelId};
+use anabranch_lang::keys::Keys;
+use anabranch_lang::keys::body::{Columns, Dependency};
 use anabranch_verifier::engine::{Outcome, Row};
 use std::collections::BTreeMap;
 

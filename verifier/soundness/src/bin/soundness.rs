@@ -137,7 +137,7 @@ fn tell(page: &str, title: &str) -> ExitCode {
             Err(problem) => println!("no program: {problem}"),
             Ok(outcome) => {
                 if let Outcome::Accepted(protocol, _) = &outcome {
-                    println!("{}", anabranch_dsl::print::print(protocol));
+                    println!("{}", anabranch_lang::print::print(protocol));
                 }
                 println!("{outcome}");
             }

@@ -8,8 +8,8 @@ mod partition;
 
 use crate::{ones, system};
 use anabranch_core::value::Value;
-use anabranch_dsl::diag::Severity;
-use anabranch_dsl::ir::{Protocol, RelId, RoleId, Routing};
+use anabranch_lang::diag::Severity;
+use anabranch_lang::ir::{Protocol, RelId, RoleId, Routing};
 use anabranch_rewriter::cohash::{cohash, cohash_by, force, force_by};
 use anabranch_rewriter::partial::{force_partial, partial};
 use anabranch_rewriter::routing::Routings;
@@ -159,7 +159,7 @@ impl Entry {
     /// What is wrong with the entry, if anything.
     pub fn judge(&self) -> Result<(), String> {
         let text = self.text();
-        let parsed = anabranch_dsl::parse_str(&text);
+        let parsed = anabranch_lang::parse_str(&text);
         if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
             return Err(format!("is no program: {error}"));
         }

@@ -14,8 +14,8 @@ use crate::world::ask::is_told;
 use crate::world::flow::draws_apart;
 use crate::world::{Call, Scope, System};
 use anabranch_core::node::Layout;
-use anabranch_dsl::check::walk;
-use anabranch_dsl::ir::{Protocol, RelationKind, RoleId};
+use anabranch_lang::ir::query;
+use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Worlds that know more states of nodes than this begin anew: each holds a whole engine.
@@ -144,7 +144,10 @@ impl<'a> Stages<'a> {
         });
         // Of one or two instances a majority is all.
         let mut words = BTreeSet::new();
-        base.rules.iter().flat_map(walk::exprs).for_each(|e| walk::idents(&e.tokens.0, &mut words));
+        base.rules
+            .iter()
+            .flat_map(query::exprs)
+            .for_each(|e| anabranch_lang::expr::idents(&e.tokens.0, &mut words));
         let needs_three = !ends || peers || words.contains("majority");
         if free && needs_three {
             self.long_runs(checked, wanted.budget / if ends { 48 } else { 24 })?;

@@ -16,7 +16,7 @@ use crate::eval::Closed;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_dsl::ir::{Protocol, RelId, RelationKind};
+use anabranch_lang::ir::{Protocol, RelId, RelationKind};
 use std::sync::Arc;
 
 struct Node {
@@ -32,9 +32,9 @@ struct Ticked {
 
 fn node(outside: &str, inside: &str) -> Node {
     let text = format!("protocol p; role node; role peer; {outside} at node {{ {inside} }}");
-    let parsed = anabranch_dsl::parse_str(&text);
+    let parsed = anabranch_lang::parse_str(&text);
     let mistakes: Vec<_> =
-        parsed.diagnostics.iter().filter(|d| d.severity == anabranch_dsl::diag::Severity::Error).collect();
+        parsed.diagnostics.iter().filter(|d| d.severity == anabranch_lang::diag::Severity::Error).collect();
     assert!(mistakes.is_empty(), "{mistakes:#?}");
     let protocol = Arc::new(parsed.protocol.expect("no mistakes"));
     let closed = Closed::new(&protocol).unwrap_or_else(|e| panic!("{}", e[0]));
@@ -49,7 +49,7 @@ fn node(outside: &str, inside: &str) -> Node {
 
 impl Node {
     fn rel(&self, name: &str) -> RelId {
-        let own = |r: &anabranch_dsl::ir::Relation| {
+        let own = |r: &anabranch_lang::ir::Relation| {
             r.name == name && r.role.is_none_or(|role| role.0 == 0 || name == "out")
         };
         let found = self.protocol.relations.iter().position(own);

@@ -1,0 +1,288 @@
+//! Aggregates: accumulators, contributions and results.
+
+use super::context::{ARGUMENT, Cx};
+use super::pipeline::slot_values;
+use super::storage::{field, tuple};
+use anabranch_lang::ir::AggregateFn as F;
+use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Class, RelIx, Slot, ViewKind};
+use proc_macro2::{Ident, TokenStream};
+use quote::{ToTokens, format_ident, quote};
+use std::collections::BTreeSet;
+
+impl Cx<'_> {
+    /// The aggregate of an event or view.
+    pub fn aggregate(&self, rel: RelIx) -> &AggregateSpec {
+        match &self.rel(rel).class {
+            Class::Event { aggregate: Some(spec) } => spec,
+            Class::View { kind: ViewKind::Aggregate(spec), .. } => spec,
+            _ => unreachable!("only aggregated relations take contributions"),
+        }
+    }
+    fn argument(&self, function: &AggregateColumn, i: usize) -> TokenStream {
+        self.known(function.args.get(i).and_then(|t| t.as_ref()), ARGUMENT)
+    }
+    /// Types of the group and of the accumulators.
+    pub fn aggregate_types(&self, rel: RelIx) -> (TokenStream, TokenStream) {
+        let spec = self.aggregate(rel);
+        let group = tuple(spec.group.iter().map(|(name, ty)| self.known(ty.as_ref(), &format!("`{name}`"))));
+        let accumulators = tuple(spec.functions.iter().map(|f| {
+            let arg = |i| self.argument(f, i);
+            match f.function {
+                F::Count => quote!(i64),
+                F::CountDistinct if f.each_once => quote!(i64),
+                F::CountDistinct => {
+                    let x = arg(0);
+                    quote!(__core::store::fold::Distinct<#x>)
+                }
+                F::Sum => {
+                    let x = arg(0);
+                    quote!(__core::store::fold::Total<#x>)
+                }
+                F::Min | F::Max if !f.retracts => {
+                    let x = arg(0);
+                    quote!(::core::option::Option<#x>)
+                }
+                F::MinBy | F::MaxBy if !f.retracts => {
+                    let (b, v) = (arg(0), arg(1));
+                    quote!(::core::option::Option<(#b, #v)>)
+                }
+                F::MinBy | F::MaxBy => {
+                    let (b, v) = (arg(0), arg(1));
+                    quote!(__core::store::fold::Bag<(#b, #v)>)
+                }
+                // Groups are mostly small, and a tree for each would not be.
+                F::Min | F::Max if spec.group.is_empty() && arg(0).to_string() == "u64" => {
+                    quote!(__core::store::fold::Ends)
+                }
+                F::Min | F::Max | F::Collect | F::Choose => {
+                    let x = arg(0);
+                    quote!(__core::store::fold::Bag<#x>)
+                }
+                F::FirstGap => {
+                    let x = arg(0);
+                    quote!(__core::store::fold::Gaps<#x>)
+                }
+                F::Index | F::IndexBy => quote!(()),
+            }
+        }));
+        (group, accumulators)
+    }
+    /// The type of an aggregate's result.
+    pub fn result_ty(&self, f: &AggregateColumn) -> TokenStream {
+        match f.function {
+            F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(u64),
+            F::MinBy | F::MaxBy => self.argument(f, 1),
+            F::Collect => {
+                let x = self.argument(f, 0);
+                quote!(::std::vec::Vec<#x>)
+            }
+            _ => self.argument(f, 0),
+        }
+    }
+    /// Adds a contribution to accumulator `j` of `__acc`.
+    pub fn add_to(
+        &self,
+        f: &AggregateColumn,
+        j: usize,
+        args: &[Ident],
+        weight: &TokenStream,
+        _binding: &[Slot],
+    ) -> TokenStream {
+        let j = syn::Index::from(j);
+        match f.function {
+            F::Count => quote!(__acc.#j += #weight;),
+            F::CountDistinct if f.each_once => {
+                let x = &args[0];
+                quote!(__acc.#j += #weight; let _ = #x;)
+            }
+            F::Min if !f.retracts => {
+                let x = &args[0];
+                quote!(__core::store::fold::keep_min(&mut __acc.#j, #x);)
+            }
+            F::Max if !f.retracts => {
+                let x = &args[0];
+                quote!(__core::store::fold::keep_max(&mut __acc.#j, #x);)
+            }
+            F::MinBy if !f.retracts => {
+                let (b, v) = (&args[0], &args[1]);
+                quote!(__core::store::fold::keep_min(&mut __acc.#j, (#b, #v));)
+            }
+            F::MaxBy if !f.retracts => {
+                let (b, v) = (&args[0], &args[1]);
+                quote!(__core::store::fold::keep_max(&mut __acc.#j, (#b, #v));)
+            }
+            F::MinBy | F::MaxBy => {
+                let (b, v) = (&args[0], &args[1]);
+                quote!(__acc.#j.add((#b, #v), #weight);)
+            }
+            F::CountDistinct | F::Sum | F::Min | F::Max | F::Collect | F::Choose | F::FirstGap => {
+                let x = &args[0];
+                quote!(__acc.#j.add(#x, #weight);)
+            }
+            // Numbered when the event is finished.
+            F::Index | F::IndexBy => quote!(),
+        }
+    }
+    /// The result of accumulator `j` of `__acc`. `lost` leaves the place where it stands if it is beyond its type.
+    pub fn result_of(&self, f: &AggregateColumn, j: usize, lost: &TokenStream) -> TokenStream {
+        let j = syn::Index::from(j);
+        let some = quote!(.expect("a group has members"));
+        match f.function {
+            F::Count => quote!(__acc.#j as u64),
+            F::CountDistinct if f.each_once => quote!(__acc.#j as u64),
+            F::CountDistinct => quote!(__acc.#j.count()),
+            F::Sum => quote!(match __acc.#j.get() {
+                ::core::option::Option::Some(__sum) => __sum,
+                ::core::option::Option::None => #lost
+            }),
+            F::Min | F::Max if !f.retracts => quote!(::core::clone::Clone::clone(&__acc.#j)#some),
+            F::MinBy | F::MaxBy if !f.retracts => quote!(::core::clone::Clone::clone(&__acc.#j)#some.1),
+            F::Min => quote!(__acc.#j.least()#some),
+            F::Max => quote!(__acc.#j.greatest()#some),
+            F::MinBy => quote!(__core::store::fold::min_by(&__acc.#j)#some),
+            F::MaxBy => quote!(__core::store::fold::max_by(&__acc.#j)#some),
+            F::Collect => quote!(__acc.#j.collect()),
+            F::Choose => quote!(__core::store::fold::choose(&__acc.#j, __args.seed)#some),
+            F::FirstGap => quote!(match __acc.#j.first() {
+                ::core::option::Option::Some(__gap) => __gap,
+                ::core::option::Option::None => #lost
+            }),
+            F::Index | F::IndexBy => quote!(()),
+        }
+    }
+
+    /// Appends the rows of an aggregated event.
+    pub fn finish(&self, rel: RelIx) -> TokenStream {
+        self.blamed.set(Some(self.aggregate(rel).rule));
+        let spec = self.aggregate(rel);
+        let groups = field("g", rel);
+        let group_binds: Vec<_> = (0..spec.group.len())
+            .map(|i| {
+                let (name, i) = (format_ident!("__v{i}"), syn::Index::from(i));
+                quote!(let #name = &__group.#i;)
+            })
+            .collect();
+        let len = spec.group.len();
+        let results = || {
+            let functions = spec.functions.iter().enumerate();
+            let binds = functions.map(|(j, f)| {
+                let name = format_ident!("__v{}", len + j);
+                if let F::Index | F::IndexBy = f.function {
+                    let number = format_ident!("__number{j}");
+                    return quote!(let #name = &#number;);
+                }
+                let lost =
+                    if matches!(f.function, F::Sum | F::FirstGap) { self.give_up(true) } else { quote!() };
+                let value = self.result_of(f, j, &lost);
+                quote!(let #name = &{ #value };)
+            });
+            quote!(#(#binds)*)
+        };
+        let unused: Vec<_> = (0..len + spec.functions.len()).map(|i| format_ident!("__v{i}")).collect();
+        let row_ty = self.row_ty(rel);
+        let emit = self.emit_row(rel, quote!(__row), spec.rule.0, super::heads::Mode::Step);
+        if !spec.enumerates {
+            let body = self.attempt(|| {
+                let (results, row) = (results(), self.row(&[], rel, &spec.head));
+                quote! {
+                    #(#group_binds)* #results
+                    let __row: #row_ty = #row;
+                    #(let _ = #unused;)*
+                    #emit
+                }
+            });
+            return quote!(for (__group, __acc) in self.#groups.iter() { #body });
+        }
+        // `index()` numbers all of the tick's bindings, whatever the group.
+        let list = field("en", rel);
+        let mut orders = Vec::new();
+        let mut numbers = Vec::new();
+        for (place, (j, f)) in spec
+            .functions
+            .iter()
+            .enumerate()
+            .filter(|(_, f)| matches!(f.function, F::Index | F::IndexBy))
+            .enumerate()
+        {
+            let (all, number, place) =
+                (format_ident!("__numbers{j}"), format_ident!("__number{j}"), syn::Index::from(place));
+            let key = match f.function {
+                F::Index => quote!((__core::store::fold::lot(__args.seed, &__k.#place), &__k.#place)),
+                _ => quote!(&__k.#place),
+            };
+            orders.push(quote!(let #all = __core::code::ranks(__list.iter().map(|(_, __k)| #key));));
+            numbers.push(quote!(let #number = #all[__at];));
+        }
+        let body = match &spec.plain {
+            // Nothing needs the group afterwards.
+            Some(slots)
+                if only_numbers(spec) && slots.iter().collect::<BTreeSet<_>>().len() == slots.len() =>
+            {
+                let row = tuple(slots.iter().map(|&slot| match slot.checked_sub(len) {
+                    Some(j) => format_ident!("__number{j}").into_token_stream(),
+                    None => {
+                        let slot = syn::Index::from(slot);
+                        quote!(__group.#slot)
+                    }
+                }));
+                quote!(__rows.insert(#row);)
+            }
+            _ => self.attempt(|| {
+                let (results, row) = (results(), self.row(&[], rel, &spec.head));
+                quote! {
+                    #(#group_binds)* #results
+                    #(let _ = #unused;)*
+                    __rows.insert(#row);
+                }
+            }),
+        };
+        // Rows that ascend need not be hashed, here and wherever they lead to.
+        let sort = spec.functions.iter().all(|f| f.function != F::Index);
+        let sort =
+            sort.then(|| quote!(__list.sort_unstable_by(|__a, __b| ::core::cmp::Ord::cmp(&__a.1, &__b.1));));
+        let acc = (!only_numbers(spec))
+            .then(|| quote!(let __acc = self.#groups.get(&__group).expect("every group was made");));
+        quote! {{
+            let mut __list = ::core::mem::take(&mut self.#list);
+            #sort
+            #(#orders)*
+            let mut __rows = __core::store::EventSet::<#row_ty>::with_capacity(__list.len());
+            for (__at, (__group, _)) in __list.drain(..).enumerate() {
+                #(#numbers)*
+                #acc
+                #body
+            }
+            self.#list = __list;
+            let __rows = __rows.into_rows();
+            for __row in __rows { #emit }
+        }}
+    }
+}
+
+/// Whether all that a head aggregates is `index`, for which nothing is accumulated.
+pub fn only_numbers(spec: &AggregateSpec) -> bool {
+    spec.functions.iter().all(|f| matches!(f.function, F::Index | F::IndexBy))
+}
+
+/// A tuple of any length that has the traits of one: Rust gives them to twelve fields at most. Tuples within a tuple are ordered
+/// and hashed like the flat one.
+pub fn nested(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
+    const WIDEST: usize = 12;
+    let mut items: Vec<TokenStream> = items.into_iter().collect();
+    while items.len() > WIDEST {
+        items = items.chunks(WIDEST).map(|chunk| tuple(chunk.iter().cloned())).collect();
+    }
+    tuple(items)
+}
+
+/// What `index` orders a contribution by: one element per `index` of the head.
+pub fn enumerated(spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
+    tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
+        F::Index => Some(nested(slot_values(binding))),
+        F::IndexBy => {
+            let name = format_ident!("__arg{j}_0");
+            Some(quote!((::core::clone::Clone::clone(&#name),)))
+        }
+        _ => None,
+    }))
+}

@@ -1,0 +1,354 @@
+//! What all parts of the generator of one role share.
+
+use super::storage::{Stored, tuple};
+use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::ir;
+use anabranch_lang::ir::query::body_vars;
+use anabranch_lang::plan::{Column, IndexIx, RelIx, Relation, RolePlan, Slot, Variable};
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
+use quote::{format_ident, quote};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use syn::visit_mut::{self, VisitMut};
+
+/// How messages call what has no name.
+pub const ARGUMENT: &str = "an aggregate's argument";
+
+/// A labelled block around the code of a match.
+pub struct Exit {
+    label: syn::Lifetime,
+    used: bool,
+}
+
+/// The generator's context for one role.
+pub struct Cx<'a> {
+    /// The program.
+    pub protocol: &'a ir::Protocol,
+    /// The role's plan.
+    pub plan: &'a RolePlan,
+    /// Storage by relation.
+    pub stored: Vec<Stored>,
+    /// By map that tables share: those tables.
+    pub joints: Vec<Vec<RelIx>>,
+    /// Chains over events that the function under construction probes.
+    pub chains: RefCell<BTreeSet<(RelIx, IndexIx)>>,
+    /// Mistakes that only show here.
+    pub errors: RefCell<Vec<Diagnostic>>,
+    /// Further fields of the node: name, type.
+    pub fields: RefCell<BTreeMap<String, TokenStream>>,
+    /// Whether rows for tables may be put there at once: nothing around borrows the node.
+    pub direct: Cell<bool>,
+    /// Whether the code under construction follows a change, with the weight `__w`.
+    pub weighted: Cell<bool>,
+    /// The event whose list the pipeline under construction goes over.
+    pub start: Cell<Option<RelIx>>,
+    /// How the code under construction gives its match up, and whose match it is.
+    pub exits: RefCell<Vec<Exit>>,
+    /// The rule whose code is under construction.
+    pub blamed: Cell<Option<ir::RuleId>>,
+    /// Tables whose buffers the code under construction fills.
+    pub buffered: RefCell<BTreeSet<RelIx>>,
+    /// Locals that stand before the outermost loop of the pipeline at hand.
+    pub hoisted: RefCell<TokenStream>,
+    next: Cell<usize>,
+}
+
+impl<'a> Cx<'a> {
+    /// For a role.
+    pub fn new(protocol: &'a ir::Protocol, plan: &'a RolePlan) -> Cx<'a> {
+        let integer = |ty: &ir::Tokens| is_integer(protocol, ty);
+        let mut stored: Vec<Stored> =
+            (0..plan.relations.len()).map(|i| Stored::of(plan, RelIx(i as u32), &integer)).collect();
+        super::storage::attach(plan, &mut stored);
+        let joints = super::joint::join(plan, &mut stored);
+        Cx {
+            protocol,
+            plan,
+            stored,
+            joints,
+            chains: RefCell::default(),
+            errors: RefCell::default(),
+            fields: RefCell::default(),
+            direct: Cell::new(false),
+            weighted: Cell::new(false),
+            start: Cell::new(None),
+            exits: RefCell::default(),
+            blamed: Cell::new(None),
+            buffered: RefCell::default(),
+            hoisted: RefCell::default(),
+            next: Cell::new(0),
+        }
+    }
+    /// A relation.
+    pub fn rel(&self, ix: RelIx) -> &'a Relation {
+        self.plan.relation(ix)
+    }
+    /// Its storage.
+    pub fn store(&self, ix: RelIx) -> &Stored {
+        &self.stored[ix.index()]
+    }
+    /// The table, its first index and the place among its handles of a timer whose rows a table carries.
+    pub fn attached(&self, timer: RelIx) -> Option<(RelIx, &super::storage::Physical, usize)> {
+        self.all().find_map(|rel| match &self.store(rel).shape {
+            super::storage::Shape::State { indexes, .. } => {
+                let first = indexes.first()?;
+                let place = first.handles.iter().position(|a| a.timer == timer)?;
+                Some((rel, first, place))
+            }
+            _ => None,
+        })
+    }
+    /// Whether a view is the rows of such a timer.
+    pub fn is_attached(&self, view: RelIx) -> bool {
+        self.all().any(|rel| match &self.store(rel).shape {
+            super::storage::Shape::State { indexes, .. } => {
+                indexes.first().is_some_and(|first| first.handles.iter().any(|a| a.view == view))
+            }
+            _ => false,
+        })
+    }
+    /// Whether a column's values are known to be `Copy`.
+    pub fn is_copy(&self, column: &Column) -> bool {
+        let Some(ty) = &column.ty else { return false };
+        let name = ty.0.to_string();
+        ["Id", "Req", "bool", "char"].contains(&&*name)
+            || is_integer(self.protocol, ty)
+            || self.protocol.roles.iter().any(|r| r.name == name)
+    }
+    /// Whether an event is there for those only who look on.
+    pub fn unread(&self, rel: RelIx) -> bool {
+        let relation = self.rel(rel);
+        matches!(relation.class, anabranch_lang::plan::Class::Event { aggregate: None })
+            && !relation.durable
+            && relation.key.is_none()
+            && !super::probed(self.plan, rel)
+    }
+    /// All relations.
+    pub fn all(&self) -> impl Iterator<Item = RelIx> + use<> {
+        (0..self.plan.relations.len() as u32).map(RelIx)
+    }
+    /// Code for one match, which ends where an expression in it has no value.
+    pub fn attempt(&self, code: impl FnOnce() -> TokenStream) -> TokenStream {
+        self.exits.borrow_mut().push(Exit { label: self.label(), used: false });
+        let code = code();
+        let Exit { label, used } = self.exits.borrow_mut().pop().expect("it was pushed");
+        if used { quote!(#label: { #code }) } else { code }
+    }
+    /// The same for a row of a view that comes or goes.
+    pub fn attempt_row(&self, weight: i64, code: impl FnOnce() -> TokenStream) -> TokenStream {
+        let before = self.weighted.replace(true);
+        let code = self.attempt(code);
+        self.weighted.set(before);
+        quote!(let __w = #weight; #code)
+    }
+    /// Gives the match up, and says so if it is `counted`. Nothing where there is none.
+    pub fn give_up(&self, counted: bool) -> TokenStream {
+        let place = self.rule_text(self.blamed.get());
+        let count = counted.then(|| match self.weighted.get() {
+            true => quote!(self.__lost.weigh(#place, __w);),
+            false => quote!(self.__lost.add(#place);),
+        });
+        match self.exits.borrow_mut().last_mut() {
+            None => quote!(),
+            Some(exit) => {
+                exit.used = true;
+                let label = &exit.label;
+                quote!({ #count break #label; })
+            }
+        }
+    }
+    /// A new name.
+    pub fn fresh(&self, prefix: &str) -> Ident {
+        let n = self.next.get();
+        self.next.set(n + 1);
+        format_ident!("__{prefix}{n}")
+    }
+    /// A column's type.
+    pub fn ty(&self, column: &Column) -> TokenStream {
+        // The user has not named an aggregate's result.
+        let what =
+            if column.name.starts_with("__result") { ARGUMENT.into() } else { format!("`{}`", column.name) };
+        self.known(column.ty.as_ref(), &what)
+    }
+    /// A type that lowering could tell, or a report that it could not.
+    pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {
+        match ty {
+            Some(ty) => ty.0.clone(),
+            None => {
+                let span = self.whose(what);
+                let message = format!("the type of {what} cannot be told from any column");
+                let help = format!(
+                    "cast it, as in `(a - b) as u64`, or give it a column of its own: declare `event e(x: Type, ..);` (a `view`, if this rule has no event), derive `e({}, ..) <= ..` here, and go on from `e`",
+                    if what == ARGUMENT { "x" } else { what.trim_matches('`') }
+                );
+                self.errors.borrow_mut().push(Diagnostic::error("unknown-type", span, message).help(help));
+                quote!(())
+            }
+        }
+    }
+    /// Where a variable without known type is bound, or the aggregate over an expression of unknown type.
+    fn whose(&self, name: &str) -> Span {
+        let within = |body: &[ir::Literal], name: &str| {
+            body_vars(body).into_iter().find(|var| var.name == name).map(|var| var.place.0)
+        };
+        let typed = anabranch_lang::resolve::typed::typed(self.protocol);
+        if name == ARGUMENT {
+            let own = self.protocol.rules.iter().filter(|r| r.role == self.plan.role);
+            let mut args = own.flat_map(|r| anabranch_lang::resolve::typed::arguments(&r.head));
+            let unknown = args.find(|e| !typed.args.contains_key(&e.leaf));
+            return unknown.map_or(self.protocol.place.0, |e| e.place.0);
+        }
+        let name = name.trim_matches('`');
+        let rules = self.protocol.rules.iter().zip(&typed.rules);
+        let of_rule = |(rule, known): (&ir::Rule, &anabranch_lang::resolve::typed::Vars)| {
+            if rule.role != self.plan.role || known.contains_key(name) {
+                return None;
+            }
+            within(&rule.body, name)
+        };
+        rules.filter_map(of_rule).next().unwrap_or(self.protocol.place.0)
+    }
+    /// The tuple type of some columns.
+    pub fn columns_ty(&self, ix: RelIx, columns: &[usize]) -> TokenStream {
+        let relation = self.rel(ix);
+        tuple(columns.iter().map(|&c| self.ty(&relation.columns[c])))
+    }
+    /// The tuple type of rows.
+    pub fn row_ty(&self, ix: RelIx) -> TokenStream {
+        tuple(self.rel(ix).columns.iter().map(|c| self.ty(c)))
+    }
+    /// How messages name a rule.
+    pub fn rule_text(&self, rule: Option<ir::RuleId>) -> TokenStream {
+        match rule {
+            Some(id) => {
+                let line = self.protocol.rules[id.index()].place.0.start().line;
+                quote!(::core::concat!(::core::file!(), ":", #line))
+            }
+            None => quote!("a rule of the language's own"),
+        }
+    }
+    /// A name in the program for messages.
+    pub fn name(&self, ix: RelIx) -> &'a str {
+        &self.rel(ix).name
+    }
+    /// Adds a field to the node.
+    pub fn add_field(&self, name: &Ident, ty: TokenStream) {
+        self.fields.borrow_mut().insert(name.to_string(), ty);
+    }
+}
+
+/// The local that refers to a slot's value.
+pub fn slot(slot: Slot) -> Ident {
+    format_ident!("__v{}", slot.0)
+}
+
+/// The type of a variable, if it is to be written down.
+pub fn sure_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
+    vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| &ty.0)
+}
+
+/// The place to blame for a slot.
+pub fn slot_span(vars: &[Variable], slot: Slot) -> Span {
+    vars.get(slot.index()).map_or_else(Span::call_site, |v| v.place.0)
+}
+
+/// Where tokens begin: what is wrong with them as a whole is shown there. (Joining spans is not stable.) Names are
+/// looked up as in generated code.
+pub fn begin(tokens: &TokenStream) -> Span {
+    let here = Span::call_site();
+    tokens.clone().into_iter().next().map_or(here, |token| token.span().resolved_at(here))
+}
+
+/// The place of a type: its name, without the path before it and the arguments behind.
+pub fn name_of(ty: &TokenStream) -> Span {
+    let here = Span::call_site();
+    let path = ty.clone().into_iter().take_while(|t| !matches!(t, TokenTree::Punct(p) if p.as_char() == '<'));
+    let names = path.filter(|t| matches!(t, TokenTree::Ident(_)));
+    names.last().map_or_else(|| begin(ty), |name| name.span().resolved_at(here))
+}
+
+/// Generated tokens, all blamed on one place of the user's.
+pub fn blamed(tokens: TokenStream, span: Span) -> TokenStream {
+    tokens
+        .into_iter()
+        .map(|token| match token {
+            TokenTree::Group(group) => {
+                let mut inner = Group::new(group.delimiter(), blamed(group.stream(), span));
+                inner.set_span(span);
+                TokenTree::Group(inner)
+            }
+            mut other => {
+                other.set_span(span);
+                other
+            }
+        })
+        .collect()
+}
+
+/// A block that as a whole is blamed on one place; what is in it keeps its places.
+pub fn block(tokens: TokenStream, span: Span) -> TokenStream {
+    let mut block = Group::new(proc_macro2::Delimiter::Brace, tokens);
+    block.set_span(span);
+    TokenTree::Group(block).into()
+}
+
+/// A pattern in which every variable occurs once, and the names of its variables by occurrence: Rust binds none
+/// twice.
+pub fn distinct(pattern: &ir::NestedPattern) -> (TokenStream, Vec<Ident>) {
+    #[derive(Default)]
+    struct Rename {
+        names: Vec<Ident>,
+        /// How often each has been bound. All alternatives of `a | b` count from the same number.
+        seen: std::collections::BTreeMap<String, usize>,
+    }
+    impl VisitMut for Rename {
+        fn visit_pat_ident_mut(&mut self, p: &mut syn::PatIdent) {
+            if !anabranch_lang::expr::is_constant(&p.ident) || p.subpat.is_some() {
+                let seen = self.seen.entry(p.ident.to_string()).or_default();
+                if *seen > 0 {
+                    p.ident = quote::format_ident!("__again{}_{}", *seen, p.ident);
+                }
+                *seen += 1;
+                self.names.push(p.ident.clone());
+            }
+            visit_mut::visit_pat_ident_mut(self, p);
+        }
+        fn visit_pat_or_mut(&mut self, p: &mut syn::PatOr) {
+            let before = self.seen.clone();
+            for case in &mut p.cases {
+                self.seen.clone_from(&before);
+                self.visit_pat_mut(case);
+            }
+        }
+        fn visit_field_pat_mut(&mut self, p: &mut syn::FieldPat) {
+            p.colon_token.get_or_insert_default();
+            self.visit_pat_mut(&mut p.pat);
+        }
+        fn visit_expr_mut(&mut self, _: &mut syn::Expr) {}
+    }
+    let parsed =
+        syn::parse::Parser::parse2(syn::Pat::parse_multi_with_leading_vert, pattern.tokens.0.clone());
+    let (mut parsed, mut rename) = (parsed.expect("it was read as a pattern"), Rename::default());
+    rename.visit_pat_mut(&mut parsed);
+    (quote!(#parsed), rename.names)
+}
+
+/// An identifier, raw if it must be.
+pub fn ident(name: &str) -> Ident {
+    syn::parse_str::<Ident>(name).unwrap_or_else(|_| Ident::new_raw(name, Span::call_site()))
+}
+
+/// Whether a type is an integer, through the program's own aliases.
+fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
+    let mut text = ty.0.to_string();
+    for _ in 0..8 {
+        if ["u8", "u16", "u32", "u64", "u128", "i8", "i16", "i32", "i64", "i128"].contains(&&*text) {
+            return true;
+        }
+        match protocol.aliases.iter().find(|a| a.name == text) {
+            Some(alias) => text = alias.ty.0.to_string(),
+            None => return false,
+        }
+    }
+    false
+}

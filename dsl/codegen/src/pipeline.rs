@@ -1,0 +1,452 @@
+//! Pipelines: nested loops around heads.
+
+use super::access::field_ref;
+use super::context::{Cx, begin, slot, slot_span, sure_type};
+use super::heads::Mode;
+use super::storage::{Accumulator, Door, Kind, Shape, event_field, field};
+use anabranch_lang::plan::lower::is_event;
+use anabranch_lang::plan::{
+    Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Tail,
+    Variable, Version,
+};
+use proc_macro2::{Ident, TokenStream};
+use quote::{format_ident, quote, quote_spanned};
+
+impl Cx<'_> {
+    /// A pipeline as statements. With [`Source::Change`], the row is the local `__r`.
+    pub fn pipeline(&self, p: &Pipeline, mode: Mode) -> TokenStream {
+        self.direct.set(mode == Mode::Step && self.puts_directly(p));
+        self.start.set(match &p.start {
+            Start::Rows { rel, .. } => Some(*rel),
+            Start::Unit => None,
+        });
+        self.weighted.set(mode == Mode::Delta);
+        let mut p = p.clone();
+        // A pipeline with one head has all its operations in one place.
+        if let [tail] = &mut p.tails[..] {
+            tail.ops.splice(0..0, p.ops.drain(..));
+        }
+        let outer = if mode == Mode::Step { take_invariant(self.plan, &mut p) } else { Vec::new() };
+        let out = self.ops(&p.vars, &outer, &[], self.whole_pipeline(&p, mode));
+        self.weighted.set(false);
+        self.start.set(None);
+        self.direct.set(false);
+        let hoisted = self.hoisted.take();
+        quote!(#hoisted #out)
+    }
+
+    /// Whether a pipeline inserts into tables, and does so while nothing borrows the node: what it starts from can be
+    /// set aside, and what it probes is either a question of yes or no, or gives one row that is copied easily.
+    fn puts_directly(&self, p: &Pipeline) -> bool {
+        let puts =
+            |t: &&anabranch_lang::plan::Tail| matches!(&t.emit, Emit::Row { rel, .. } if self.is_table(*rel));
+        let start = match &p.start {
+            Start::Unit => None,
+            Start::Rows { rel, source: Source::New, .. } => Some(*rel),
+            Start::Rows { rel, source: Source::All, .. } => match self.store(*rel).shape {
+                Shape::Event { .. } => Some(*rel),
+                _ => return false,
+            },
+            Start::Rows { source: Source::Change, .. } => return false,
+        };
+        if p.tails.iter().filter(puts).count() == 0 {
+            return false;
+        }
+        let ops = p.ops.iter().chain(p.tails.iter().filter(puts).flat_map(|t| &t.ops));
+        let apart = super::accesses(p).all(|rel| Some(rel) != start);
+        apart
+            && ops.into_iter().all(|op| match op {
+                Op::If(_) | Op::Let(..) | Op::For(..) | Op::Absent(_) => true,
+                Op::Probe(a) if a.once => true,
+                Op::Probe(a) => self.gives_a_copy(a),
+            })
+    }
+    fn gives_a_copy(&self, a: &Access) -> bool {
+        let (stored, relation) = (self.store(a.rel), self.rel(a.rel));
+        match &stored.shape {
+            Shape::Instances(_) => true,
+            Shape::Event { .. } => false,
+            Shape::State { .. } if a.version != Version::Now => a.version == Version::Old,
+            Shape::State { .. } => match stored.door(relation, a.index) {
+                Door::Index(p) => match p.kind {
+                    Kind::Set => true,
+                    Kind::Map => p.rest.iter().all(|&c| self.is_copy(&relation.columns[c])),
+                    _ => false,
+                },
+                _ => false,
+            },
+        }
+    }
+
+    fn whole_pipeline(&self, p: &Pipeline, mode: Mode) -> TokenStream {
+        let start = format_ident!("__r");
+        let columns: Vec<TokenStream> = match &p.start {
+            Start::Unit => vec![],
+            Start::Rows { cols, .. } => (0..cols.len()).map(|i| field_ref(&start, i)).collect(),
+        };
+        let tails = p.tails.iter().map(|tail| {
+            self.blamed.set(tail.rule.or(p.rule));
+            if let Some(broadcast) = self.broadcast(p, tail, &columns, mode) {
+                return broadcast;
+            }
+            let distinct = self.gives_distinct(p, tail, 8);
+            let fired = fired(tail);
+            let emit = self.attempt(|| self.emit(&p.vars, tail, mode, distinct));
+            let body = self.ops(&p.vars, &tail.ops, &columns, quote!(#fired #emit));
+            quote!({ #body })
+        });
+        let inner = quote!(#(#tails)*);
+        self.blamed.set(p.rule.or_else(|| p.tails.first()?.rule));
+        let body = self.ops(&p.vars, &p.ops, &columns, inner);
+        match &p.start {
+            Start::Unit => quote!({ #body }),
+            Start::Rows { rel, source, cols } => {
+                let cols: Vec<(usize, &Col)> = cols.iter().enumerate().collect();
+                // What is bound comes first: comparisons may use it.
+                let (checks, binds): (Vec<_>, Vec<_>) =
+                    cols.into_iter().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
+                let body = self.bind(&p.vars, &checks, &columns, body);
+                let body = self.bind(&p.vars, &binds, &columns, body);
+                self.rows(p, *rel, *source, &start, body)
+            }
+        }
+    }
+
+    /// A pass over the rows of a start that only looks up what the pipeline will insert or look up by columns of the
+    /// row, if that is in large tables: the look-ups of many rows then wait for memory together, which those of whole
+    /// rules hardly do.
+    fn warm(&self, p: &Pipeline, row: &Ident, list: &TokenStream) -> TokenStream {
+        let Start::Rows { cols, .. } = &p.start else { return quote!() };
+        let column =
+            |s: &anabranch_lang::plan::Slot| cols.iter().position(|c| matches!(c, Col::Bind(x) if x == s));
+        let mut fields = std::collections::BTreeSet::new();
+        let mut loops = quote!();
+        let mut look = |rel: RelIx, values: &[(usize, usize)]| {
+            let Shape::State { indexes, .. } = &self.store(rel).shape else { return };
+            let Some(first) = indexes.first() else { return };
+            let place = |c: &usize| values.iter().find(|v| v.0 == *c).map(|v| field_ref(row, v.1));
+            let Some(key) = first.prefix.iter().map(place).collect::<Option<Vec<_>>>() else { return };
+            if first.kind == Kind::One || key.is_empty() || !fields.insert(first.whole().to_string()) {
+                return;
+            }
+            let storage = first.read();
+            loops.extend(quote! {
+                if #storage.is_large() {
+                    let mut __there = 0usize;
+                    for #row in #list.iter() {
+                        __there += #storage.warm(&(#(::core::clone::Clone::clone(#key),)*));
+                    }
+                    ::core::hint::black_box(__there);
+                }
+            });
+        };
+        for op in p.ops.iter().chain(p.tails.iter().flat_map(|t| &t.ops)) {
+            if let Op::Probe(a) | Op::Absent(a) = op
+                && a.version == Version::Now
+            {
+                let known = a.cols.iter().enumerate().filter_map(|(c, col)| match col {
+                    Col::Check(PExpr::Var(s)) => Some((c, column(s)?)),
+                    _ => None,
+                });
+                look(a.rel, &known.collect::<Vec<_>>());
+            }
+        }
+        for tail in &p.tails {
+            if let Emit::Row { rel, args } = &tail.emit
+                && self.is_table(*rel)
+            {
+                let known = args.iter().enumerate().filter_map(|(c, arg)| match arg {
+                    PExpr::Var(s) => Some((c, column(s)?)),
+                    _ => None,
+                });
+                look(*rel, &known.collect::<Vec<_>>());
+            }
+        }
+        loops
+    }
+
+    /// The outermost loop.
+    fn rows(&self, p: &Pipeline, rel: RelIx, source: Source, row: &Ident, body: TokenStream) -> TokenStream {
+        let stored = self.store(rel);
+        match (source, &stored.shape) {
+            (Source::Change, _) => quote!({ #body }),
+            (Source::New, _) if self.direct.get() => {
+                let news = field("n", rel);
+                quote! {
+                    let __news = ::core::mem::take(&mut self.#news);
+                    for #row in __news.appeared() { #body }
+                    self.#news = __news;
+                }
+            }
+            (Source::New, _) => {
+                let news = field("n", rel);
+                quote!(for #row in self.#news.appeared() { #body })
+            }
+            (Source::All, Shape::Event { set }) if self.direct.get() => {
+                let events = event_field(rel);
+                let slice = if *set { quote!(.as_slice()) } else { quote!() };
+                let warm = self.warm(p, row, &quote!(__list #slice));
+                quote! {
+                    let __list = ::core::mem::take(&mut self.#events);
+                    #warm
+                    for #row in __list #slice.iter() { #body }
+                    self.#events = __list;
+                }
+            }
+            (Source::All, Shape::Event { set }) => {
+                let events = event_field(rel);
+                let slice =
+                    if *set { quote!(self.#events.as_slice().iter()) } else { quote!(self.#events.iter()) };
+                quote!(for #row in #slice { #body })
+            }
+            (Source::All, _) => {
+                // A scan of state: rows are put together from an index.
+                let known = [];
+                let rows = match &stored.shape {
+                    Shape::Instances(_) => self.candidates(rel, Version::Now, IndexIx(0), &known),
+                    _ => {
+                        self.door(rel, stored.scan().expect("a scanned relation has storage"), &known, false)
+                    }
+                };
+                let columns = &rows.columns;
+                rows.open(quote!(let #row = &(#(::core::clone::Clone::clone(#columns),)*); #body))
+            }
+        }
+    }
+
+    /// Whether a tail gives different rows: it does if the lists that it starts from and probes hold none twice.
+    fn gives_distinct(&self, p: &Pipeline, tail: &Tail, depth: usize) -> bool {
+        let lists = anabranch_lang::plan::facts::distinct::events(self.plan, p, tail);
+        tail.distinct
+            && !matches!(p.start, Start::Rows { source: Source::Change, .. })
+            && lists.into_iter().all(|rel| self.rows_distinct(rel, depth))
+    }
+    /// Whether a relation's list holds no row twice. (The plan may leave repetitions that nobody notices.)
+    fn rows_distinct(&self, rel: RelIx, depth: usize) -> bool {
+        use anabranch_lang::plan::InputKind as I;
+        match (&self.store(rel).shape, &self.rel(rel).class) {
+            (Shape::Event { set: true }, _) => true,
+            (_, Class::Input(I::Start | I::Request { .. } | I::Timer { .. })) => true,
+            (_, Class::Event { aggregate: None }) if depth > 0 => {
+                let mut writers = 0;
+                let distinct = self.pipelines().into_iter().all(|q| {
+                    q.tails.iter().all(|t| match &t.emit {
+                        Emit::Next { rel: r, .. } => *r != rel,
+                        Emit::Row { rel: r, .. } if *r == rel => {
+                            writers += 1;
+                            self.gives_distinct(q, t, depth - 1)
+                        }
+                        _ => true,
+                    })
+                });
+                distinct && writers == 1
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the row `key` of a computed view holds: the rule's filters over the size of its group.
+    pub fn computed(&self, view: RelIx, key: &Ident) -> TokenStream {
+        let (of, p) = super::storage::only_delta(self.plan, view).expect("a computed view has one rule");
+        let Start::Rows { cols, .. } = &p.start else { unreachable!("a delta starts from a row") };
+        let [anabranch_lang::plan::Tail { ops, emit: Emit::Row { args, .. }, .. }] = &p.tails[..] else {
+            unreachable!("a computed view has one head")
+        };
+        let Class::View {
+            storage: anabranch_lang::plan::ViewStorage::GroupSize { rel: table, columns, .. },
+            ..
+        } = &self.rel(of).class
+        else {
+            unreachable!("a computed view is about a group's size")
+        };
+        let Shape::State { indexes, .. } = &self.store(*table).shape else {
+            unreachable!("a table is state")
+        };
+        let storage = indexes[0].read();
+        let place = |s: &anabranch_lang::plan::Slot| {
+            let at =
+                args.iter().position(|a| matches!(a, PExpr::Var(x) if x == s)).expect("the row tells it");
+            field_ref(key, at)
+        };
+        let group = indexes[0].prefix.iter().map(|c| {
+            let at = columns.iter().position(|x| *x == Some(*c)).expect("a group's column");
+            let Col::Bind(s) = &cols[at] else { unreachable!("the row tells the group") };
+            let value = place(s);
+            quote!(::core::clone::Clone::clone(#value))
+        });
+        let size = self.fresh("n");
+        let binds = cols.iter().zip(columns).filter_map(|(col, column)| match (col, column) {
+            (Col::Bind(s), Some(_)) => {
+                let (name, value) = (slot(*s), place(s));
+                Some(quote!(let #name = #value;))
+            }
+            (Col::Bind(s), None) => {
+                let name = slot(*s);
+                Some(quote!(let #name = &#size;))
+            }
+            _ => None,
+        });
+        let label = self.label();
+        let all: Vec<Op> = p.ops.iter().chain(ops).cloned().collect();
+        let filters = self.ops(&p.vars, &all, &[], quote!(break #label true;));
+        quote!(#label: {
+            let #size = #storage.count(&(#(#group,)*)) as u64;
+            if #size > 0 { #(#binds)* #filters }
+            false
+        })
+    }
+
+    /// Operations around something.
+    fn ops(&self, vars: &[Variable], ops: &[Op], start: &[TokenStream], inner: TokenStream) -> TokenStream {
+        ops.iter().rev().fold(inner, |inner, op| self.attempt(|| self.op(vars, op, start, inner)))
+    }
+
+    fn op(&self, vars: &[Variable], op: &Op, start: &[TokenStream], inner: TokenStream) -> TokenStream {
+        match op {
+            Op::Probe(access) if access.once => {
+                let exists = self.exists(vars, access, start);
+                quote!(if #exists { #inner })
+            }
+            Op::Probe(access) => self.access(vars, access, start, inner),
+            Op::Absent(access) => {
+                let exists = self.exists(vars, access, start);
+                quote!(if !(#exists) { #inner })
+            }
+            Op::If(e) => {
+                let value = self.value(vars, e);
+                quote!(if #value { #inner })
+            }
+            // Patterns match by reference, so nothing is copied for them.
+            Op::Let(col, PExpr::Var(s)) if !matches!(col, Col::Bind(_)) => {
+                let name = slot(*s);
+                self.bind(vars, &[(0, col)], &[quote!(#name)], inner)
+            }
+            Op::Let(col, e) => {
+                let (name, value) = (self.fresh("x"), self.value(vars, e));
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
+                let ty = match col {
+                    Col::Bind(s) => sure_type(vars, *s).map(|ty| quote!(: #ty)),
+                    _ => None,
+                };
+                quote!({ let #name #ty = #value; #bound })
+            }
+            Op::For(col, e) => {
+                let (mut name, value) = (self.fresh("x"), self.items(vars, e));
+                // What cannot be iterated over is the user's.
+                let place = match e {
+                    PExpr::Rust(e) => begin(&e.expr.tokens.0),
+                    PExpr::Var(s) => slot_span(vars, *s),
+                    PExpr::Found(..) | PExpr::Missing(_) | PExpr::Sound(_) => name.span(),
+                };
+                name.set_span(place);
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
+                let typed = match col {
+                    Col::Bind(s) => {
+                        sure_type(vars, *s).map(|ty| quote_spanned!(place=> let _: &#ty = &#name;))
+                    }
+                    _ => None,
+                };
+                quote_spanned!(place=> for #name in #value { #typed #bound })
+            }
+        }
+    }
+
+    /// A message to all instances that says the same to each: encoded once.
+    fn broadcast(
+        &self,
+        p: &Pipeline,
+        tail: &anabranch_lang::plan::Tail,
+        start: &[TokenStream],
+        mode: Mode,
+    ) -> Option<TokenStream> {
+        let Emit::Send { rel, args, to: PExpr::Var(to) } = &tail.emit else { return None };
+        if !matches!(mode, Mode::Step | Mode::Fix) || self.compared(*rel) {
+            return None;
+        }
+        let (last, before) = tail.ops.split_last()?;
+        let Op::Probe(Access { rel: instances, cols, exclude_start: false, .. }) = last else { return None };
+        let Class::Instances(role) = &self.rel(*instances).class else { return None };
+        // A part has the instances of its whole.
+        let family = |role: anabranch_lang::ir::RoleId| self.protocol.family(role);
+        let receiver = self.protocol.relation(*rel).role.map(family);
+        if !matches!(&cols[..], [Col::Bind(s)] if s == to) || Some(family(*role)) != receiver {
+            return None;
+        }
+        if args.iter().any(|a| slots(a).contains(to)) {
+            return None;
+        }
+        let fired = fired(tail);
+        let send = self.attempt(|| self.send_all(&p.vars, *rel, args));
+        let body = self.ops(&p.vars, before, start, quote!(#fired #send));
+        Some(quote!({ #body }))
+    }
+
+    /// The accumulator of a view.
+    pub fn accumulator(&self, rel: RelIx) -> Accumulator {
+        match &self.store(rel).shape {
+            Shape::State { accumulator, .. } => *accumulator,
+            _ => Accumulator::None,
+        }
+    }
+}
+
+/// Takes the accesses out of a pipeline that give the same for each row of its start, and one match at most: `next(n)` of a variable,
+/// `!leader(_)`. They are made once, around the loop. None passes an expression, which may have something to report or to draw.
+fn take_invariant(plan: &RolePlan, p: &mut Pipeline) -> Vec<Op> {
+    let is_plain =
+        |cols: &[Col]| !cols.iter().any(|col| matches!(col, Col::Check(e) if !matches!(e, PExpr::Var(_))));
+    if !matches!(&p.start, Start::Rows { cols, source: Source::All | Source::New, .. } if is_plain(cols)) {
+        return Vec::new();
+    }
+    let ops = if let [tail] = &mut p.tails[..] { &mut tail.ops } else { &mut p.ops };
+    let plain =
+        ops.iter().take_while(|op| matches!(op, Op::Probe(a) | Op::Absent(a) if is_plain(&a.cols))).count();
+    // Old rows are collected, all of them: that waits until some row asks.
+    let is_free = |a: &Access| {
+        (a.unique || a.version == Version::Now)
+            && a.cols.iter().all(|col| matches!(col, Col::Skip | Col::Bind(_)))
+    };
+    let is_invariant = |op: &mut Op| match op {
+        // The list of an event may hold its one row twice.
+        Op::Probe(a) => (a.once || a.unique && !is_event(&plan.relation(a.rel).class)) && is_free(a),
+        Op::Absent(a) => is_free(a),
+        Op::If(_) | Op::Let(..) | Op::For(..) => false,
+    };
+    ops.extract_if(..plain, is_invariant).collect()
+}
+
+/// Notes that a rule gives something, for traces: a store without a question costs next to nothing.
+pub(super) fn fired(tail: &Tail) -> Option<TokenStream> {
+    let rule = tail.rule?.index();
+    Some(quote!(self.__fired[#rule] = true;))
+}
+
+/// The slots that an expression uses.
+pub fn slots(e: &PExpr) -> Vec<anabranch_lang::plan::Slot> {
+    match e {
+        PExpr::Var(s) => vec![*s],
+        PExpr::Found(_, slots) => slots.clone(),
+        PExpr::Missing(_) => vec![],
+        PExpr::Sound(_) => e.slots(),
+        PExpr::Rust(r) => {
+            let holes = r.holes.iter().flat_map(|h| match h {
+                Hole::Lookup { key, .. } => key.iter().flat_map(slots).collect(),
+                Hole::Slot(s) => vec![*s],
+                Hole::Unique { binding, .. } | Hole::Random { binding } => binding.clone(),
+                Hole::NowMs => vec![],
+            });
+            r.vars.iter().copied().chain(holes).collect()
+        }
+    }
+}
+
+/// Slots as references, for tuples of bindings.
+pub fn slot_values(slots: &[anabranch_lang::plan::Slot]) -> Vec<TokenStream> {
+    slots
+        .iter()
+        .map(|s| {
+            let name = slot(*s);
+            quote!(::core::clone::Clone::clone(#name))
+        })
+        .collect()
+}

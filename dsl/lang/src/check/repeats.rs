@@ -1,0 +1,137 @@
+//! Messages that may repeat, taken by a role that would notice.
+//!
+//! A tick that gives a message in several ways may send it as often (`docs/language.md`, *Messages*). That does no harm where
+//! the receiver keeps a record of what it has seen, uses up what it acts on, or does the same each time. Reported are
+//! receivers that add to what was there, draw ids, or send a client elsewhere, each time.
+
+use crate::diag::Diagnostic;
+use crate::ir::query::head_exprs;
+use crate::ir::query::{atoms, exprs, holes, lookups, vars};
+use crate::ir::{Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
+use crate::keys::Keys;
+use std::collections::BTreeMap;
+
+/// Runs the lint. For protocols without errors.
+pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    // What happens again when a copy is taken later, and the message that it began with.
+    let mut again: BTreeMap<RelId, RelId> = BTreeMap::new();
+    for rel in Keys::of(p).repeated() {
+        let relation = p.relation(rel);
+        if relation.kind == RelationKind::Message && !relation.delivery.is_once() {
+            again.insert(rel, rel);
+        }
+    }
+    // By which rule, and from what, each of the others follows.
+    let mut steps: BTreeMap<RelId, (&Rule, RelId)> = BTreeMap::new();
+    loop {
+        let before = again.len();
+        for (rule, driver) in driven(p, &again) {
+            if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } = rule.head
+                && matches!(p.relation(rel).kind, RelationKind::Event | RelationKind::Message)
+                && !again.contains_key(&rel)
+            {
+                again.insert(rel, again[&driver.rel]);
+                steps.insert(rel, (rule, driver.rel));
+            }
+        }
+        if again.len() == before {
+            break;
+        }
+    }
+    for (rule, driver) in driven(p, &again) {
+        let Some(notices) = notices(p, rule) else { continue };
+        let message = p.relation(again[&driver.rel]);
+        let name = &message.name;
+        let text = format!("this {notices} for each `{name}`, which may arrive more than once");
+        let mut warning = Diagnostic::warning("repeats", rule.place.0, text)
+            .label(message.place.0, "a tick may give it in several ways")
+            .help(format!(
+                "keep a record of what was seen. If no later tick sends it again, as a retry does, `once` after the receiver of `{name}` will do; if twice is as good as once, `#[allow(repeats)]`"
+            ));
+        let mut last = driver.rel;
+        while let Some((step, from)) = steps.get(&last) {
+            let (from_name, to) = (&p.relation(*from).name, &p.relation(last).name);
+            warning = warning.label(step.place.0, format!("each `{from_name}` gives another `{to}`"));
+            last = *from;
+        }
+        errors.push(warning);
+    }
+}
+
+/// The rules that run again for something that happens again, each with that.
+fn driven<'p>(p: &'p Protocol, again: &BTreeMap<RelId, RelId>) -> Vec<(&'p Rule, &'p Atom)> {
+    let plain = |l: &'p Literal| match l {
+        Literal::Atom(a) if !a.negated && again.contains_key(&a.rel) => Some(a),
+        _ => None,
+    };
+    let of = |rule: &'p Rule| rule.body.iter().find_map(plain).map(|driver| (rule, driver));
+    p.rules.iter().filter_map(of).filter(|(rule, driver)| !guarded(p, rule, driver)).collect()
+}
+
+/// Whether a rule looks at state that a first copy has changed.
+fn guarded(p: &Protocol, rule: &Rule, driver: &Atom) -> bool {
+    let bound = |a: &Atom| a.args.iter().flat_map(vars).collect::<Vec<_>>();
+    let state: Vec<&Atom> =
+        atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| !p.relation(a.rel).is_event()).collect();
+    // What a rule deletes when the same thing happens is gone the next time.
+    let used_up = |table: RelId| {
+        let deletes = |r: &Rule| matches!(&r.head, Head::Delete { rel, .. } if *rel == table);
+        p.rules.iter().any(|r| deletes(r) && atoms(&r.body).iter().any(|(a, _)| a.rel == driver.rel))
+    };
+    let known = |a: &&Atom| a.negated || a.version == Version::New || used_up(a.rel);
+    let mentions = |e: &Expr, names: &[String]| e.vars.iter().any(|v| names.contains(v));
+    // A look-up in what is written when the same thing happens, or when this rule's event does.
+    let recorded = |e: &Expr| {
+        let follows = |a: &Atom| a.rel == driver.rel || Some(a.rel) == rule.head.relation();
+        let writers = p.rules.iter().filter(|r| atoms(&r.body).iter().any(|(a, _)| follows(a)));
+        writers.filter_map(|r| r.head.relation()).any(|table| lookups(e).iter().any(|l| l.0 == table))
+    };
+    let looked_up = rule.body.iter().flat_map(|l| match l {
+        Literal::Let(pattern, e) if recorded(e) => vars(pattern),
+        _ => Vec::new(),
+    });
+    let looked_up = Vec::from_iter(looked_up);
+    let compared = |l: &Literal| match l {
+        Literal::If(e) => {
+            mentions(e, &bound(driver))
+                && (recorded(e) || mentions(e, &looked_up) || state.iter().any(|a| mentions(e, &bound(a))))
+        }
+        Literal::NewJoin(..) => true,
+        _ => false,
+    };
+    state.iter().any(known) || rule.body.iter().any(compared)
+}
+
+/// What a rule does anew each time it runs.
+fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
+    if exprs(rule).into_iter().flat_map(holes).any(|h| *h == Hole::Unique) {
+        return Some("draws an id");
+    }
+    match &rule.head {
+        Head::Redirect { .. } => Some("redirects a client"),
+        Head::Next { rel, .. } if p.relation(*rel).is_table() => {
+            let own = rule.body.iter().filter_map(|l| match l {
+                Literal::Atom(a) if a.rel == *rel && !a.negated => {
+                    // A row that must have a value which the head replaces is not found again.
+                    let replaced = |(was, is): (&Pattern, &Expr)| {
+                        matches!(was, Pattern::Value(e) if is.vars.is_empty() && e.tokens.0.to_string() != is.tokens.0.to_string())
+                    };
+                    let mut values = a.args.iter().zip(head_exprs(&rule.head)).skip(p.relation(*rel).key.unwrap_or(usize::MAX));
+                    (!values.any(replaced)).then(|| a.args.iter().flat_map(vars))
+                }
+                _ => None,
+            });
+            let events = atoms(&rule.body).into_iter().filter(|(a, _)| p.relation(a.rel).is_event());
+            let given: Vec<String> = events.flat_map(|(a, _)| a.args.iter().flat_map(vars)).collect();
+            let own: Vec<String> = own.flatten().filter(|v| !given.contains(v)).collect();
+            let adds = |e: &&Expr| {
+                let copies = |v: &String| e.tokens.0.to_string().replace(' ', "") == format!("{v}.clone()");
+                e.var.is_none()
+                    && !own.iter().any(copies)
+                    && (e.vars.iter().any(|v| own.contains(v)) || lookups(e).iter().any(|l| l.0 == *rel))
+            };
+            head_exprs(&rule.head).iter().any(adds).then_some("adds to what was there")
+        }
+        _ => None,
+    }
+}

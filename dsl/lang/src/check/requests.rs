@@ -1,0 +1,634 @@
+//! Requests that may be neither answered nor kept: in some state, no rule takes them.
+//!
+//! A rule takes every request if nothing else in its body can fail. Otherwise the other parts are looked at
+//! as propositions, and the rules together must cover all cases: `running(_)` in one and `!running(_)` in
+//! another do, and so do `if n > 0` and `0`, `Some(k)` and `None`. What is not understood counts as a condition of its own.
+//! Two such conditions may be each other's opposites, so there is no warning then: one should be right.
+
+use crate::diag::Diagnostic;
+use crate::expr::is_constant;
+use crate::ir::query::{is_fresh, vars};
+use crate::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
+use proc_macro2::{TokenStream, TokenTree};
+use quote::ToTokens;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Reports answers to the wrong request.
+pub fn wrong(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    p.rules.iter().for_each(|rule| wrong_request(p, rule, errors));
+    let connects =
+        p.relations.iter().filter(|r| r.name == "connect" && matches!(r.kind, RelationKind::Request(_)));
+    let types =
+        p.roles.iter().map(|r| (&r.name, r.place)).chain(p.aliases.iter().map(|a| (&a.name, a.place)));
+    for (name, place) in
+        connects.map(|r| (&r.name, r.place)).chain(types.filter(|(name, _)| *name == "Client"))
+    {
+        errors.push(Diagnostic::error(
+            "reserved",
+            place.0,
+            format!("`{name}` is a name of the protocol's typed client"),
+        ));
+    }
+}
+
+/// Warns of requests that may get lost.
+pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    for (i, relation) in p.relations.iter().enumerate() {
+        let RelationKind::Request(_) = relation.kind else { continue };
+        let id = RelId(i as u32);
+        let answered = p.rules.iter().any(|r| {
+            matches!(&r.head, Head::Reply { rel, .. } | Head::Refuse { rel, .. } | Head::Redirect { rel, .. } if *rel == id)
+        });
+        if !answered {
+            errors.push(
+                Diagnostic::warning(
+                    "lost-request",
+                    relation.place.0,
+                    format!("no rule answers `{}`", relation.name),
+                )
+                .help(format!("`reply {}(req, ..) <~ ..`", relation.name)),
+            );
+            continue;
+        }
+        let takers: Vec<(&Rule, &Atom)> = p.rules.iter().filter_map(|r| Some((r, driver(r, id)?))).collect();
+        if takers.is_empty() {
+            // Reported as unused.
+            continue;
+        }
+        let mut cases: Vec<Guard> = takers.iter().flat_map(|(r, a)| guards(p, r, a)).collect();
+        let own = cases.len();
+        // `!hit(req, _)` in one rule is complemented by whatever takes every `hit`.
+        for (rule, request) in &takers {
+            let names = columns(request);
+            for literal in &rule.body {
+                if let Literal::Atom(a) = literal
+                    && a.negated
+                    && taken(p, a.rel)
+                {
+                    let said = BTreeMap::from([(atom_text(a, &names), true)]);
+                    cases.push(Guard { said, ..Guard::default() });
+                }
+            }
+        }
+        // What is not there now was not there before: a rule with `!old t(k)` takes those cases, too.
+        for (rule, _) in &takers {
+            let mut now = (*rule).clone();
+            for literal in &mut now.body {
+                if let Literal::Atom(a) = literal
+                    && a.negated
+                    && a.version == Version::Old
+                    && p.relation(a.rel).is_table()
+                {
+                    a.version = Version::Now;
+                }
+            }
+            cases.extend(
+                driver(&now, id)
+                    .filter(|_| now != **rule)
+                    .into_iter()
+                    .flat_map(|request| guards(p, &now, request)),
+            );
+        }
+        if !covers(&cases) && are_independent(&cases[..own]) && !asked_in_two_ways(p, &takers) {
+            let mut warning = Diagnostic::warning(
+                "lost-request",
+                relation.place.0,
+                format!(
+                    "`{}` may be neither answered nor kept: in some state, no rule takes it",
+                    relation.name
+                ),
+            );
+            for (rule, _) in &takers {
+                warning = warning.label(rule.place.0, "this rule takes it under conditions");
+            }
+            errors.push(
+                warning.help("add a rule for the other cases: refuse it, redirect it, or keep it in a table"),
+            );
+        }
+    }
+}
+
+/// `reply get(req, ..) <~ put(req, ..)` answers the wrong request.
+fn wrong_request(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+    let (Head::Reply { rel, req, .. } | Head::Refuse { rel, req, .. } | Head::Redirect { rel, req, .. }) =
+        &rule.head
+    else {
+        return;
+    };
+    let Some(name) = &req.var else { return };
+    let asks = |a: &&Atom| {
+        !a.negated
+            && matches!(p.relation(a.rel).kind, RelationKind::Request(_))
+            && matches!(a.args.first(), Some(Pattern::Var(v)) if v.name == *name)
+    };
+    let found: Vec<&Atom> =
+        crate::ir::query::atoms(&rule.body).into_iter().map(|(a, _)| a).filter(asks).collect();
+    if let (Some(other), false) = (found.first(), found.iter().any(|a| a.rel == *rel)) {
+        let (answered, asked) = (&p.relation(*rel).name, &p.relation(other.rel).name);
+        errors.push(
+            Diagnostic::error(
+                "wrong-request",
+                req.place.0,
+                format!("`{name}` asks `{asked}`, but this answers `{answered}`"),
+            )
+            .label(other.place.0, format!("`{name}` comes from here"))
+            .help(format!("the answer to `{asked}` is written `reply {asked}({name}, ..)`")),
+        );
+    }
+}
+
+/// Whether some rule takes every fact of an event. It may read again what all rules that derive the event have read.
+fn taken(p: &Protocol, event: RelId) -> bool {
+    let writers = || p.rules.iter().filter(|rule| matches!(rule.head, Head::Now { rel, .. } if rel == event));
+    let known = |literal: &Literal| match literal {
+        Literal::Atom(a) if !a.negated && a.rel != event => {
+            writers().next().is_some() && writers().all(|rule| driver(rule, a.rel).is_some())
+        }
+        _ => false,
+    };
+    let takes = |rule: &Rule| {
+        let mut rule = rule.clone();
+        rule.body.retain(|literal| !known(literal));
+        driver(&rule, event).is_some_and(|a| guard(p, &rule, a).is_empty())
+    };
+    p.relation(event).is_event() && p.rules.iter().any(|rule| driver(rule, event).is_some() && takes(rule))
+}
+
+fn driver(rule: &Rule, rel: RelId) -> Option<&Atom> {
+    rule.body.iter().find_map(|l| match l {
+        Literal::Atom(a) if a.rel == rel && !a.negated && a.version == Version::Now => Some(a),
+        _ => None,
+    })
+}
+
+/// What a rule asks besides the request: a conjunction.
+#[derive(Clone, Default)]
+struct Guard {
+    /// Propositions by their text, in which the request's columns have the names `#0`, `#1` …
+    said: BTreeMap<String, bool>,
+    /// What is asked of single values, by their text.
+    tests: Vec<(String, Test)>,
+    /// The propositions that speak of a table, which may have any rows.
+    stored: BTreeSet<String>,
+}
+
+/// Whether each case can be: the rules differ in tables, in the request's columns, and in one other thing at most.
+fn are_independent(guards: &[Guard]) -> bool {
+    let others = |guard: &'_ Guard| -> BTreeSet<String> {
+        let said = guard.said.keys().filter(|text| !guard.stored.contains(*text));
+        let tested = guard.tests.iter().map(|(value, _)| value);
+        let is_column = |value: &str| value.strip_prefix('#').is_some_and(|n| n.parse::<usize>().is_ok());
+        said.chain(tested.filter(|value| !is_column(value))).cloned().collect()
+    };
+    let all: Vec<BTreeSet<String>> = guards.iter().map(others).collect();
+    let differing = all.iter().flatten().filter(|text| !all.iter().all(|of_one| of_one.contains(*text)));
+    differing.collect::<BTreeSet<_>>().len() < 2
+}
+
+/// Whether the rules ask about one table in ways that may complement each other: by two values in a column, or by an atom and a look-up.
+fn asked_in_two_ways(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
+    let all = takers.iter().flat_map(|(rule, _)| crate::ir::query::atoms(&rule.body)).map(|(a, _)| a);
+    let state: Vec<&Atom> = all.filter(|a| !p.relation(a.rel).is_event()).collect();
+    let asks = |pattern: &Pattern| matches!(pattern, Pattern::Value(_) | Pattern::Nested(_));
+    let differ = |(x, y): (&Pattern, &Pattern)| asks(x) && asks(y) && pattern_text(x) != pattern_text(y);
+    let conditions = takers.iter().flat_map(|(rule, _)| &rule.body).filter_map(|literal| match literal {
+        Literal::If(e) | Literal::Let(_, e) => Some(e),
+        _ => None,
+    });
+    let looked_up: BTreeSet<RelId> = conditions.flat_map(crate::ir::query::lookups).map(|l| l.0).collect();
+    let twin = |a: &Atom, b: &Atom| a.rel == b.rel && a.args.iter().zip(&b.args).any(differ);
+    state.iter().any(|a| looked_up.contains(&a.rel) || state.iter().any(|b| twin(a, b)))
+}
+
+/// Whether a pattern takes every value: it has tuples, structs and new variables alone.
+fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
+    fn whole(pattern: &syn::Pat) -> bool {
+        match pattern {
+            syn::Pat::Wild(_) | syn::Pat::Rest(_) => true,
+            syn::Pat::Ident(name) => name.subpat.is_none() && !is_constant(&name.ident),
+            syn::Pat::Paren(inner) => whole(&inner.pat),
+            syn::Pat::Tuple(tuple) => tuple.elems.iter().all(whole),
+            syn::Pat::Struct(s) => s.path.segments.len() == 1 && s.fields.iter().all(|f| whole(&f.pat)),
+            _ => false,
+        }
+    }
+    let Pattern::Nested(nested) = pattern else { return is_fresh(pattern, seen) };
+    let parsed = syn::parse::Parser::parse2(syn::Pat::parse_single, nested.tokens.0.clone());
+    parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
+}
+
+/// Whether a relation always has a row. `around`: the views of which that is being asked.
+fn has_rows(p: &Protocol, rel: RelId, around: &mut Vec<RelId>) -> bool {
+    match p.relation(rel).kind {
+        RelationKind::Var(_) | RelationKind::MachineNext(_) | RelationKind::Instances(_) => true,
+        RelationKind::View if !around.contains(&rel) => {
+            around.push(rel);
+            let mut holds = |literal: &Literal| match literal {
+                Literal::Atom(a) => {
+                    !a.negated && a.args.iter().all(|arg| takes_all(arg, &[])) && has_rows(p, a.rel, around)
+                }
+                Literal::Let(pattern, _) => takes_all(pattern, &[]),
+                _ => false,
+            };
+            let found =
+                p.rules.iter().any(|r| r.head.relation() == Some(rel) && r.body.iter().all(&mut holds));
+            around.pop();
+            found
+        }
+        _ => false,
+    }
+}
+
+/// The state that may get rows from a request in its own tick.
+fn fed(p: &Protocol, request: RelId) -> BTreeSet<RelId> {
+    let mut fed = BTreeSet::from([request]);
+    loop {
+        let reads = |rule: &&Rule| fed.iter().any(|rel| driver(rule, *rel).is_some());
+        let heads = p.rules.iter().filter(reads).filter_map(|rule| match rule.head {
+            Head::Now { rel, .. } if !fed.contains(&rel) => Some(rel),
+            _ => None,
+        });
+        let more: Vec<RelId> = heads.collect();
+        if more.is_empty() {
+            return fed.into_iter().filter(|rel| !p.relation(*rel).is_event()).collect();
+        }
+        fed.extend(more);
+    }
+}
+
+/// What a rule asks of a value.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Test {
+    /// Made by this constructor, whatever is inside; `true` and `false` count as such.
+    Made(String),
+    /// Compares so with a number.
+    Compares(Vec<Ordering>, i128),
+}
+
+impl Guard {
+    fn is_empty(&self) -> bool {
+        self.said.is_empty() && self.tests.is_empty()
+    }
+
+    /// Asks that a value match a pattern.
+    fn matches(&mut self, value: &str, pattern: &Pattern, names: &Names) {
+        let tokens = match pattern {
+            Pattern::Wild(_) | Pattern::Var(_) => return,
+            Pattern::Value(e) => &e.tokens.0,
+            Pattern::Nested(n) => &n.tokens.0,
+        };
+        match test(tokens) {
+            Some(test) => self.tests.push((value.into(), test)),
+            None => drop(self.said.insert(format!("{value} is {}", names.text(tokens)), true)),
+        }
+    }
+
+    /// Asks a condition: a conjunction of propositions that negation and opposite comparisons map to each other.
+    fn holds(&mut self, e: &syn::Expr, truth: bool, names: &Names) {
+        let text = |e: &syn::Expr| names.text(&e.to_token_stream());
+        let mut say = |text: String, truth: bool| {
+            self.said.insert(text, truth);
+        };
+        match e {
+            syn::Expr::Paren(p) => self.holds(&p.expr, truth, names),
+            syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Not(_)) => self.holds(&u.expr, !truth, names),
+            syn::Expr::Binary(b) if truth == matches!(b.op, syn::BinOp::And(_)) && joins(&b.op) => {
+                self.holds(&b.left, truth, names);
+                self.holds(&b.right, truth, names);
+            }
+            syn::Expr::Binary(b) => {
+                let (l, r) = (text(&b.left), text(&b.right));
+                if let Some(orders) = orders(&b.op, truth) {
+                    if let Some(n) = number(&b.right) {
+                        return self.tests.push((l, Test::Compares(orders, n)));
+                    }
+                    if let Some(n) = number(&b.left) {
+                        let orders = orders.into_iter().map(Ordering::reverse).collect();
+                        return self.tests.push((r, Test::Compares(orders, n)));
+                    }
+                }
+                match b.op {
+                    syn::BinOp::Lt(_) => say(format!("{l} < {r}"), truth),
+                    syn::BinOp::Ge(_) => say(format!("{l} < {r}"), !truth),
+                    syn::BinOp::Gt(_) => say(format!("{r} < {l}"), truth),
+                    syn::BinOp::Le(_) => say(format!("{r} < {l}"), !truth),
+                    syn::BinOp::Eq(_) => say(format!("{l} == {r}"), truth),
+                    syn::BinOp::Ne(_) => say(format!("{l} == {r}"), !truth),
+                    _ => say(text(e), truth),
+                }
+            }
+            syn::Expr::Path(_) => self.tests.push((text(e), Test::Made(truth.to_string()))),
+            e => say(text(e), truth),
+        }
+    }
+}
+
+fn joins(op: &syn::BinOp) -> bool {
+    matches!(op, syn::BinOp::And(_) | syn::BinOp::Or(_))
+}
+
+/// How the sides of a comparison may lie to each other.
+fn orders(op: &syn::BinOp, truth: bool) -> Option<Vec<Ordering>> {
+    use Ordering::{Equal, Greater, Less};
+    let all = match op {
+        syn::BinOp::Lt(_) => vec![Less],
+        syn::BinOp::Le(_) => vec![Less, Equal],
+        syn::BinOp::Eq(_) => vec![Equal],
+        syn::BinOp::Ne(_) => vec![Less, Greater],
+        syn::BinOp::Ge(_) => vec![Equal, Greater],
+        syn::BinOp::Gt(_) => vec![Greater],
+        _ => return None,
+    };
+    Some([Less, Equal, Greater].into_iter().filter(|o| all.contains(o) == truth).collect())
+}
+
+fn number(e: &syn::Expr) -> Option<i128> {
+    match e {
+        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.base10_parse().ok(),
+        syn::Expr::Unary(u) if matches!(u.op, syn::UnOp::Neg(_)) => Some(-number(&u.expr)?),
+        syn::Expr::Paren(p) => number(&p.expr),
+        _ => None,
+    }
+}
+
+/// What a pattern asks, if that is one test.
+fn test(pattern: &TokenStream) -> Option<Test> {
+    let whole = |p: &syn::Pat| matches!(p, syn::Pat::Wild(_) | syn::Pat::Rest(_) | syn::Pat::Ident(_));
+    let name = |p: &syn::Path| p.to_token_stream().to_string();
+    match syn::parse::Parser::parse2(syn::Pat::parse_single, pattern.clone()).ok()? {
+        syn::Pat::Lit(syn::ExprLit { lit: syn::Lit::Bool(b), .. }) => Some(Test::Made(b.value.to_string())),
+        syn::Pat::Lit(lit) => Some(Test::Compares(vec![Ordering::Equal], number(&syn::Expr::Lit(lit))?)),
+        syn::Pat::Ident(i) if i.subpat.is_none() => Some(Test::Made(i.ident.to_string())),
+        syn::Pat::Path(p) => Some(Test::Made(name(&p.path))),
+        syn::Pat::TupleStruct(t) if t.elems.iter().all(whole) => Some(Test::Made(name(&t.path))),
+        syn::Pat::Struct(s) if s.fields.iter().all(|f| whole(&f.pat)) => Some(Test::Made(name(&s.path))),
+        _ => None,
+    }
+}
+
+/// Variables that a request's columns have in a rule, so that rules may name them differently.
+struct Names(BTreeMap<String, String>);
+
+impl Names {
+    /// Tokens with those names in place of the variables.
+    fn text(&self, tokens: &TokenStream) -> String {
+        let word = |tree: TokenTree| match tree {
+            TokenTree::Ident(i) => {
+                let name = i.to_string();
+                self.0.get(&name).cloned().unwrap_or(name)
+            }
+            TokenTree::Group(g) => format!("{:?}({})", g.delimiter(), self.text(&g.stream())),
+            other => other.to_string(),
+        };
+        tokens.clone().into_iter().map(word).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// The names of a request's columns in a rule.
+fn columns(request: &Atom) -> Names {
+    let mut names = BTreeMap::new();
+    for (i, pattern) in request.args.iter().enumerate() {
+        if let Pattern::Var(v) = pattern {
+            names.entry(v.name.clone()).or_insert_with(|| format!("#{i}"));
+        }
+    }
+    Names(names)
+}
+
+/// The cases in which a rule takes a request: one for each side of an `if a || b`.
+fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
+    fn sides(e: syn::Expr) -> Vec<syn::Expr> {
+        match e {
+            syn::Expr::Binary(b) if matches!(b.op, syn::BinOp::Or(_)) => {
+                [*b.left, *b.right].into_iter().flat_map(sides).collect()
+            }
+            e => vec![e],
+        }
+    }
+    let either = rule.body.iter().enumerate().find_map(|(place, literal)| match literal {
+        Literal::If(e) if e.holes.is_empty() => {
+            Some((place, sides(syn::parse2(e.tokens.0.clone()).ok()?))).filter(|(_, sides)| sides.len() > 1)
+        }
+        _ => None,
+    });
+    let Some((place, sides)) = either else { return vec![guard(p, rule, request)] };
+    let case = |side: syn::Expr| {
+        let mut rule = rule.clone();
+        if let Literal::If(e) = &mut rule.body[place] {
+            e.tokens.0 = side.to_token_stream();
+        }
+        driver(&rule, request.rel).map(|request| guard(p, &rule, request))
+    };
+    sides.into_iter().filter_map(case).collect()
+}
+
+/// What else must hold for the rule to take the request.
+fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
+    let mut guard = Guard::default();
+    let mut seen: Vec<String> = Vec::new();
+    let (names, fed) = (columns(request), fed(p, request.rel));
+    for (i, pattern) in request.args.iter().enumerate() {
+        let place = format!("#{i}");
+        match pattern {
+            // A column that equals an earlier one.
+            Pattern::Var(v) if names.0[&v.name] != place => {
+                guard.said.insert(format!("{} == {place}", names.0[&v.name]), true);
+            }
+            pattern if takes_all(pattern, &seen) => {}
+            pattern => guard.matches(&place, pattern, &names),
+        }
+        seen.extend(vars(pattern));
+    }
+    let say = |guard: &mut Guard, literal: &Literal, names: &Names| {
+        let text = literal_text(literal).parse::<TokenStream>();
+        let text = text.map_or_else(|_| literal_text(literal), |t| names.text(&t));
+        guard.said.insert(text, true);
+    };
+    for literal in &rule.body {
+        match literal {
+            Literal::Atom(a) if std::ptr::eq(a, request) => {}
+            Literal::Atom(a) => {
+                let always = has_rows(p, a.rel, &mut Vec::new())
+                    && a.version != Version::New
+                    && !a.negated
+                    && a.args.iter().all(|pat| takes_all(pat, &seen));
+                let its_req = |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));
+                let state = !p.relation(a.rel).is_event();
+                // A request that some state has is kept already. What it writes itself is taken to be there.
+                let settled = match a.negated {
+                    true => state && a.args.iter().any(its_req),
+                    false => a.version == Version::Now && fed.contains(&a.rel),
+                };
+                if !always && !settled {
+                    let text = atom_text(&asked(a, &seen), &names);
+                    guard.stored.extend(p.relation(a.rel).is_table().then(|| text.clone()));
+                    guard.said.insert(text, !a.negated);
+                }
+                seen.extend(a.args.iter().flat_map(vars));
+            }
+            Literal::If(e) => match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
+                Ok(condition) if e.holes.is_empty() => guard.holds(&condition, true, &names),
+                _ => say(&mut guard, literal, &names),
+            },
+            Literal::Let(pattern, e) => {
+                if !takes_all(pattern, &seen) {
+                    match e.holes.is_empty() && vars(pattern).iter().all(|v| !seen.contains(v)) {
+                        true => guard.matches(&names.text(&e.tokens.0), pattern, &names),
+                        false => say(&mut guard, literal, &names),
+                    }
+                }
+                seen.extend(vars(pattern));
+            }
+            Literal::For(pattern, _) => {
+                say(&mut guard, literal, &names);
+                seen.extend(vars(pattern));
+            }
+            Literal::NewJoin(..) => say(&mut guard, literal, &names),
+        }
+    }
+    guard
+}
+
+/// A value that tells apart all that is asked of one.
+#[derive(Clone, Debug)]
+enum Sample {
+    Made(String),
+    Number(i128),
+}
+
+impl Sample {
+    fn passes(&self, test: &Test) -> bool {
+        match (self, test) {
+            (Sample::Made(a), Test::Made(b)) => a == b,
+            (Sample::Number(n), Test::Compares(orders, with)) => orders.contains(&n.cmp(with)),
+            // A value that is a number here and a constructor there: not of one type, or a constant's name.
+            _ => false,
+        }
+    }
+}
+
+/// Values of which each passes other tests: around the numbers that are compared with, and all constructors, taken to be
+/// complete where several are named. Numbers below 0 only where one is named: most columns have no sign.
+fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
+    let numbers = tests.iter().filter_map(|t| if let Test::Compares(_, n) = t { Some(*n) } else { None });
+    let numbers: Vec<i128> = numbers.collect();
+    let least = numbers.iter().copied().min().unwrap_or(0).min(0);
+    let around: BTreeSet<i128> = numbers
+        .iter()
+        .flat_map(|n| [-1, 0, 1].map(|step| n.saturating_add(step)))
+        .filter(|n| *n >= least)
+        .collect();
+    let mut made: BTreeSet<&str> = tests
+        .iter()
+        .filter_map(|t| if let Test::Made(name) = t { Some(name.as_str()) } else { None })
+        .collect();
+    for (one, other) in [("true", "false"), ("Some", "None"), ("Ok", "Err")] {
+        if made.contains(one) || made.contains(other) {
+            made.extend([one, other]);
+        }
+    }
+    if made.len() == 1 {
+        made.insert("another");
+    }
+    made.into_iter().map(|m| Sample::Made(m.into())).chain(around.into_iter().map(Sample::Number)).collect()
+}
+
+/// Whether some guard holds in every case. With more than a few thousand cases the answer is yes: a warning
+/// should be right.
+fn covers(guards: &[Guard]) -> bool {
+    let names: Vec<&String> =
+        guards.iter().flat_map(|g| g.said.keys()).collect::<BTreeSet<_>>().into_iter().collect();
+    let mut tests: BTreeMap<&String, BTreeSet<&Test>> = BTreeMap::new();
+    for (value, test) in guards.iter().flat_map(|g| &g.tests) {
+        tests.entry(value).or_default().insert(test);
+    }
+    let values: Vec<(&String, Vec<Sample>)> = tests.into_iter().map(|(v, t)| (v, samples(&t))).collect();
+    let cases = values.iter().fold(1u64 << names.len().min(13), |n, (_, s)| n.saturating_mul(s.len() as u64));
+    if cases > 1 << 12 {
+        return true;
+    }
+    (0..cases).all(|case| {
+        let mut rest = case >> names.len();
+        let chosen: BTreeMap<&String, &Sample> = (values.iter())
+            .map(|(value, samples)| {
+                let n = samples.len() as u64;
+                let sample = &samples[(rest % n) as usize];
+                rest /= n;
+                (*value, sample)
+            })
+            .collect();
+        guards.iter().any(|g| {
+            let said = |(name, truth): (&String, &bool)| {
+                let i = names.iter().position(|n| *n == name).unwrap_or(0);
+                (case >> i & 1 == 1) == *truth
+            };
+            g.said.iter().all(said) && g.tests.iter().all(|(value, test)| chosen[value].passes(test))
+        })
+    })
+}
+
+/// An atom with `_` for what it binds: `known(key, job)` holds unless `!known(key, _)` does.
+fn asked(atom: &Atom, seen: &[String]) -> Atom {
+    let mut out = atom.clone();
+    for (i, pattern) in atom.args.iter().enumerate() {
+        if let Pattern::Var(v) = pattern
+            && !seen.contains(&v.name)
+            && !atom.args.iter().enumerate().any(|(j, other)| j != i && vars(other).contains(&v.name))
+        {
+            out.args[i] = Pattern::Wild(v.place);
+        }
+    }
+    out
+}
+
+/// An atom without its `!`.
+fn atom_text(atom: &Atom, names: &Names) -> String {
+    let text = |p: &Pattern| {
+        let text = pattern_text(p);
+        text.parse::<TokenStream>().map_or(text, |tokens| names.text(&tokens))
+    };
+    let args: Vec<String> = atom.args.iter().map(text).collect();
+    format!("{:?} {}({})", atom.version, atom.rel.0, args.join(", "))
+}
+
+fn pattern_text(pattern: &Pattern) -> String {
+    match pattern {
+        Pattern::Wild(_) => "_".into(),
+        Pattern::Var(v) => v.name.clone(),
+        Pattern::Value(e) => e.tokens.0.to_string(),
+        Pattern::Nested(n) => n.tokens.0.to_string(),
+    }
+}
+
+/// A literal's text, equal for literals that differ in numbers and places only.
+pub fn literal_text(literal: &Literal) -> String {
+    match literal {
+        Literal::Atom(a) => {
+            format!("{}{}", if a.negated { "!" } else { "" }, atom_text(a, &Names(BTreeMap::new())))
+        }
+        Literal::NewJoin(inner, _) => {
+            format!("new ({})", inner.iter().map(literal_text).collect::<Vec<_>>().join(", "))
+        }
+        Literal::If(e) => format!("if {}", expr_text(e)),
+        Literal::Let(p, e) => format!("let {} = {}", pattern_text(p), expr_text(e)),
+        Literal::For(p, e) => format!("for {} in {}", pattern_text(p), expr_text(e)),
+    }
+}
+
+fn expr_text(e: &crate::ir::Expr) -> String {
+    let holes: Vec<String> = e
+        .holes
+        .iter()
+        .map(|h| match h {
+            crate::ir::Hole::Lookup { rel, args, .. } => {
+                format!("{}[{}]", rel.0, args.iter().map(expr_text).collect::<Vec<_>>().join(", "))
+            }
+            crate::ir::Hole::Aggregate(a) => {
+                format!("{:?}({})", a.function, a.args.iter().map(expr_text).collect::<Vec<_>>().join(", "))
+            }
+            other => format!("{other:?}"),
+        })
+        .collect();
+    format!("{} {}", e.tokens.0, holes.join(" "))
+}

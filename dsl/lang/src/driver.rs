@@ -1,0 +1,180 @@
+//! Runs the front end: modules, syntax, name resolution and checks.
+
+use crate::diag::{Diagnostic, Severity};
+use crate::ir::Origins;
+use crate::ir::{self, Protocol, RelationKind};
+use crate::print::order::normalize_traced;
+use crate::print::{normalize, print};
+use crate::syntax::{Files, allowed, items, lexical, modules};
+use crate::token::cursor;
+use proc_macro2::{Span, TokenStream};
+use std::collections::BTreeSet;
+
+/// What came of a protocol.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The checked protocol, if there were no errors.
+    pub protocol: Option<ir::Protocol>,
+    /// Errors and warnings, in source order.
+    pub diagnostics: Vec<Diagnostic>,
+}
+
+impl Outcome {
+    /// Whether there is an error among the diagnostics.
+    pub fn has_errors(&self) -> bool {
+        self.diagnostics.iter().any(|d| d.severity == Severity::Error)
+    }
+}
+
+/// For text that stands in no file.
+pub(crate) fn no_files(path: &str) -> Result<String, String> {
+    Err(format!("`{path}` is not looked for: this protocol stands in no file"))
+}
+
+/// Reads and checks the inside of a `protocol!` invocation.
+pub fn parse_protocol(tokens: TokenStream) -> Outcome {
+    parse_protocol_with(tokens, &no_files)
+}
+
+/// The same where files can be read.
+pub fn parse_protocol_with(tokens: TokenStream, files: Files) -> Outcome {
+    parse(tokens, files, true)
+}
+
+/// [`parse_protocol_with`] for callers that show errors only. Looking for warnings takes most of the time.
+pub fn parse_without_warnings(tokens: TokenStream, files: Files) -> Outcome {
+    parse(tokens, files, false)
+}
+
+fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
+    let mut diagnostics = Vec::new();
+    let is_error = |d: &Diagnostic| d.severity == Severity::Error;
+    let written = cursor::flatten(tokens);
+    let (trees, used) = modules::expand(written.clone(), files, &mut diagnostics);
+    // What a module would have declared is missing then, which is no mistake of its own.
+    let complete = !diagnostics.iter().any(is_error);
+    let ast = items::protocol(&trees, &mut diagnostics);
+    let mut protocol = None;
+    if let Some(ast) = ast.filter(|_| complete) {
+        let mut ir = crate::resolve::resolve(&ast, &mut diagnostics);
+        modules::unroute(&used, &mut ir);
+        let whole = !diagnostics.iter().any(is_error);
+        crate::check::errors(&ir, whole, &mut diagnostics);
+        if warn {
+            crate::check::warnings(&ir, whole, &mut diagnostics);
+        }
+        protocol = Some(ir);
+    }
+    let mut diagnostics = tidy(diagnostics);
+    modules::places(&used, &mut diagnostics);
+    if diagnostics.iter().any(is_error) {
+        protocol = None;
+    } else if warn {
+        allowed::silence(&written, &mut diagnostics);
+    }
+    Outcome { protocol, diagnostics }
+}
+
+/// Reads and checks text: the inside of the macro. Spans are relative to the text.
+pub fn parse_str(text: &str) -> Outcome {
+    parse_str_with(text, &no_files)
+}
+
+/// The same where files can be read.
+pub fn parse_str_with(text: &str, files: Files) -> Outcome {
+    match text.parse::<TokenStream>() {
+        Ok(tokens) => parse_protocol_with(tokens, files),
+        Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
+    }
+}
+
+/// Reads text that a program wrote, such as [`print`](crate::print::print)'s. Nobody would read warnings about it, and looking
+/// for them takes most of the time.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn reparse(text: &str) -> Result<ir::Protocol, Vec<Diagnostic>> {
+    reparse_with(text, &no_files)
+}
+
+/// A protocol with further rules: `modules` is the text of a file of modules, and each of `uses` is what follows `use module`.
+///
+/// # Errors
+/// What is wrong with the result.
+pub fn with_modules(
+    p: &ir::Protocol,
+    modules: &str,
+    uses: &[String],
+) -> Result<ir::Protocol, Vec<Diagnostic>> {
+    with_modules_traced(p, modules, uses).map(|(extended, _)| extended)
+}
+
+/// [`with_modules`], and which rule of `p` each rule of the result comes from.
+pub(crate) fn with_modules_traced(
+    p: &ir::Protocol,
+    modules: &str,
+    uses: &[String],
+) -> Result<(ir::Protocol, Origins), Vec<Diagnostic>> {
+    let (normal, origins) = normalize_traced(p);
+    let mut text = print(&normal) + "\nuse \"modules\";\n";
+    text.extend(uses.iter().map(|used| format!("use module {used};\n")));
+    let extended = reparse_with(&text, &|_| Ok(modules.to_owned()))?;
+    let (settled, moves) = normalize_traced(&extended);
+    let origins = origins.then(&Origins::of_appending(&normal, &extended)).then(&moves);
+    // Read once more, so that each rule has a place of its own.
+    Ok((reread(&settled)?, origins))
+}
+
+/// Prepares a protocol that was changed after parsing: [`normalize`]d, and with the columns of relations
+/// written down where inference would no longer find them. What comes back survives printing and parsing,
+/// unless the program itself is wrong: then the errors come back.
+pub fn settle(ir: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
+    settled(ir).map(|(ir, _)| ir)
+}
+
+/// What [`settle`] gives, read back from its text: places are those of that text.
+pub fn reread(ir: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
+    settled(ir).map(|(_, again)| again)
+}
+
+fn settled(ir: &Protocol) -> Result<(Protocol, Protocol), Vec<Diagnostic>> {
+    let mut ir = normalize(ir);
+    // Each round declares at least one relation by itself; without any left, nothing is inferred.
+    loop {
+        let again = reparse(&print(&ir));
+        let open = (0..ir.relations.len()).filter(|i| ir.relations[*i].declared_by.is_some());
+        let differs = |i: &usize| match &again {
+            Ok(again) => again.relations[*i].columns != ir.relations[*i].columns,
+            Err(_) => true,
+        };
+        let changed: Vec<usize> = open.filter(differs).collect();
+        if changed.is_empty() {
+            let again = again?;
+            // The tag of a machine's images has no declaration: its type is what the rules say.
+            for (relation, now) in ir.relations.iter_mut().zip(&again.relations) {
+                if matches!(now.kind, RelationKind::MachineSave(_) | RelationKind::MachineSaved(_)) {
+                    relation.columns.clone_from(&now.columns);
+                }
+            }
+            return Ok((ir, again));
+        }
+        changed.into_iter().for_each(|i| ir.relations[i].declared_by = None);
+        ir = normalize(&ir);
+    }
+}
+
+fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic>> {
+    let tokens = text.parse::<TokenStream>().map_err(|error| vec![lexical(&error, text)])?;
+    let mut outcome = parse(tokens, files, false);
+    outcome.diagnostics.retain(|d| d.severity == Severity::Error);
+    outcome.protocol.ok_or(outcome.diagnostics)
+}
+
+/// Source order, each report once: an `on` prefix is read with every rule in its block.
+fn tidy(mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
+    let at = |span: Span| (span.start().line, span.start().column);
+    diagnostics.sort_by_key(|d| at(d.primary.0));
+    let mut seen = BTreeSet::new();
+    diagnostics.retain(|d| seen.insert((at(d.primary.0), d.code, d.message.clone())));
+    diagnostics
+}

@@ -1,0 +1,100 @@
+//! `held` parts: what a tick sends waits until the units of its streams, up to and including the tick's own, are taken.
+//!
+//! Ticks that send units are numbered. What a tick makes leave besides (messages, answers) is kept in a table under its
+//! number, or under that of the last tick before it that sent units, and leaves when no unit of that tick or an earlier
+//! one is open; at once if none is. The receivers' answers close units ([`super::ordered`]).
+//!
+//! Equal facts of ticks that wait for the same unit leave as one, which a receiver may see without this too: they may
+//! arrive together. Messages to the node itself wait as well, though none would have to. Of two answers to a request the first counts, and
+//! what leaves together has no order: so while one waits, later ones are dropped.
+
+use super::{address, event, passes_on};
+use crate::fresh::Names;
+use crate::ir::query::atoms;
+use crate::ir::{Expr, Head, Protocol, RelId, RelationKind, RoleId, Rule, Tokens};
+use std::collections::BTreeMap;
+
+/// The relations by which the streams of a part say what it waits for.
+pub(super) struct Held {
+    pub streams: String,
+    pub now: String,
+    pub open: String,
+}
+
+impl Held {
+    /// Lets everything wait that a part still sends.
+    pub fn new(out: &mut Protocol, role: RoleId, names: &mut Names, uses: &mut Vec<String>) -> Held {
+        let source = out.role(role).name.clone();
+        let called = names.stem(&format!("{source}_held"));
+        let all = ["streams", "now", "last", "open", "least", "waits", "free"];
+        let all = all.map(|name| names.fresh(&format!("{called}_{name}")));
+        uses.push(format!("ticks({source}, {}) as {called}", all.join(", ")));
+        let [streams, now, last, open, least, waits, free] = all;
+        let racing: BTreeMap<RelId, String> = racing(out, role)
+            .map(|rel| (rel, names.fresh(&format!("{}_told", out.relation(rel).name))))
+            .collect();
+        uses.extend(racing.values().map(|told| format!("answered({source}, {told}) as {told}")));
+        for i in 0..out.rules.len() {
+            let (mut head, place) = (out.rules[i].head.clone(), out.rules[i].place);
+            let Some(rel) = head.relation().filter(|_| out.rules[i].role == role) else { continue };
+            let Some((types, values)) = output(out, &mut head) else { continue };
+            let made = names.stem(&format!("{}_hold", out.relation(rel).name));
+            let leaves = names.fresh(&format!("{made}_leaves"));
+            let [before, after] =
+                [&made, &leaves].map(|name| event(out, name.clone(), role, types.clone(), place));
+
+            // The rule now derives what its head said, and another one says that when it may leave.
+            let vars = names.columns(&out.relation(before).columns);
+            let swap =
+                |(value, var): (&mut Expr, &String)| std::mem::replace(value, Expr::variable(var, place));
+            out.rules[i].head =
+                Head::Now { rel: before, args: values.into_iter().zip(&vars).map(swap).collect() };
+            out.rules.push(passes_on(role, head, after, &vars, place));
+
+            let row: Vec<String> =
+                vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {}", ty.0)).collect();
+            let row = row.join(", ");
+            let ticks = format!("{leaves}, {now}, {last}, {least}, {waits}, {free}");
+            uses.push(match racing.get(&rel) {
+                None => format!("hold({source}, {made}, ({row}), {ticks}) as {made}"),
+                Some(told) => {
+                    format!("hold_first({source}, {made}, ({row}), {}, {told}, {ticks}) as {made}", vars[0])
+                }
+            });
+        }
+        Held { streams, now, open }
+    }
+}
+
+/// The requests that two rules may answer in two ticks.
+fn racing(p: &Protocol, role: RoleId) -> impl Iterator<Item = RelId> {
+    (0..p.relations.len() as u32).map(RelId).filter(move |rel| {
+        let RelationKind::Request(request) = &p.relation(*rel).kind else { return false };
+        let rules: Vec<&Rule> =
+            p.rules_of(role).map(|(_, r)| r).filter(|r| r.head.relation() == Some(*rel)).collect();
+        let at_once =
+            |rule: &&Rule| atoms(&rule.body).iter().any(|(atom, _)| atom.rel == *rel && !atom.negated);
+        rules.len() > 1 && (request.resend || !rules.iter().all(at_once))
+    })
+}
+
+/// The types and values in a head that makes something leave.
+fn output<'h>(p: &Protocol, head: &'h mut Head) -> Option<(Vec<Tokens>, Vec<&'h mut Expr>)> {
+    let relation = p.relation(head.relation()?);
+    let of_req = Tokens::name("Req");
+    Some(match (head, &relation.kind) {
+        (Head::Send { args, to, .. }, _) => {
+            let types = relation.columns.iter().map(|c| c.ty.clone());
+            [(address(p, relation), to)].into_iter().chain(types.zip(args)).unzip()
+        }
+        (Head::Reply { req, args, .. }, RelationKind::Request(request)) => {
+            let types = request.reply.iter().map(|c| c.ty.clone());
+            [(of_req, req)].into_iter().chain(types.zip(args)).unzip()
+        }
+        (Head::Refuse { req, error, .. }, RelationKind::Request(request)) => {
+            (vec![of_req, request.error.clone()?], vec![req, error])
+        }
+        (Head::Redirect { req, to, .. }, _) => (vec![of_req, address(p, relation)], vec![req, to]),
+        _ => return None,
+    })
+}

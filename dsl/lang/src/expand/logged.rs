@@ -1,0 +1,175 @@
+//! `logged` messages: a durable outbox at the sender, and a durable record of what has come at the receiver.
+//!
+//! For every logged message and every role that sends it:
+//! - All that a tick sends to one node is one *unit*, kept in a durable table and numbered within the sender's
+//!   incarnation. Whoever survives a crash as of that tick finds the unit again.
+//! - The receiver remembers the units that it took in a durable table (numbers run without gaps, so little more than the
+//!   last one is kept for each incarnation of a sender), and answers each copy. The answer leaves when the tick that took the unit is stable,
+//!   as everything does; then the sender forgets the unit.
+//! - Nothing is sent again by a clock. Between two live incarnations a message arrives exactly once, so only a crash can
+//!   lose one: a sender that comes back sends all units that it still has, and a receiver that comes back asks for them.
+//!   Copies do no harm, so these messages are plain.
+//!
+//! So each fact of a tick that survives is taken, once, in a tick that survives. Its cost is one durable row, one answer and
+//! one entry in a range for each tick and receiver, whatever the number of facts; the facts of a unit are taken in one
+//! tick, which the network would have allowed.
+//!
+//! What a node sends to itself waits in one durable table, until a plain message to the node has it taken out.
+//!
+//! Omitted: `ordered` messages that are logged. Rescaling ([`Routing`] of the outbox is not said) needs
+//! outboxes that are empty: stop the nodes when they are at rest.
+
+// A diagnostic is large and made once per mistake.
+#![allow(clippy::result_large_err)]
+
+use super::{Carried, ROUTED, divert};
+use crate::diag::Diagnostic;
+use crate::driver::with_modules_traced;
+use crate::fresh::Names;
+use crate::ir::Origins;
+use crate::ir::{Constant, Protocol, Routing, Tokens};
+use crate::names::numbered;
+use std::collections::BTreeSet;
+
+/// Puts all logged messages into plain rules.
+///
+/// # Errors
+/// What does not run yet, with its place.
+pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
+    expand_traced(p).map(|(plain, _)| plain)
+}
+
+pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Diagnostic>> {
+    let both = p.relations.iter().filter(|r| r.delivery.logged && r.delivery.ordered);
+    let refused: Vec<Diagnostic> = both
+        .map(|r| {
+            let message = format!("`{}` is ordered and logged, which does not run yet", r.name);
+            let help = "keep what is durable with the half that sends, or let the parts share fate";
+            Diagnostic::error("does-not-run", r.place.0, message).help(help)
+        })
+        .collect();
+    if !refused.is_empty() {
+        return Err(refused);
+    }
+    let mut out = p.clone();
+    let mut names = Names::of(p);
+    let (mut uses, mut taken, mut lanes) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
+        let m = p.relation(message);
+        let receiver = m.role.expect("a message is sent to a role");
+        let [source, target, from, to] =
+            [sender, receiver, p.family(sender), p.family(receiver)].map(|role| &p.role(role).name);
+        let (mut sent, arrived) = (out.relation(sent).name.clone(), &m.name);
+        let Carried { arguments: carried, typed, .. } =
+            Carried::of(p, m, [source, &sent], &mut names, &mut uses);
+        let lane = names.clone().variable("p");
+        let lane =
+            if p.role(receiver).partitioned { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
+        // Folders know the tables by this name, so nothing else in the program has a part in it.
+        let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
+        taken.insert(called.clone());
+        lanes.extend(p.role(receiver).partitioned.then(|| format!("{called}_kept")));
+        if sender == receiver && m.routing != Some(Routing::All) {
+            let all = std::mem::replace(&mut sent, names.declare(&format!("{arrived}_away")));
+            uses.push(format!(
+                "loopback({source}, {to}, {all}, {sent}, {arrived}, {typed}) as {called}_self"
+            ));
+        }
+        uses.push(format!(
+            "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
+        ));
+    }
+    let (mut out, origins) =
+        with_modules_traced(&out, &[include_str!("logged.anabranch"), ROUTED].concat(), &uses)?;
+    // What was kept before the receiver was partitioned is for its only partition.
+    for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
+        kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
+    }
+    Ok((out, Origins::identity(p).then(&origins)))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::ir::Protocol;
+
+    fn plain(program: &str) -> Protocol {
+        let outcome = crate::parse_str(program);
+        let p = outcome.protocol.unwrap_or_else(|| panic!("{:?}", outcome.diagnostics));
+        crate::expand::expand(&p).unwrap_or_else(|e| panic!("{e:?}"))
+    }
+
+    #[test]
+    fn a_message_becomes_units() {
+        let p = plain(
+            "protocol p; role a; role b of a; message go(x: u64) to a; message tell(from: a, x: u64) to b logged; \
+             at a { tell(me, x) @ me <~ go(x); } at b { durable table t(x: u64); t(x) <= tell(_, x); }",
+        );
+        assert!(p.relations.iter().all(|r| !r.delivery.logged));
+        let text = crate::print::print(&p).split_whitespace().collect::<Vec<_>>().join(" ");
+        for rule in [
+            "tell_log_bundle(to, collect((c0, c1))) <= tell_out(to, c0, c1)",
+            "tell(c0, c1) <= !old tell_log_have(s, r, e, u), for (c0, c1) in f;",
+            // Folders know them by these names.
+            "durable table tell_log_kept(to: a, era: u64, unit: u64 => facts: Vec<(a, u64)>);",
+            "durable table tell_log_have(sender: a, part: u64, era: u64, unit: u64);",
+        ] {
+            assert!(text.contains(rule), "{rule}\nis not in\n{text}");
+        }
+    }
+
+    #[test]
+    fn durable_names_do_not_depend_on_others() {
+        let p = plain(
+            "protocol p; role a; role b; param unit: u64; message go(x: u64) to a; message tell(x: u64) to b logged; \
+             at a { tell(count(x)) @ o <~ go(x), b(o); tell(max(x)) @ o <~ go(x), b(o), if x < unit; } \
+             at b { durable table tell_logins(x: u64); tell_logins(x) <= tell(x); }",
+        );
+        let kept = "durable table tell_log_kept(to: b, era: u64, unit: u64 => facts: Vec<u64>);";
+        assert!(crate::print::print(&p).contains(kept), "{}", crate::print::print(&p));
+    }
+
+    /// Routed by an expression, to a number and to all; without columns; names that variables might have had.
+    #[test]
+    fn partitions_on_both_sides() {
+        let p = plain(
+            "protocol p; role era, partitioned; role unit, partitioned; param facts: u64; message go(x: u64) to era routed by x; \
+             message one(to: unit, x: u64) to unit routed by x + 1, logged; message two(x: u64) to unit routed to x, logged; \
+             message all() to unit routed to all, logged; message back(x: u64) to era routed by x, logged; \
+             at era { on go(x), unit(u) { one(u, x) @ u <~; two(x) @ u <~; all() @ u <~ if x < facts; } on back(x) {} } \
+             at unit { on one(u, x) { back(x) @ a <~ era(a); } on two(x) {} on all() {} }",
+        );
+        let text = crate::print::print(&p);
+        for part in [
+            "for p in [one_out_there[c0, c1].unwrap_or(unit.partition_of(0u64))]",
+            "for p in [(c0) % unit.partitions()]",
+            "for p in 0..unit.partitions()",
+            "collect(true)",
+        ] {
+            assert!(text.contains(part), "{part}\nis not in\n{text}");
+        }
+    }
+
+    #[test]
+    fn what_stays_in_its_node_needs_no_unit() {
+        let p = plain(
+            "protocol p; role a, partitioned; message go(x: u64) to a routed by x; message on_key(x: u64) to a routed by x / 2, logged; \
+             message bare() to a routed to 0, logged; message all() to a routed to all, logged; \
+             at a { on go(x) { on_key(x) @ me <~; bare() @ me <~; all() @ me <~; } on on_key(x) {} on bare() {} on all() {} }",
+        );
+        let own = p.relations.iter().filter(|r| r.durable && r.name.ends_with("_own"));
+        // `rescale` knows them by these names.
+        assert_eq!(own.map(|r| &*r.name).collect::<Vec<_>>(), ["on_key_log_self_own", "bare_log_self_own"]);
+    }
+
+    #[test]
+    fn more_columns_than_a_tuple_has() {
+        let columns: Vec<String> = (0..17).map(|i| format!("x{i}: u64")).collect();
+        let names: Vec<String> = (0..17).map(|i| format!("x{i}")).collect();
+        let (columns, names) = (columns.join(", "), names.join(", "));
+        let p = plain(&format!(
+            "protocol p; role a; role b; message go({columns}) to a; message tell({columns}) to b logged; \
+             at a {{ tell({names}) @ x <~ go({names}), b(x); }} at b {{ durable table t({columns}); t({names}) <= tell({names}); }}"
+        ));
+        assert!(crate::print::print(&p).contains("(c7, c8, c9, c10, c11, c12, c13, (c14, c15, c16))"));
+    }
+}

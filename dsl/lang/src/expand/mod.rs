@@ -1,0 +1,299 @@
+//! What scaled protocols say beyond plain rules, put into plain rules.
+//!
+//! [`expand`] is to be called before plans, code and interpretation; it is the identity on protocols that say nothing of
+//! the kind. It knows `logged` messages ([`logged`]), `ordered` ones ([`ordered`]) between parts of an instance that
+//! share fate, and what is `held` because of them. What the language can say and nothing carries out yet (`sealed`,
+//! `replicated`, other streams) is refused here: to run it as if it were not said would be wrong without a word.
+//!
+//! The rules are modules of the language, in the files `*.anabranch` beside this one. The code here says which are used, and with what.
+
+mod held;
+pub mod logged;
+pub mod ordered;
+
+use crate::diag::Diagnostic;
+use crate::expr::may_fail;
+use crate::fresh::Names;
+use crate::ir::Origins;
+use crate::ir::{
+    Atom, Column, Delivery, Expr, Head, Literal, Pattern, Place, Protocol, RelId, Relation, RelationKind,
+    RoleId, Routing, Rule, Tokens, Var, Version,
+};
+use crate::token::cursor::is_member;
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
+use std::collections::BTreeMap;
+
+/// The same protocol in plain rules. Places are those of the generated text.
+///
+/// # Errors
+/// What does not run yet, each with its place.
+pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
+    expand_traced(p).map(|(plain, _)| plain)
+}
+
+/// [`expand`], and which of the written rules each plain rule comes from.
+///
+/// # Errors
+/// As [`expand`].
+pub fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Diagnostic>> {
+    let unknown = unknown(p);
+    if !unknown.is_empty() {
+        return Err(unknown);
+    }
+    let logged = p.relations.iter().any(|r| r.delivery.logged);
+    let (p, origins) = if logged { logged::expand_traced(p)? } else { (p.clone(), Origins::identity(p)) };
+    if !p.relations.iter().any(|r| r.delivery.ordered) && !p.roles.iter().any(|r| r.held) {
+        return Ok((p, origins));
+    }
+    ordered::expand_traced(&p).map(|(plain, next)| (plain, origins.then(&next)))
+}
+
+/// What both kinds of messages need beside their own modules.
+const ROUTED: &str = "
+    module routed(source: role, sent: relation, row: columns, there: value, known: relation) {
+        at source {
+            event known(row => to: u64);
+            known(row, there) <= sent(_, row);
+        }
+    }";
+
+/// A message as arguments of the modules that carry it.
+struct Carried {
+    /// `row`, `fact`, `Facts` and `partitions`.
+    arguments: String,
+    /// The same with the types of `row`, and that of one fact.
+    typed: String,
+    /// The type of a list of its facts.
+    ty: String,
+}
+
+impl Carried {
+    /// `sent` is the event of `source` that stands for it.
+    fn of(
+        p: &Protocol,
+        m: &Relation,
+        [source, sent]: [&str; 2],
+        names: &mut Names,
+        uses: &mut Vec<String>,
+    ) -> Carried {
+        let mut local = names.clone();
+        let vars: Vec<String> = (0..m.columns.len()).map(|i| local.fresh(&format!("c{i}"))).collect();
+        let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
+        let row =
+            vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {ty}")).collect::<Vec<_>>().join(", ");
+        let role = m.role.map_or("", |r| &p.role(r).name);
+        let mut one = |e: &Expr, partition: &dyn Fn(&str) -> String| {
+            let there = partition(&columns_in(e, &m.columns, &vars));
+            if !may_fail(&e.tokens.0) {
+                return format!("[{there}]");
+            }
+            // What has no value counts as 0, and would derive nothing.
+            let known = names.declare(&format!("{sent}_there"));
+            uses.push(format!("routed({source}, {sent}, ({row}), {there}, {known}) as {known}"));
+            format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
+        };
+        let partitions = match &m.routing {
+            None => "[0u64]".to_owned(),
+            Some(Routing::By(e)) => one(e, &|key| format!("{role}.partition_of({key})")),
+            Some(Routing::To(e)) => one(e, &|number| format!("({number}) % {role}.partitions()")),
+            Some(Routing::All) => format!("0..{role}.partitions()"),
+        };
+        let (fact, one) = (nested(&vars, "true"), nested(&types, "bool"));
+        Carried {
+            arguments: format!("({}), {fact}, Vec<{one}>, {partitions}", vars.join(", ")),
+            typed: format!("({row}), {fact}, {one}, {partitions}"),
+            ty: format!("Vec<{one}>"),
+        }
+    }
+}
+
+/// Lets the rules that send some messages derive events instead, and makes events of these messages. Gives the former, by message and sender.
+fn divert(
+    out: &mut Protocol,
+    names: &mut Names,
+    which: impl Fn(Delivery) -> bool,
+) -> BTreeMap<(RelId, RoleId), RelId> {
+    let mut diverted = BTreeMap::new();
+    for i in 0..out.rules.len() {
+        let Head::Send { rel, args, to } = out.rules[i].head.clone() else { continue };
+        let (message, sender) = (out.relation(rel).clone(), out.rules[i].role);
+        if !which(message.delivery) {
+            continue;
+        }
+        let columns = message.columns.iter().map(|c| c.ty.clone());
+        let (types, place) =
+            (Vec::from_iter([address(out, &message)].into_iter().chain(columns)), message.place);
+        let declare = |out: &mut Protocol, names: &mut Names| {
+            event(out, names.declare(&format!("{}_out", message.name)), sender, types.clone(), place)
+        };
+        let mut sent = *diverted.entry((rel, sender)).or_insert_with(|| declare(out, names));
+        // An event with an aggregate has one rule.
+        if args.iter().any(crate::ir::query::has_aggregate) {
+            let own = declare(out, names);
+            let vars = names.columns(&out.relation(own).columns);
+            let head = Head::Now { rel: sent, args: vars.iter().map(|v| Expr::variable(v, place)).collect() };
+            out.rules.push(passes_on(sender, head, own, &vars, place));
+            sent = own;
+        }
+        out.rules[i].head = Head::Now { rel: sent, args: [to].into_iter().chain(args).collect() };
+    }
+    for relation in out.relations.iter_mut().filter(|r| which(r.delivery)) {
+        relation.kind = RelationKind::Event;
+        relation.delivery = Delivery::default();
+        relation.routing = None;
+        // A message's key holds without being looked after; an event's would be.
+        relation.key = None;
+    }
+    diverted
+}
+
+/// A rule that says `head` for each row of an event.
+fn passes_on(role: RoleId, head: Head, rel: RelId, vars: &[String], place: Place) -> Rule {
+    let args = vars.iter().map(|name| Pattern::Var(Var { name: name.clone(), place })).collect();
+    let atom = Atom { rel, version: Version::Now, negated: false, args, at: None, place };
+    Rule { role, head, body: vec![Literal::Atom(atom)], on: None, docs: Vec::new(), place }
+}
+
+/// A tuple of any length; of none, something else.
+fn nested(items: &[String], none: &str) -> String {
+    match items {
+        [] => none.to_owned(),
+        [one] => one.clone(),
+        few if few.len() <= 8 => format!("({})", few.join(", ")),
+        many => format!("({}, {})", many[..7].join(", "), nested(&many[7..], none)),
+    }
+}
+
+/// The type of the addresses at which a message or request is taken.
+fn address(p: &Protocol, input: &Relation) -> Tokens {
+    Tokens::name(&p.role(p.family(input.role.expect("messages and requests belong to a role"))).name)
+}
+
+/// Declares an event.
+fn event(
+    out: &mut Protocol,
+    name: String,
+    role: RoleId,
+    types: impl IntoIterator<Item = Tokens>,
+    place: Place,
+) -> RelId {
+    let column = |(i, ty)| Column { name: format!("c{i}"), ty, lattice: None, first: None, place };
+    out.relations.push(Relation {
+        name,
+        docs: Vec::new(),
+        role: Some(role),
+        kind: RelationKind::Event,
+        columns: types.into_iter().enumerate().map(column).collect(),
+        key: None,
+        durable: false,
+        ghost: false,
+        routing: None,
+        delivery: Delivery::default(),
+        replicated: false,
+        call: None,
+        declared_by: None,
+        place,
+    });
+    RelId(out.relations.len() as u32 - 1)
+}
+
+/// An expression over the columns of a message, with variables in place of the columns.
+fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
+    fn go(tokens: TokenStream, seen: &dyn Fn(&Ident) -> Option<Ident>) -> TokenStream {
+        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+        let renamed = tokens.iter().cloned().enumerate().map(|(at, token)| match token {
+            TokenTree::Ident(i) if !is_member(&tokens, at) => TokenTree::Ident(seen(&i).unwrap_or(i)),
+            TokenTree::Group(g) => TokenTree::Group(Group::new(g.delimiter(), go(g.stream(), seen))),
+            other => other,
+        });
+        renamed.collect()
+    }
+    let used = || columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
+    // In the braces of a struct or a format string, columns keep their names.
+    let text = e.tokens.0.to_string();
+    if text.contains('{') {
+        let lets = used().map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name));
+        return format!("{{ {}{text} }}", lets.collect::<String>());
+    }
+    let seen = |i: &Ident| {
+        used().find(|(c, _)| *i == c.name).map(|(_, variable)| Ident::new(variable, Span::call_site()))
+    };
+    go(e.tokens.0.clone(), &seen).to_string()
+}
+
+/// Words that can be written, and that nothing carries out yet.
+fn unknown(p: &Protocol) -> Vec<Diagnostic> {
+    let mut found = Vec::new();
+    let mut refuse = |word: &'static str, place: Place, name: &str, help: &str| {
+        let message = format!("`{name}` is {word}, which does not run yet");
+        found.push(Diagnostic::error("does-not-run", place.0, message).help(help));
+    };
+    for role in &p.roles {
+        if role.sequencer {
+            refuse(
+                "a sequencer",
+                role.place,
+                &role.name,
+                "partial partitioning writes its sequencer as plain rules",
+            );
+        }
+    }
+    for rule in p.rules.iter().filter(|rule| p.role(rule.role).held) {
+        if let Head::Send { rel, .. } = &rule.head
+            && p.relation(*rel).delivery.logged
+        {
+            let help = "after a crash it would leave without what it was held for: let the part send it";
+            refuse("logged, and sent by a role that is held", rule.place, &p.relation(*rel).name, help);
+        }
+    }
+    for relation in &p.relations {
+        if relation.delivery.sealed {
+            refuse(
+                "sealed",
+                relation.place,
+                &relation.name,
+                "count the parts, and take them when all are here",
+            );
+        }
+        if relation.replicated {
+            refuse(
+                "replicated",
+                relation.place,
+                &relation.name,
+                "send its rows to all partitions: `routed to all`",
+            );
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    /// What would run as if a word had not been said is refused, by that word.
+    #[track_caller]
+    fn refused(program: &str, words: &[&str]) {
+        let outcome = crate::parse_str(program);
+        let p = outcome.protocol.unwrap_or_else(|| panic!("{:?}", outcome.diagnostics));
+        let errors = super::expand(&p).expect_err("it does not run");
+        assert_eq!(errors.len(), words.len(), "{errors:?}");
+        for (error, word) in errors.iter().zip(words) {
+            assert!(error.message.contains(word), "{} is not about {word}", error.message);
+        }
+    }
+
+    #[test]
+    fn words_that_nothing_carries_out() {
+        let rules = "at a { tell(me, x) @ me <~ go(x); } at b { table t(x: u64); t(x) <= tell(_, x); }";
+        let program = |role: &str, delivery: &str| {
+            format!(
+                "protocol p; role a, shares fate; role b of a, shares fate{role}; message go(x: u64) to a; \
+                 message tell(from: a, x: u64) to b{delivery}; {rules}"
+            )
+        };
+        refused(&program("", " ordered, logged"), &["ordered and logged"]);
+        refused(&program("", " sealed"), &["sealed"]);
+        refused(&program(", sequencer", ""), &["sequencer"]);
+        let plain = crate::parse_str(&program("", "")).protocol.expect("a protocol");
+        assert_eq!(super::expand(&plain).expect("plain rules run"), plain);
+    }
+}

@@ -1,0 +1,162 @@
+//! Names for what is generated: relations, roles, and the variables of generated rules.
+//!
+//! A name that means something where a generated rule stands is not bound there but compared with: a variable `x1` beside
+//! `param x1` lets rows vanish without a word. So whoever generates rules takes every name from here.
+
+use crate::expr::{captured, is_constant};
+use crate::ir::{Column, Protocol};
+use crate::names::{WORDS, imported};
+use crate::names::{is_name, numbered};
+use crate::resolve::types::is_known;
+use crate::token::cursor::is_member;
+use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
+use std::collections::BTreeSet;
+
+/// The names of a protocol, and those that were given out since.
+#[derive(Clone, Debug)]
+pub struct Names {
+    /// What a rule does not take for a variable of its own: declarations, imports, functions, words.
+    meant: BTreeSet<String>,
+    /// Every name that stands anywhere, variables too.
+    used: BTreeSet<String>,
+}
+
+impl Names {
+    /// All names of a protocol.
+    pub fn of(p: &Protocol) -> Names {
+        let mut meant: BTreeSet<String> = WORDS.iter().map(|w| w.to_string()).collect();
+        meant.extend(p.relations.iter().map(|r| r.name.clone()));
+        meant.extend(p.roles.iter().map(|r| r.name.clone()));
+        meant.extend(p.params.iter().map(|r| r.name.clone()));
+        meant.extend(p.aliases.iter().map(|r| r.name.clone()));
+        meant.extend(p.machines.iter().map(|r| r.name.clone()));
+        meant.extend(p.uses.iter().flat_map(|u| imported(&u.0)));
+        let mut used = meant.clone();
+        let text: TokenStream = crate::print::print(p).parse().expect("a protocol's text is made of tokens");
+        mentioned(text, &mut meant, &mut used);
+        Names { meant, used }
+    }
+
+    /// Whether a name can be given to a relation or a role.
+    pub fn is_free(&self, name: &str) -> bool {
+        is_name(name) && !name.starts_with("__") && !self.meant.contains(name)
+    }
+
+    /// Whether it stands nowhere yet: a role can be called so, since no variable is.
+    pub fn is_new(&self, name: &str) -> bool {
+        self.is_free(name) && !self.used.contains(name) && !is_known(name) && name != "Client"
+    }
+
+    /// A name that stands nowhere yet, for a declaration or for a variable beside those of a user's rule.
+    pub fn fresh(&mut self, wanted: &str) -> String {
+        let name = numbered(&wanted.replace('.', "_"), |n| self.is_new(n));
+        self.take(&name);
+        name
+    }
+
+    /// A name for a declaration, which may be one that variables have.
+    pub fn declare(&mut self, wanted: &str) -> String {
+        let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n));
+        self.take(&name);
+        name
+    }
+
+    /// A name that is part of no other, so that names made of it and more are new as well.
+    pub fn stem(&mut self, wanted: &str) -> String {
+        let inside = |n: &str| self.used.iter().any(|name| name.contains(n));
+        let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n) && !inside(n));
+        self.take(&name);
+        name
+    }
+
+    /// A variable for a generated rule that holds no user's: other ones, taken from the same copy of these names, differ.
+    pub fn variable(&mut self, wanted: &str) -> String {
+        let name = numbered(wanted, |n| self.is_free(n));
+        self.take(&name);
+        name
+    }
+
+    /// Gives a name out as it is.
+    pub fn take(&mut self, name: &str) {
+        self.meant.insert(name.to_owned());
+        self.used.insert(name.to_owned());
+    }
+
+    /// Variables for a rule that holds no others: as wanted where that means nothing, and all different.
+    pub fn variables<'a>(&self, wanted: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+        let wanted: Vec<&str> = wanted.into_iter().collect();
+        let free = |n: &str| self.is_free(n) && !is_constant(&Ident::new(n, Span::call_site()));
+        let mut out: Vec<String> = Vec::new();
+        for name in &wanted {
+            let name = match free(name) && !out.iter().any(|o| o == name) {
+                true => name.to_string(),
+                false => numbered(&name.to_lowercase(), |n| {
+                    free(n) && !wanted.contains(&n) && !out.iter().any(|o| o == n)
+                }),
+            };
+            out.push(name);
+        }
+        out
+    }
+
+    /// Variables for the columns of a relation, in a rule that holds no others.
+    pub fn columns(&self, columns: &[Column]) -> Vec<String> {
+        self.variables(columns.iter().map(|c| c.name.as_str()))
+    }
+}
+
+/// Every name in some tokens; those that are called mean something.
+fn mentioned(tokens: TokenStream, meant: &mut BTreeSet<String>, used: &mut BTreeSet<String>) {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    for (at, token) in tokens.iter().enumerate() {
+        match token {
+            TokenTree::Ident(i) => {
+                let called = matches!(tokens.get(at + 1), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
+                if called && !is_member(&tokens, at) {
+                    meant.insert(i.to_string());
+                }
+                used.insert(i.to_string());
+            }
+            TokenTree::Group(g) => mentioned(g.stream(), meant, used),
+            TokenTree::Literal(l) => used.extend(captured(l).iter().map(ToString::to_string)),
+            TokenTree::Punct(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(text: &str) -> Names {
+        let outcome = crate::parse_str(text);
+        Names::of(&outcome.protocol.unwrap_or_else(|| panic!("{:?}", outcome.diagnostics)))
+    }
+
+    const P: &str = "protocol p; use crate::{digest, limit as most}; role r; param x1: u64; message m(a: u64, partition: u64) to r; \
+        at r { table base(k: u64); table base_2(k: u64); base(v) <= m(v, _), if v < x1 + most; base_2(w) <= m(w, _), if digest(w) > 0; }";
+
+    #[test]
+    fn what_has_a_meaning_is_no_variable() {
+        let names = names(P);
+        let wanted = ["k", "partition", "x1", "digest", "most", "base", "Big", "r", "match", "k_2"];
+        let found =
+            ["k", "partition_2", "x1_2", "digest_2", "most_2", "base_3", "big", "r_2", "match_2", "k_2"];
+        assert_eq!(names.variables(wanted), found);
+        // A name that another column has is not taken for it.
+        assert_eq!(names.variables(["partition", "partition_2"]), ["partition_3", "partition_2"]);
+    }
+
+    #[test]
+    fn declarations() {
+        let mut names = names(P);
+        assert_eq!(names.declare("base"), "base_3");
+        assert_eq!(names.declare("v"), "v");
+        assert_eq!(names.fresh("w"), "w_2");
+        assert_eq!(names.fresh("kv.done"), "kv_done");
+        assert_eq!(names.stem("ase"), "ase_4");
+        for name in ["kv_done", "me", "fn", "a b", " a", "r#fn", "r#a"] {
+            assert!(!names.is_free(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Facts about names: which are reserved, which a `use` imports, and which are close to each other.
+
+use proc_macro2::Ident;
+use std::collections::BTreeSet;
+
+/// Keywords of the language.
+pub const WORDS: &[&str] = &[
+    "me",
+    "old",
+    "new",
+    "on",
+    "at",
+    "forget",
+    "reply",
+    "refuse",
+    "redirect",
+    "start",
+    "replaced",
+    "never",
+    "partition",
+];
+
+/// Whether a text can name something that is generated: one word, no keyword, and no raw identifier.
+pub fn is_name(text: &str) -> bool {
+    !text.starts_with("r#") && syn::parse_str::<Ident>(text).is_ok_and(|name| name == text)
+}
+
+/// A name as wanted, or with the first number that makes it free.
+pub(crate) fn numbered(wanted: &str, free: impl Fn(&str) -> bool) -> String {
+    let more = (2..).map(|n| format!("{wanted}_{n}"));
+    let mut all = [wanted.to_owned()].into_iter().chain(more);
+    all.find(|name| free(name)).expect("numbers do not end")
+}
+
+/// The names that a `use` brings in.
+pub fn imported(tokens: &proc_macro2::TokenStream) -> BTreeSet<String> {
+    fn names(tree: &syn::UseTree) -> BTreeSet<String> {
+        match tree {
+            syn::UseTree::Path(p) => names(&p.tree),
+            syn::UseTree::Name(n) => [n.ident.to_string()].into(),
+            syn::UseTree::Rename(r) => [r.rename.to_string()].into(),
+            syn::UseTree::Glob(_) => BTreeSet::new(),
+            syn::UseTree::Group(g) => g.items.iter().flat_map(names).collect(),
+        }
+    }
+    syn::parse2(quote::quote!(#tokens;)).map(|item: syn::ItemUse| names(&item.tree)).unwrap_or_default()
+}
+
+/// Edit distance.
+pub fn distance(a: &str, b: &str) -> usize {
+    let b: Vec<char> = b.chars().collect();
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.chars().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, y) in b.iter().enumerate() {
+            let next = (diagonal + (x != *y) as usize).min(row[j] + 1).min(row[j + 1] + 1);
+            diagonal = std::mem::replace(&mut row[j + 1], next);
+        }
+    }
+    row[b.len()]
+}

@@ -1,0 +1,303 @@
+//! Rules whose work can exceed what changed, read off the plans.
+//!
+//! A tick should cost by the facts that it takes and gives. Reading rows by their key does, and so does reading a group of which each row gives a fact, or one that
+//! has a row for each instance at most. All else is named here. It is no mistake: the table may be small, or the event rare.
+
+use super::{
+    Access, AggregateSpec, Class, Col, Emit, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan, Slot,
+    Start, Step, Version, ViewKind,
+};
+use crate::ir::query;
+use crate::ir::{AggregateFn, Head, Place, Protocol, RoleId, RuleId};
+use crate::keys::body::{Columns, close};
+use std::collections::BTreeSet;
+
+/// Work that grows with a relation.
+#[derive(Clone, Debug)]
+pub struct Costly {
+    /// The atom that reads the relation, or the view.
+    pub place: Place,
+    /// What is done.
+    pub what: String,
+    /// In which order the rule reads, and by which columns; empty where that does not matter.
+    pub order: String,
+    /// What would help.
+    pub help: String,
+}
+
+/// All of a protocol, in the order of its text.
+pub fn costly(p: &Protocol) -> Vec<Costly> {
+    let mut found = Vec::new();
+    for role in (0..p.roles.len() as u32).map(RoleId) {
+        let plan = super::lower(p, role);
+        let mut costs = Costs { p, plan: &plan, found: &mut found };
+        for step in &plan.steps {
+            match step {
+                Step::Run(all) => all.iter().for_each(|pipeline| costs.pipeline(pipeline)),
+                Step::Fixpoint(stratum) => stratum.seeds.iter().for_each(|pipeline| costs.pipeline(pipeline)),
+                _ => {}
+            }
+        }
+        for relation in &plan.relations {
+            relation.deltas.iter().for_each(|pipeline| costs.pipeline(pipeline));
+            costs.view(relation);
+        }
+    }
+    found.sort_by_key(|costly| position(costly.place));
+    found.dedup_by_key(|costly| position(costly.place));
+    found
+}
+
+fn position(place: Place) -> (usize, usize) {
+    (place.0.start().line, place.0.start().column)
+}
+
+struct Costs<'a> {
+    p: &'a Protocol,
+    plan: &'a RolePlan,
+    found: &'a mut Vec<Costly>,
+}
+
+impl Costs<'_> {
+    fn view(&mut self, view: &Relation) {
+        let (Class::View { kind, .. }, Some(source), false) = (&view.class, view.source, view.ghost) else {
+            return;
+        };
+        let (what, help) = match kind {
+            ViewKind::Recursive(unit) if !self.plan.recursive[*unit].insert_only => (
+                "is recursive over rows that can go, so each change derives all of it anew",
+                "keep the result in a table, and let rules with events insert and delete its rows",
+            ),
+            ViewKind::Aggregate(spec) if self.collects_many(spec) => (
+                "makes a group's whole list anew when one of its rows changes",
+                "if the list is read less often than it changes, collect it in the rule that needs it",
+            ),
+            _ => return,
+        };
+        let (place, what) = (self.p.relation(source).place, format!("`{}` {what}", view.name));
+        self.found.push(Costly { place, what, order: String::new(), help: help.into() });
+    }
+
+    fn collects_many(&self, spec: &AggregateSpec) -> bool {
+        let grouped =
+            |pattern| query::vars(pattern).iter().any(|v| spec.group.iter().any(|(name, _)| name == v));
+        spec.functions.iter().any(|f| f.function == AggregateFn::Collect)
+            && query::atoms(&self.p.rules[spec.rule.index()].body).into_iter().any(|(atom, _)| {
+                let given = (0..atom.args.len()).filter(|c| grouped(&atom.args[*c]));
+                let rel = self.plan.of[&atom.rel];
+                !atom.negated && !self.is_foreign(rel, atom.place) && !self.few(rel, given)
+            })
+    }
+
+    /// Whether an atom is none that the user wrote. All of a module from elsewhere stands at one place.
+    fn is_foreign(&self, rel: RelIx, read: Place) -> bool {
+        self.plan
+            .relation(rel)
+            .source
+            .is_none_or(|rel| position(self.p.relation(rel).place) == position(read))
+    }
+
+    /// Whether a rule, or its block, deletes from a table: then each row is read once.
+    fn drains(&self, rule: RuleId, table: RelIx) -> bool {
+        let rule = &self.p.rules[rule.index()];
+        let mut block =
+            self.p.rules.iter().filter(|other| rule.on.is_some() && other.on == rule.on).chain([rule]);
+        block.any(|rule| matches!(rule.head, Head::Delete { rel, .. } if Some(rel) == self.plan.relation(table).source))
+    }
+
+    fn pipeline(&mut self, pipeline: &Pipeline) {
+        let Start::Rows { rel: first, cols, .. } = &pipeline.start else { return };
+        if matches!(self.plan.relation(*first).class, Class::Instances(_) | Class::Input(InputKind::Start)) {
+            return; // once in a life
+        }
+        for tail in &pipeline.tails {
+            let head = tail.rule.and_then(|rule| self.p.rules[rule.index()].head.relation());
+            if head.is_some_and(|head| self.p.relation(head).ghost) {
+                continue;
+            }
+            let ops: Vec<&Op> = pipeline.ops.iter().chain(&tail.ops).collect();
+            for (at, op) in ops.iter().enumerate() {
+                let (Op::Probe(access) | Op::Absent(access)) = op else { continue };
+                let patterns = access.cols.iter().any(|col| matches!(col, Col::Match(..)));
+                if (access.once || matches!(op, Op::Absent(_))) && !patterns {
+                    continue;
+                }
+                if tail.rule.is_some_and(|rule| self.drains(rule, access.rel))
+                    && !filtered(access, &ops[at + 1..])
+                {
+                    continue;
+                }
+                if let Some((what, help)) = self.judge(
+                    (*first, cols, pipeline.negated),
+                    &ops[..at],
+                    access,
+                    &ops[at + 1..],
+                    &tail.emit,
+                ) {
+                    let what = format!("for each {} this {what}", self.cause(*first));
+                    self.found.push(Costly {
+                        place: access.place,
+                        what,
+                        order: self.order(*first, &ops),
+                        help,
+                    });
+                }
+            }
+        }
+    }
+
+    /// What is costly about an access, and what would help.
+    fn judge(
+        &self,
+        (first, cols, negated): (RelIx, &[Col], bool),
+        before: &[&Op],
+        access: &Access,
+        after: &[&Op],
+        emit: &Emit,
+    ) -> Option<(String, String)> {
+        let relation = self.plan.relation(access.rel);
+        let (name, by) = (&relation.name, &relation.indexes[access.index.index()].columns);
+        if access.unique
+            || self.is_foreign(access.rel, access.place)
+            || self.few(access.rel, by.iter().copied())
+        {
+            return None;
+        }
+        let mut asked: Vec<Slot> = access.cols.iter().flat_map(needs).collect();
+        // A join may go by way of a third relation.
+        for op in before.iter().rev() {
+            if let Op::Probe(via) = op
+                && via.cols.iter().flat_map(binds).any(|slot| asked.contains(&slot))
+            {
+                asked.extend(via.cols.iter().flat_map(needs));
+            }
+        }
+        let joined = (0..cols.len()).filter(|c| binds(&cols[*c]).iter().any(|slot| asked.contains(slot)));
+        // Of a negated atom's rows only the first that comes and the last that goes lead anywhere.
+        let many = !negated && !self.few(first, joined);
+        if access.version == Version::New || !matches!(relation.class, Class::Table | Class::View { .. }) {
+            let help = "join the two by a column, or aggregate one of them into an event of its own first";
+            return (by.is_empty() && many)
+                .then(|| (format!("reads all of the tick's `{name}`"), help.into()));
+        }
+        let key = self.columns(access);
+        let rows = match by.is_empty() {
+            true => format!("reads all rows of `{name}`"),
+            false => format!("reads all rows of `{name}` with one `{key}`"),
+        };
+        let used = (0..access.cols.len()).filter(|c| !matches!(access.cols[*c], Col::Skip));
+        let kept =
+            emit.now().is_some_and(|head| matches!(self.plan.relation(head).class, Class::View { .. }));
+        let is_joined =
+            |col: &Col| matches!(col, Col::Match(_, vars) if vars.iter().any(|(_, binds)| !binds));
+        let (why, help) = if access.cols.iter().any(is_joined) {
+            let help = format!(
+                "no index looks into a pattern such as `Some(x)`: join a view of `{name}` that has the variable as a column"
+            );
+            (", and tests each", help)
+        } else if filtered(access, after) {
+            let help = "join on what is compared, write `for x in low..high` before the atom, or test only the row of a view with `min`";
+            (", and tests each", help.to_owned())
+        } else if matches!(emit, Emit::Contribute { .. }) && !kept {
+            (", to aggregate them", "a view keeps `count`, `sum`, `min` and `max` up to date row by row; read long lists in pages".into())
+        } else if !self.few(access.rel, used) {
+            (
+                ", though many give the same",
+                format!("join a view of `{name}` that has only the columns which are needed"),
+            )
+        } else if kept && many {
+            (
+                ": a cross product",
+                "pair the first of each, from views with `min`, or join by more columns".into(),
+            )
+        } else if by.is_empty() {
+            ("", "join it by a column, or give each row its own event: `new`, or a timer with `while`".into())
+        } else {
+            return None;
+        };
+        Some((rows + why, help))
+    }
+
+    /// Whether the number of rows that agree in some columns is bounded by the deployment.
+    fn few(&self, rel: RelIx, given: impl Iterator<Item = usize>) -> bool {
+        let relation = self.plan.relation(rel);
+        let width = relation.columns.len();
+        let small = |c: &usize| {
+            let ty = relation.columns[*c].ty.as_ref().map(|ty| ty.0.to_string());
+            ty.is_some_and(|ty| ty == "bool" || self.p.roles.iter().any(|role| role.name == ty))
+        };
+        let given: BTreeSet<usize> = given.chain((0..width).filter(small)).collect();
+        let key = relation.key.or(relation.checked_key).unwrap_or(width);
+        (0..key).all(|c| given.contains(&c))
+            || width < Columns::WIDEST
+                && close(&relation.known, given.into_iter().fold(Columns::NOW, Columns::with))
+                    .has(Columns::all(width))
+    }
+
+    fn cause(&self, rel: RelIx) -> String {
+        let relation = self.plan.relation(rel);
+        match relation.class {
+            _ if relation.source.is_none() => "match".into(),
+            Class::Table | Class::Var(_) | Class::View { .. } | Class::MachineNext(_) => {
+                format!("change of `{}`", relation.name)
+            }
+            _ => format!("`{}`", relation.name),
+        }
+    }
+
+    fn columns(&self, access: &Access) -> String {
+        let relation = self.plan.relation(access.rel);
+        let by = relation.indexes[access.index.index()].columns.iter();
+        by.map(|c| relation.columns[*c].name.as_str()).collect::<Vec<_>>().join(", ")
+    }
+
+    fn order(&self, first: RelIx, ops: &[&Op]) -> String {
+        let name =
+            |rel: RelIx| self.plan.relation(rel).source.map_or("(..)", |rel| &self.p.relation(rel).name);
+        let read = |access: &Access| match self.columns(access) {
+            by if by.is_empty() => name(access.rel).to_owned(),
+            by => format!("{}[{by}]", name(access.rel)),
+        };
+        let steps = ops.iter().filter_map(|op| match op {
+            Op::Probe(access) => Some(read(access)),
+            Op::Absent(access) => Some(format!("!{}", read(access))),
+            Op::If(PExpr::Sound(_)) => None,
+            Op::If(_) => Some("if".into()),
+            Op::For(..) => Some("for".into()),
+            Op::Let(..) => None,
+        });
+        [name(first).to_owned()].into_iter().chain(steps).collect::<Vec<_>>().join(" -> ")
+    }
+}
+
+fn binds(col: &Col) -> Vec<Slot> {
+    match col {
+        Col::Bind(slot) => vec![*slot],
+        Col::Match(_, vars) => vars.iter().filter(|(_, binds)| *binds).map(|(slot, _)| *slot).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn needs(col: &Col) -> Vec<Slot> {
+    if let Col::Check(e) = col { e.slots() } else { Vec::new() }
+}
+
+/// Whether rows that an access finds may come to nothing, by a pattern, a condition or a negation.
+fn filtered(access: &Access, after: &[&Op]) -> bool {
+    let mut of_row: BTreeSet<Slot> = access.cols.iter().flat_map(binds).collect();
+    let tests = |op: &&Op| {
+        let (needed, bound, tests): (Vec<Slot>, Vec<Slot>, bool) = match op {
+            Op::If(e) => (e.slots(), Vec::new(), !matches!(e, PExpr::Sound(_))),
+            Op::Let(col, e) | Op::For(col, e) => (e.slots(), binds(col), matches!(col, Col::Check(_))),
+            Op::Probe(a) | Op::Absent(a) => {
+                let bound: Vec<Slot> = a.cols.iter().flat_map(binds).collect();
+                let tests = bound.is_empty();
+                (a.cols.iter().flat_map(needs).collect(), bound, tests)
+            }
+        };
+        let depends = needed.iter().any(|slot| of_row.contains(slot));
+        of_row.extend(bound.into_iter().filter(|_| depends));
+        depends && tests
+    };
+    access.cols.iter().any(|col| matches!(col, Col::Match(..))) || after.iter().any(tests)
+}

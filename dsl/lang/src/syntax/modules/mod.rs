@@ -1,0 +1,574 @@
+//! Modules: rules that are written once and put into protocols in place of each `use module`.
+//!
+//! It is done on tokens, before anything else is read, so that whatever may be written in a protocol may be written in a
+//! module, and nothing behind this file knows of modules. `declared` reads declarations and arguments, [`filling`] puts the
+//! arguments in place of the parameters and gives the module's own names others. Names that the module declares begin with
+//! the name of the use. They do not depend on what else the protocol says, since durable tables are found by name.
+
+mod declared;
+mod filling;
+
+use super::Files;
+use super::rules::docs_of;
+use super::statements::statements;
+use crate::diag::Diagnostic;
+use crate::ir::Protocol;
+use crate::token::cursor::{flatten, is_punct, is_word};
+use declared::{Module, Origin, named};
+use filling::{Filling, declared, relations, said};
+use proc_macro2::{Delimiter, Group, Ident, Literal, Punct, Spacing, Span, TokenStream, TokenTree};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// Modules that every protocol may use, each with its text.
+pub const LIBRARY: &[(&str, &str)] = &[
+    ("backoff", include_str!("../../../library/backoff.anabranch")),
+    ("configuration", include_str!("../../../library/configuration.anabranch")),
+    ("deliver", include_str!("../../../library/deliver.anabranch")),
+    ("election", include_str!("../../../library/election.anabranch")),
+    ("failure_detector", include_str!("../../../library/failure_detector.anabranch")),
+    ("gossip", include_str!("../../../library/gossip.anabranch")),
+    ("pick", include_str!("../../../library/pick.anabranch")),
+    ("pre_vote", include_str!("../../../library/pre_vote.anabranch")),
+    ("quorum", include_str!("../../../library/quorum.anabranch")),
+    ("retry", include_str!("../../../library/retry.anabranch")),
+    ("sessions", include_str!("../../../library/sessions.anabranch")),
+    ("transactions", include_str!("../../../library/transactions.anabranch")),
+    ("turns", include_str!("../../../library/turns.anabranch")),
+];
+
+/// One use of a module, by which a mistake is reported with the places of both.
+#[derive(Debug)]
+pub(crate) struct Used {
+    /// The module's name.
+    name: String,
+    /// Where its text stands, if that is in this protocol.
+    body: Option<Span>,
+    /// Its name after `use module`. What was written elsewhere has this place.
+    at: Span,
+    /// What was given for which parameter, and where that is declared.
+    arguments: Vec<(Span, Ident)>,
+}
+
+/// The same protocol without modules.
+pub(crate) fn expand(
+    trees: Vec<TokenTree>,
+    files: Files,
+    errors: &mut Vec<Diagnostic>,
+) -> (Vec<TokenTree>, Vec<Used>) {
+    let mut expander = Expander {
+        own: BTreeMap::new(),
+        globals: BTreeSet::new(),
+        declared: BTreeSet::new(),
+        mentioned: BTreeMap::new(),
+        names: BTreeMap::new(),
+        used: Vec::new(),
+        top: Vec::new(),
+        unread: false,
+        errors,
+    };
+    let rest = expander.declarations(&trees, files);
+    if !has_use(&rest) {
+        expander.unused();
+        return (rest, Vec::new());
+    }
+    expander.globals(&rest);
+    expander.declared = said(&rest).iter().filter_map(|s| declared(s)).map(ToString::to_string).collect();
+    mentioned(&rest, &mut expander.mentioned);
+    let before = expander.errors.len();
+    let out = loop {
+        let mut out = expander.uses(&rest, &Scope::default());
+        out.append(&mut expander.top);
+        // A module may declare a role or parameter, of which all uses have to know.
+        let known = expander.globals.len();
+        expander.globals(&out);
+        if expander.globals.len() == known || expander.errors.len() > before {
+            break out;
+        }
+        (expander.names, expander.used) = (BTreeMap::new(), Vec::new());
+    };
+    expander.unused();
+    (out, expander.used)
+}
+
+/// Adds to each diagnostic where the module is used, or declared, whose text or argument it is about. What a module from
+/// elsewhere has and nobody reads is no mistake of the user's.
+pub(crate) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
+    let foreign = |u: &Used, span: Span| u.body.is_none() && within(span, u.at);
+    diagnostics.retain(|d| d.code != "unused" || !used.iter().any(|u| foreign(u, d.primary.0)));
+    // An argument that does not fit its parameter does not fit the module's text either.
+    let misfits: Vec<Span> = diagnostics.iter().filter(|d| d.code == "module").map(|d| d.primary.0).collect();
+    diagnostics.retain(|d| {
+        d.code != "syntax" || !misfits.iter().any(|at| within(*at, d.primary.0) && within(d.primary.0, *at))
+    });
+    // A module's rules do not fit a second declaration of what it declares itself.
+    for u in used {
+        let given = |span: Span| u.arguments.iter().any(|(at, _)| within(span, *at));
+        let is_cause = |d: &Diagnostic| {
+            d.code == "duplicate" && (given(d.primary.0) || d.labels.iter().any(|(at, _)| given(*at)))
+        };
+        if let Some(cause) = diagnostics.iter_mut().find(|d| is_cause(d)) {
+            cause.help = Some(format!("`module {}` declares it: leave your declaration away", u.name));
+            diagnostics.retain(|d| d.code == "duplicate");
+        }
+    }
+    for d in diagnostics {
+        if d.code == "missing-event" && used.iter().any(|u| foreign(u, d.primary.0)) {
+            d.help = Some("the module expects an event: declare it with `event`".into());
+        }
+        if d.code == "routing" && used.iter().any(|u| foreign(u, d.primary.0)) {
+            d.help = Some("that would have to stand in the module's text: leave the role whole and let `anabranch rewrite` partition it, or use a copy of the module".into());
+        }
+        let mut open = vec![d.primary.0];
+        let mut seen: Vec<(usize, usize)> = Vec::new();
+        while let Some(place) = open.pop() {
+            for u in used {
+                let start = (u.at.start().line, u.at.start().column);
+                if u.body.is_some_and(|body| within(place, body)) && !seen.contains(&start) {
+                    seen.push(start);
+                    d.labels.push((u.at, format!("`module {}` is used here", u.name)));
+                    open.push(u.at);
+                }
+            }
+        }
+        for u in used {
+            if foreign(u, d.primary.0) && d.primary.1.is_empty() {
+                d.primary.1 = format!("in the rules of `module {}`", u.name);
+            }
+            let Some((_, param)) = u.arguments.iter().find(|(span, _)| within(d.primary.0, *span)) else {
+                continue;
+            };
+            if u.body.is_some() {
+                d.labels.push((param.span(), format!("it stands for this parameter of `module {}`", u.name)));
+            } else if d.primary.1.is_empty() {
+                d.primary.1 = format!("it stands for `{param}` in `module {}`", u.name);
+            }
+        }
+    }
+}
+
+/// A module does not know whether its roles are partitioned: what it says of routing counts where they are.
+pub(crate) fn unroute(used: &[Used], p: &mut Protocol) {
+    let mut changed = false;
+    for relation in p.relations.iter_mut().filter(|r| r.routing.is_some()) {
+        let whole = relation.role.is_some_and(|role| !p.roles[role.index()].partitioned);
+        let place = relation.place.0;
+        let of = |u: &Used| {
+            within(place, u.body.unwrap_or(u.at)) || u.arguments.iter().any(|(at, _)| within(place, *at))
+        };
+        if whole && used.iter().any(of) {
+            (relation.routing, changed) = (None, true);
+        }
+    }
+    if changed {
+        crate::ir::number_leaves(p);
+    }
+}
+
+fn within(inner: Span, outer: Span) -> bool {
+    let start = |s: Span| (s.start().line, s.start().column);
+    let end = |s: Span| (s.end().line, s.end().column);
+    start(outer) <= start(inner) && end(inner) <= end(outer)
+}
+
+/// Whether a module is used somewhere in a protocol.
+fn has_use(tokens: &[TokenTree]) -> bool {
+    tokens.windows(2).any(|pair| is_word(pair.first(), "use") && is_word(pair.get(1), "module"))
+        || tokens.iter().any(|t| matches!(t, TokenTree::Group(g) if g.delimiter() == Delimiter::Brace && has_use(&flatten(g.stream()))))
+}
+
+/// Every name with a place where it stands.
+fn mentioned(tokens: &[TokenTree], out: &mut BTreeMap<String, Span>) {
+    for tree in tokens {
+        match tree {
+            TokenTree::Ident(i) => {
+                out.entry(i.to_string()).or_insert(i.span());
+            }
+            TokenTree::Group(g) => mentioned(&flatten(g.stream()), out),
+            _ => {}
+        }
+    }
+}
+
+/// Where a `use module` stands.
+#[derive(Clone, Default)]
+struct Scope {
+    /// In an `at` block.
+    inside: bool,
+    /// Where the text was written.
+    origin: Origin,
+    /// The use around it.
+    name: Option<String>,
+    /// The modules around it.
+    around: Vec<(String, Origin)>,
+}
+
+struct Expander<'a> {
+    /// The protocol's modules, and those of files that it names.
+    own: BTreeMap<String, Rc<Module>>,
+    /// Its roles, parameters and imports, which are no variables anywhere.
+    globals: BTreeSet<String>,
+    /// All that it declares.
+    declared: BTreeSet<String>,
+    /// All names in its text.
+    mentioned: BTreeMap<String, Span>,
+    /// The names of uses.
+    names: BTreeMap<String, Span>,
+    used: Vec<Used>,
+    /// What modules that are used in `at` blocks say outside of them.
+    top: Vec<TokenTree>,
+    /// Whether the modules of some file are missing.
+    unread: bool,
+    errors: &'a mut Vec<Diagnostic>,
+}
+
+impl Expander<'_> {
+    /// Takes the declarations of modules out of a protocol.
+    fn declarations(&mut self, tokens: &[TokenTree], files: Files) -> Vec<TokenTree> {
+        let mut out = Vec::new();
+        let mut at = 0;
+        while at < tokens.len() {
+            if let [TokenTree::Ident(word), TokenTree::Literal(path), ..] = &tokens[at..]
+                && word == "use"
+            {
+                undocument(&mut out);
+                self.file(path, files);
+                at += 2;
+            } else if let Some(module) = Module::read(&tokens[at..], self.errors) {
+                undocument(&mut out);
+                self.declare(module);
+                at += Module::TOKENS;
+            } else {
+                out.push(tokens[at].clone());
+                at += 1;
+            }
+        }
+        out
+    }
+
+    /// `use "path";`
+    fn file(&mut self, literal: &Literal, files: Files) {
+        let syn::Lit::Str(path) = syn::Lit::new(literal.clone()) else {
+            self.errors.push(Diagnostic::error("syntax", literal.span(), "expected a file's path in quotes"));
+            return;
+        };
+        let text = match files(&path.value()) {
+            Ok(text) => text,
+            Err(problem) => {
+                self.unread = true;
+                self.errors.push(Diagnostic::error("module", literal.span(), problem));
+                return;
+            }
+        };
+        let mut errors = Vec::new();
+        for module in Module::all(&text, Origin::File, &mut errors) {
+            self.declare(module.placed(literal.span()));
+        }
+        // Places in another file mean nothing in this one.
+        let told = |d: Diagnostic| Diagnostic::error(d.code, literal.span(), d.message).here("in this file");
+        self.errors.extend(errors.into_iter().map(told));
+    }
+
+    fn declare(&mut self, module: Module) {
+        match self.own.get(&module.name.to_string()) {
+            Some(first) => self.errors.push(
+                Diagnostic::error(
+                    "duplicate",
+                    module.name.span(),
+                    format!("`module {}` is declared twice", module.name),
+                )
+                .label(first.name.span(), "the first declaration"),
+            ),
+            None => {
+                self.own.insert(module.name.to_string(), Rc::new(module));
+            }
+        }
+    }
+
+    fn globals(&mut self, tokens: &[TokenTree]) {
+        for pair in tokens.windows(2) {
+            if let [TokenTree::Ident(word), TokenTree::Ident(name)] = pair
+                && (word == "role" || word == "param")
+            {
+                self.globals.insert(name.to_string());
+            }
+        }
+        for statement in statements(tokens, &mut Vec::new()) {
+            let (_, plain) = docs_of(statement);
+            if is_word(plain.first(), "use") && !is_word(plain.get(1), "module") {
+                let text: TokenStream = plain.iter().cloned().collect();
+                self.globals.extend(crate::names::imported(&text));
+            }
+        }
+    }
+
+    /// Puts in place of each `use module` what the module says.
+    fn uses(&mut self, tokens: &[TokenTree], scope: &Scope) -> Vec<TokenTree> {
+        let mut out: Vec<TokenTree> = Vec::new();
+        let mut at = 0;
+        while at < tokens.len() {
+            match &tokens[at..] {
+                [TokenTree::Ident(word), TokenTree::Ident(_), TokenTree::Group(block), ..]
+                    if word == "at" && block.delimiter() == Delimiter::Brace =>
+                {
+                    let inside = flatten(block.stream());
+                    out.extend_from_slice(&tokens[at..at + 2]);
+                    if has_use(&inside) {
+                        let inside = self.uses(&inside, &Scope { inside: true, ..scope.clone() });
+                        out.push(group(block, inside));
+                    } else {
+                        out.push(tokens[at + 2].clone());
+                    }
+                    at += 3;
+                }
+                [
+                    TokenTree::Ident(word),
+                    TokenTree::Ident(module),
+                    TokenTree::Ident(name),
+                    TokenTree::Group(arguments),
+                    rest @ ..,
+                ] if word == "use"
+                    && module == "module"
+                    && arguments.delimiter() == Delimiter::Parenthesis =>
+                {
+                    at += 4;
+                    let called = match rest {
+                        [TokenTree::Ident(word), TokenTree::Ident(called), ..] if word == "as" => {
+                            at += 2;
+                            called
+                        }
+                        _ => name,
+                    };
+                    if !is_punct(tokens.get(at), ';') {
+                        let last = tokens[at - 1].span();
+                        self.errors.push(Diagnostic::error("syntax", last, "expected `;` after this").help(
+                            "`use module name(arguments);`, or `use module name(arguments) as other;`",
+                        ));
+                    }
+                    undocument(&mut out);
+                    out.extend(self.instance(name, arguments, called, scope));
+                }
+                _ => {
+                    out.push(tokens[at].clone());
+                    at += 1;
+                }
+            }
+        }
+        out
+    }
+
+    /// What one use of a module says.
+    fn instance(&mut self, name: &Ident, arguments: &Group, called: &Ident, scope: &Scope) -> Vec<TokenTree> {
+        let text = name.to_string();
+        let Some(module) = self.find(name, scope.origin) else {
+            if self.unread {
+                return Vec::new();
+            }
+            let own = self.own.keys().map(String::as_str);
+            let known: Vec<&str> = own.chain(LIBRARY.iter().map(|(name, _)| *name)).collect();
+            self.errors.push(
+                Diagnostic::error("module", name.span(), format!("unknown module `{text}`"))
+                    .help(format!("there are: {}", known.join(", "))),
+            );
+            return Vec::new();
+        };
+        let module = if module.span.is_none() { Rc::new(module.placed(name.span())) } else { module };
+        let origin = module.origin;
+        if scope.around.contains(&(text.clone(), origin)) {
+            self.errors.push(
+                Diagnostic::error("module", name.span(), format!("`module {text}` uses itself"))
+                    .label(module.name.span(), "declared here"),
+            );
+            return Vec::new();
+        }
+        // It only stands in front of other names, so it may be a word of the language.
+        if let (Err(error), true) = (named(called), called.to_string().starts_with("r#")) {
+            self.errors.push(error);
+            return Vec::new();
+        }
+        let called = match &scope.name {
+            Some(outer) => Ident::new(&format!("{outer}_{called}"), called.span()),
+            None => called.clone(),
+        };
+        if let Some(first) = self.names.get(&called.to_string()) {
+            self.errors.push(
+                Diagnostic::error("duplicate", called.span(), format!("two modules are used as `{called}`"))
+                    .label(*first, "the first")
+                    .help(format!(
+                        "what they declare needs different names: `use module {text}(..) as other;`"
+                    )),
+            );
+            return Vec::new();
+        }
+        self.names.insert(called.to_string(), called.span());
+        let given = module.arguments(name, arguments, self.errors);
+        self.used.push(Used {
+            name: text.clone(),
+            body: module.span,
+            at: name.span(),
+            arguments: given
+                .iter()
+                .zip(&module.params)
+                .filter_map(|(given, param)| Some((given.as_ref()?.span, param.name.clone())))
+                .collect(),
+        });
+        let declares = self.declares(&module, std::slice::from_ref(&text));
+        // Otherwise its meaning would depend on who uses it.
+        if origin != Origin::Protocol {
+            let known =
+                |name: &Ident| declares.contains(name) || module.params.iter().any(|p| p.name == *name);
+            let foreign = relations(&module.body)
+                .into_iter()
+                .find(|name| self.declared.contains(&name.to_string()) && !known(name));
+            if let Some(foreign) = foreign {
+                let text = format!("`module {text}` reads `{foreign}`, which is none of its parameters");
+                self.errors.push(Diagnostic::error("module", name.span(), text));
+                return Vec::new();
+            }
+        }
+        let filling = Filling::new(&module, &called, given, &declares, &self.globals, self.errors);
+        let Some(filling) = filling else { return Vec::new() };
+        for hidden in filling.hidden() {
+            if let Some(place) = self.mentioned.get(hidden) {
+                self.errors.push(
+                    Diagnostic::error("module", *place, format!("`{hidden}` belongs to `module {text}`"))
+                        .label(name.span(), "which is used here")
+                        .help("a module shows only what it is given a name for"),
+                );
+            }
+        }
+        let filled = filling.fill(&module.body, self.errors);
+        let within = Scope {
+            origin,
+            name: Some(called.to_string()),
+            around: scope.around.iter().cloned().chain([(text, origin)]).collect(),
+            ..*scope
+        };
+        let filled = self.uses(&filled, &within);
+        self.place(name, &filled, scope.inside)
+    }
+
+    /// The module that a name means in a text from there.
+    fn find(&self, name: &Ident, from: Origin) -> Option<Rc<Module>> {
+        let own = self.own.get(&name.to_string()).filter(|module| module.origin >= from).cloned();
+        own.or_else(|| {
+            let (_, text) = LIBRARY.iter().find(|(known, _)| name == known)?;
+            let mut errors = Vec::new();
+            let module = Module::all(text, Origin::Library, &mut errors).pop();
+            assert!(errors.is_empty(), "the library is right: {errors:?}");
+            module.map(Rc::new)
+        })
+    }
+
+    /// The names that a module declares, also by giving them to modules that it uses. `around` are the modules that ask.
+    fn declares(&self, module: &Module, around: &[String]) -> Vec<Ident> {
+        let mut out = Vec::new();
+        for statement in said(&module.body) {
+            out.extend(declared(&statement).cloned());
+            let [TokenTree::Ident(word), _, TokenTree::Ident(name), TokenTree::Group(arguments), ..] =
+                &statement[..]
+            else {
+                continue;
+            };
+            if word != "use" || around.iter().any(|outer| name == outer) {
+                continue;
+            }
+            let Some(inner) = self.find(name, module.origin) else { continue };
+            let around: Vec<String> = around.iter().cloned().chain([name.to_string()]).collect();
+            let declares = self.declares(&inner, &around);
+            let given = inner.arguments(name, arguments, &mut Vec::new());
+            for (param, given) in inner.params.iter().zip(given) {
+                if let Some([TokenTree::Ident(given)]) = given.as_ref().map(|raw| &raw.tokens[..])
+                    && declares.contains(&param.name)
+                {
+                    out.push(given.clone());
+                }
+            }
+        }
+        out
+    }
+
+    /// Gives a module's statements their places: what belongs to a role stays, all else stands outside of `at` blocks.
+    fn place(&mut self, name: &Ident, tokens: &[TokenTree], inside: bool) -> Vec<TokenTree> {
+        let mut out = Vec::new();
+        for statement in statements(tokens, self.errors) {
+            let global = is_global(docs_of(statement).1);
+            if !global && !inside {
+                self.errors.push(
+                    Diagnostic::error(
+                        "module",
+                        name.span(),
+                        format!("`module {name}` has rules for one role"),
+                    )
+                    .help("use it inside `at role { … }`"),
+                );
+                return Vec::new();
+            }
+            let to = if global && inside { &mut self.top } else { &mut out };
+            let semicolon = TokenTree::from(Punct::new(';', Spacing::Alone));
+            if to.is_empty() {
+                to.push(semicolon.clone());
+            }
+            to.extend_from_slice(statement);
+            to.push(semicolon);
+        }
+        out
+    }
+
+    /// Warns of modules that nothing uses: nobody has looked at what they say.
+    fn unused(&mut self) {
+        for module in self.own.values().filter(|module| module.span.is_some()) {
+            let name = &module.name;
+            if !self.used.iter().any(|u| *name == u.name && u.body.is_some()) {
+                let text = format!("`module {name}` is never used, and not checked");
+                self.errors.push(Diagnostic::warning("unused", name.span(), text));
+            }
+        }
+    }
+}
+
+/// Whether a statement stands outside of `at` blocks.
+fn is_global(statement: &[TokenTree]) -> bool {
+    const WORDS: [&str; 9] =
+        ["message", "request", "call", "role", "param", "type", "never", "sometimes", "eventually"];
+    match statement {
+        [TokenTree::Ident(word), TokenTree::Ident(_), ..] if WORDS.iter().any(|w| word == w) => true,
+        [TokenTree::Ident(word), TokenTree::Ident(_), TokenTree::Group(block)] => {
+            word == "at" && block.delimiter() == Delimiter::Brace
+        }
+        [TokenTree::Ident(word), ..] => word == "use" || word == "require",
+        _ => false,
+    }
+}
+
+/// Takes away the comment of what is taken away behind it.
+fn undocument(out: &mut Vec<TokenTree>) {
+    while let [.., hash, TokenTree::Group(doc)] = &out[..]
+        && is_punct(Some(hash), '#')
+        && doc.delimiter() == Delimiter::Bracket
+    {
+        out.truncate(out.len() - 2);
+    }
+}
+
+/// The same brackets around something else.
+fn group(around: &Group, inside: Vec<TokenTree>) -> TokenTree {
+    let mut group = Group::new(around.delimiter(), inside.into_iter().collect());
+    group.set_span(around.span());
+    group.into()
+}
+
+/// Tokens that all stand at one place.
+fn moved(tokens: TokenStream, to: Span) -> Vec<TokenTree> {
+    let one = |tree| {
+        let mut tree = match tree {
+            TokenTree::Group(g) => {
+                Group::new(g.delimiter(), moved(g.stream(), to).into_iter().collect()).into()
+            }
+            tree => tree,
+        };
+        tree.set_span(to);
+        tree
+    };
+    flatten(tokens).into_iter().map(one).collect()
+}

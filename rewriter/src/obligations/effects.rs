@@ -1,0 +1,263 @@
+//! The effects of a rule that matter when it moves to another node. All proof obligations read this table.
+
+use crate::analysis::rust::each;
+use crate::analysis::{sides, walk};
+use anabranch_lang::expr;
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::summary::{Generated, Summary};
+use anabranch_lang::ir::{
+    AggregateFn, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
+    RuleId, Version,
+};
+use anabranch_lang::resolve::types::{INTEGERS, is_everybodys};
+use anabranch_lang::strata::guarding;
+use anabranch_lang::token::cursor::{is_member, is_punct};
+use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
+use std::collections::BTreeSet;
+use syn::ext::IdentExt as _;
+
+/// A rule's [`Summary`], extended by what depends on the rest of the protocol.
+pub(crate) struct Effects<'p> {
+    pub rule: &'p Rule,
+    /// What it reads, static relations and look-ups too.
+    pub reads: Vec<walk::Mention<'p>>,
+    /// The relation of the node itself that it writes.
+    pub writes: Option<RelId>,
+    /// The message that it sends.
+    pub sends: Option<RelId>,
+    /// The request that it answers; a redirection is an answer too.
+    pub answers: Option<RelId>,
+    /// It sends the client elsewhere.
+    pub redirects: bool,
+    /// Where it reads `now_ms()`, which is the same in all rules of a tick.
+    pub clock: Option<Place>,
+    /// Where it draws `unique()` or `random()`: one value for each binding.
+    pub draws: Option<Place>,
+    /// The `on` block with whose other rules it shares what the prefix draws.
+    pub shares: Option<GroupId>,
+    /// The `on` block with whose other rules it does all or nothing: one of them calculates from the prefix what may have no value.
+    pub whole: Option<GroupId>,
+    /// The types among which it chooses by the tick's seed, hence alike in all rules of a tick. `None` for any, and where it numbers
+    /// what the body matches.
+    pub lots: Vec<(Option<String>, Place)>,
+    /// Where it numbers all bindings of the tick.
+    pub numbers: Option<Place>,
+    /// Where it tells a node's first tick from others without `start`: by `replaced`, because something is new or not yet old that came of no input, or
+    /// because it keeps what holds only until the first input.
+    pub starts: Option<Place>,
+    /// It does nothing but note that the node was replaced, and no rule sees when that note comes.
+    pub notes_loss: bool,
+}
+
+impl<'p> Effects<'p> {
+    /// Those of all rules of a protocol.
+    pub fn of(p: &'p Protocol) -> Vec<Effects<'p>> {
+        let initial = sides::initial(p);
+        let first =
+            FirstTick { statics: sides::statics(p), spontaneous: sides::spontaneous(p, &initial), initial };
+        walk::ids(p).map(|id| Effects::of_rule(p, &first, id)).collect()
+    }
+
+    /// Whether it does something once for a whole tick, that several ticks would do once each.
+    pub fn is_of_tick(&self, p: &Protocol) -> bool {
+        self.draws.is_some()
+            || self.numbers.is_some()
+            || !self.lots.is_empty()
+            || self.sends.is_some_and(|rel| p.relation(rel).delivery.once)
+    }
+
+    fn of_rule(p: &'p Protocol, first: &FirstTick, id: RuleId) -> Effects<'p> {
+        let rule = &p.rules[id.index()];
+        let Summary { reads, writes, sends, answers, generates, .. } = Summary::of(p, rule);
+        let prefix = rule.on.filter(|(_, n)| {
+            let shared = Generated::by(walk::body_exprs(&rule.body[..*n]));
+            shared.per_binding.or(shared.clock).is_some()
+        });
+        let mut effects = Effects {
+            rule,
+            writes,
+            sends,
+            answers,
+            redirects: matches!(rule.head, Head::Redirect { .. }),
+            clock: generates.clock,
+            draws: generates.per_binding,
+            shares: prefix.map(|(group, _)| group),
+            whole: rule.on.map(|(group, _)| group).filter(|group| all_or_nothing(p, *group)),
+            lots: Vec::new(),
+            numbers: None,
+            starts: first.told(p, rule),
+            notes_loss: notes_loss(p, rule),
+            reads,
+        };
+        effects.lots(p);
+        effects
+    }
+
+    /// `choose` and `index`.
+    fn lots(&mut self, p: &Protocol) {
+        for hole in head_exprs(&self.rule.head).into_iter().flat_map(walk::holes) {
+            let Hole::Aggregate(a) = hole else { continue };
+            match a.function {
+                AggregateFn::Choose => self.lots.push((lot(p, self.rule, &a.args[0]), a.place)),
+                AggregateFn::Index | AggregateFn::IndexBy => {
+                    self.numbers = Some(a.place);
+                    self.lots.push((None, a.place));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The type of what a rule chooses among, if no other type's values are chosen like those: 1 is 1 in every type that can hold it.
+fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
+    let chosen = |x: &Pattern| matches!(x, Pattern::Var(v) if Some(&v.name) == what.var.as_ref());
+    let bound = rule.body.iter().find_map(|literal| match literal {
+        Literal::Atom(a) if !a.negated => {
+            let column = a.args.iter().position(chosen)?;
+            Some(p.relation(a.rel).columns[column].ty.0.to_string())
+        }
+        _ => None,
+    });
+    let ty = bound.filter(|ty| is_everybodys(p, ty))?;
+    match ty.as_str() {
+        "Req" | "Id" => Some(ty),
+        number if INTEGERS.contains(&number) => Some("u64".into()),
+        _ => None,
+    }
+}
+
+/// What a node has, and derives, without any input.
+struct FirstTick {
+    statics: BTreeSet<RelId>,
+    initial: BTreeSet<RelId>,
+    spontaneous: BTreeSet<RelId>,
+}
+
+impl FirstTick {
+    /// Where a rule tells a node's first tick from others.
+    fn told(&self, p: &Protocol, rule: &Rule) -> Option<Place> {
+        let keeps = sides::unprompted(p, rule, &self.initial).is_some_and(|rel| p.relation(rel).is_table());
+        // An input in the first tick may hide what the table would have got from a first tick without.
+        if keeps && !sides::only_gains(p, rule, &self.statics) {
+            return Some(rule.place);
+        }
+        rule.body.iter().find_map(|literal| self.read(p, literal))
+    }
+
+    fn read(&self, p: &Protocol, literal: &Literal) -> Option<Place> {
+        let inside = walk::body_mentions(std::slice::from_ref(literal));
+        // A join becomes true with the last of its rows.
+        let may_hold = |m: &walk::Mention<'_>| m.may_hold(&self.initial);
+        let fixed = inside.iter().all(|m| self.statics.contains(&m.rel));
+        let first = |m: &&walk::Mention<'_>| {
+            let comes = self.spontaneous.contains(&m.rel);
+            match m.form {
+                _ if m.joined => fixed || comes && inside.iter().all(may_hold),
+                walk::Form::Atom { version: Version::New, .. } => comes || self.statics.contains(&m.rel),
+                walk::Form::Atom { version: Version::Old, .. } => comes,
+                _ => p.roles.iter().any(|role| role.replaced == Some(m.rel)),
+            }
+        };
+        inside.iter().find(first).map(|m| m.place)
+    }
+}
+
+/// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
+/// value.
+pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
+    let rules = || p.rules.iter().filter(|r| r.on.is_some_and(|(g, _)| g == group));
+    rules().count() > 1 && rules().any(|rule| !guarding(rule).is_empty())
+}
+
+/// Whether a rule is `t(..) <= replaced()`, `t` is durable, and read only as it is now. Then it could as well have been written in a
+/// tick of its own, before anything else came. If `t` were volatile, that would depend on who has a disk, and on who writes to it
+/// first: until then, a node is told again after each crash.
+fn notes_loss(p: &Protocol, rule: &Rule) -> bool {
+    let ([Literal::Atom(atom)], Head::Now { rel, args }) = (&rule.body[..], &rule.head) else { return false };
+    // An id is as good at any time.
+    let timeless = !args.iter().any(|e| takes(e, |hole| *hole != Hole::Unique));
+    let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated && timeless;
+    note && p.relation(*rel).is_table() && p.relation(*rel).durable && !seen_to_change(p, *rel)
+}
+
+/// Whether some rule reads `old` or `new` of a table, or of what holds as long as its rows do: views, and tables that rules without an
+/// event write.
+fn seen_to_change(p: &Protocol, table: RelId) -> bool {
+    let mut over = BTreeSet::from([table]);
+    loop {
+        let before = over.len();
+        for rule in &p.rules {
+            let read = walk::mentions(rule);
+            if let Head::Now { rel, .. } = &rule.head
+                && read.iter().any(|m| over.contains(&m.rel))
+                && !read.iter().any(|m| m.drives(p))
+            {
+                over.insert(*rel);
+            }
+        }
+        if over.len() == before {
+            break;
+        }
+    }
+    let change = |m: &walk::Mention<'_>| {
+        over.contains(&m.rel) && (m.joined || m.atom.is_some_and(|atom| atom.version != Version::Now))
+    };
+    p.rules.iter().any(|rule| walk::mentions(rule).iter().any(change))
+}
+
+fn takes(e: &Expr, what: impl Fn(&Hole) -> bool) -> bool {
+    walk::holes(e).into_iter().any(what)
+}
+
+/// Where a protocol reads what changes when a role is partitioned: the number of a node's partition in its own rules, and
+/// how many partitions it has, or which one takes a value, anywhere.
+pub(crate) fn counts_partitions(p: &Protocol, role: anabranch_lang::ir::RoleId) -> Option<(String, Place)> {
+    let name = &p.role(role).name;
+    let asks = |e: &Expr, own: bool| {
+        let mut found = None;
+        each(e, &mut |e| found = found.take().or_else(|| partitions(e.tokens.0.clone(), name, own)));
+        found.map(|what| (what, e.place))
+    };
+    let rules = p.rules.iter().flat_map(|r| walk::exprs(r).into_iter().map(move |e| (e, r.role == role)));
+    let timers = p.relations.iter().filter_map(|r| match &r.kind {
+        RelationKind::Timer(t) => Some((r.role == Some(role), &t.rows)),
+        _ => None,
+    });
+    let rows = timers.flat_map(|(own, rows)| walk::body_exprs(rows).into_iter().map(move |e| (e, own)));
+    let rest = anabranch_lang::ir::query::other_exprs(p).into_iter().map(|e| (e, false));
+    rules.chain(rows).chain(rest).find_map(|(e, own)| asks(e, own))
+}
+
+fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
+    const HARMLESS: [&str; 8] = ["len", "is_empty", "majority", "at", "of", "after", "iter", "contains"];
+    // Whoever is handed the role may ask it, so every other use counts.
+    let free = expr::free(&syn::parse2(without_calls(tokens.clone(), role, &HARMLESS)).ok()?);
+    let is_used = |name: &str| free.iter().any(|f| f.ident.unraw() == name);
+    if own && is_used("partition") {
+        return Some("partition".into());
+    }
+    let text = crate::routing::spaced(&tokens);
+    let asked = ["partitions", "partition_of"].map(|method| format!("{role}.{method}"));
+    is_used(role).then(|| asked.into_iter().find(|call| text.contains(call)).unwrap_or_else(|| role.into()))
+}
+
+/// An expression with `()` for a name, wherever one of these methods is called on it.
+fn without_calls(tokens: TokenStream, name: &str, methods: &[&str]) -> TokenStream {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    let at = |i: usize| match &tokens[i..] {
+        [TokenTree::Group(g), ..] => {
+            Group::new(g.delimiter(), without_calls(g.stream(), name, methods)).into()
+        }
+        [TokenTree::Ident(of), dot, TokenTree::Ident(method), ..]
+            if of == name
+                && !is_member(&tokens, i)
+                && is_punct(Some(dot), '.')
+                && methods.iter().any(|m| method == m) =>
+        {
+            Group::new(Delimiter::Parenthesis, TokenStream::new()).into()
+        }
+        _ => tokens[i].clone(),
+    };
+    (0..tokens.len()).map(at).collect()
+}
