@@ -44,12 +44,13 @@
 //! the throughput. The same holds for a file that was cut exactly behind a record, the mark included, as a file system
 //! restored to an earlier moment would. An orderly [`Log::close`] syncs the last mark.
 //!
-//! Deliberate omissions: no threads and no files (the crate `anabranch` has both); no compression; a log
-//! of another format version is refused, not converted.
+//! Deliberate omissions: no threads and no files (the crate `anabranch` has both); no compression. A WAL
+//! of another format version is refused; [`format2`] migrates format 2.
 
 mod catalog;
 mod error;
 mod format;
+pub mod format2;
 mod open;
 mod rebuild;
 mod snapshot;

@@ -395,8 +395,8 @@ fn another_folder_is_refused() {
     let error = refused(identity());
     assert_eq!(
         error,
-        "`node` has format version 2, and this program reads version 3 only: run it with the version of Anabranch that wrote \
-         it"
+        "`node` has storage format 2, and this program reads format 3: stop all nodes and run `anabranch migrate \
+         DEPLOYMENT.toml`"
     );
 }
 

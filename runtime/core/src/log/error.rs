@@ -49,6 +49,12 @@ impl fmt::Display for OpenError {
                 "`{file}` is corrupt at byte {offset}: {what}; this node's durable state cannot be trusted: restore the \
                  folder from a copy that lacks no write, or give its state up with `anabranch replace`"
             ),
+            OpenError::OtherFormat { file, found: 2 } => write!(
+                f,
+                "`{file}` has storage format 2, and this program reads format {}: stop all nodes and run `anabranch migrate \
+                 DEPLOYMENT.toml`",
+                super::format::VERSION
+            ),
             OpenError::OtherFormat { file, found } => write!(
                 f,
                 "`{file}` has format version {found}, and this program reads version {} only: run it with the version of \
