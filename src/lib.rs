@@ -30,6 +30,7 @@ mod kv;
 #[cfg(feature = "protocols")]
 mod log;
 mod member;
+mod migrate;
 mod new;
 mod node;
 #[cfg(feature = "protocols")]
@@ -50,7 +51,7 @@ mod verify;
 mod workflows;
 
 use anabranch::core::node::Protocol;
-use args::{Arguments, Command, Tool};
+use args::{Arguments, Command, Migrate, Tool};
 use clap::{CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
 use std::ffi::OsString;
@@ -79,8 +80,12 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     end_with_the_reader();
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
-    let arguments = Arguments::from_arg_matches(&verbs().get_matches_from(line)).unwrap_or_else(|e| e.exit());
-    match dispatch(arguments.command, protocols) {
+    let matches = verbs().get_matches_from(line);
+    let outcome = match matches.subcommand_matches("migrate") {
+        Some(given) => Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols)),
+        None => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols)),
+    };
+    match outcome.unwrap_or_else(|e| e.exit()) {
         Ok(exit) => exit.into(),
         Err(CommandError { exit, message }) => {
             eprintln!("error: {message}");
@@ -91,7 +96,7 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
 
 /// The command line. Its help marks the verbs that are not built in.
 fn verbs() -> clap::Command {
-    Arguments::command().mut_subcommands(|verb| {
+    Arguments::command().subcommand(Migrate::command()).mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
             return verb;
         }

@@ -1,0 +1,242 @@
+//! `anabranch migrate`: converts data directories from storage format 2 to the current format.
+//!
+//! The command locks, reads, converts and validates the data of all selected nodes before it changes any file.
+//! [`format2`] then replaces the files of one node after the other, in a way that survives a crash.
+
+mod convert;
+#[cfg(feature = "protocols")]
+mod library;
+mod relation;
+
+use crate::Protocols;
+use crate::args::Migrate;
+use crate::deployment::{load, nodes};
+use crate::exit::{CommandError, Exit, Result, tell};
+use anabranch::core::count;
+use anabranch::core::disk::Disk;
+use anabranch::core::log::format2::{self, BACKUP_SUFFIX, Contents, Found, Owner};
+use anabranch::core::log::{Catalog, Identity};
+use anabranch::core::node::{Protocol, Seat, Setup};
+use anabranch::deploy::Deployment;
+use anabranch::storage::FsDisk;
+use relation::{Kind, Relation};
+use std::fmt::Display;
+
+/// Runs the command.
+pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
+    let (protocol, deployment) = load(&args.deployment, protocols)?;
+    let mut locked = Vec::new();
+    for seat in selected_seats(args, &deployment)? {
+        locked.push((seat, lock(&deployment, seat)?));
+    }
+
+    let mut prepared = Vec::new();
+    for (seat, mut disk) in locked {
+        let found = format2::read(&mut disk).map_err(|error| failure(&deployment, seat, error))?;
+        let converted = match found {
+            Found::Empty => return Err(no_data(&deployment, seat)),
+            Found::Current => None,
+            Found::Format2(owner, old) => Some(prepare(args, protocol, &deployment, seat, &owner, &old)?),
+        };
+        prepared.push((seat, disk, converted));
+    }
+
+    for (seat, disk, converted) in &mut prepared {
+        let node = deployment.seat_name(*seat);
+        let Some(contents) = converted else {
+            // An interrupted run may have left its last rename unsynced.
+            disk.sync_dir().map_err(|error| failure(&deployment, *seat, error))?;
+            tell(&format!("{node}: already has the current format"));
+            continue;
+        };
+        let identity = Identity {
+            deployment: deployment.name.clone(),
+            protocol: protocol.name().to_string(),
+            node: node.clone(),
+            catalog: Catalog::of(protocol, seat.role).encode(),
+        };
+        format2::install(disk, &identity, contents).map_err(|error| {
+            let help = "fix the cause and run this command again; the format 2 files are intact";
+            failure(&deployment, *seat, format!("{error}\n  help: {help}"))
+        })?;
+        let snapshot = if contents.snapshot.is_some() { "a snapshot and " } else { "" };
+        let records = count(contents.records.len(), "WAL record");
+        let backup = deployment.node_dir(*seat).join(format!("*{BACKUP_SUFFIX}"));
+        tell(&format!("{node}: migrated {snapshot}{records}; backup: {}", backup.display()));
+    }
+    Ok(Exit::Ok)
+}
+
+fn failure(deployment: &Deployment, seat: Seat, message: impl Display) -> CommandError {
+    CommandError::failure(format!("{}: {message}", deployment.seat_name(seat)))
+}
+
+fn no_data(deployment: &Deployment, seat: Seat) -> CommandError {
+    let help = "name the nodes that have data on this machine: `anabranch migrate DEPLOYMENT.toml NODE...`";
+    let directory = deployment.node_dir(seat);
+    failure(deployment, seat, format!("there is no data in {}\n  help: {help}", directory.display()))
+}
+
+fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<Seat>> {
+    let mut selected = if args.nodes.is_empty() { nodes(deployment, None)? } else { Vec::new() };
+    for name in &args.nodes {
+        selected.extend(nodes(deployment, Some(name.as_str()))?);
+    }
+    selected.sort_unstable();
+    selected.dedup();
+    let layout = deployment.layout();
+    Ok(selected.into_iter().filter_map(|node| layout.seat(node)).collect())
+}
+
+/// Opens a data directory. Running nodes of both formats hold the lock that this takes.
+fn lock(deployment: &Deployment, seat: Seat) -> Result<FsDisk> {
+    let directory = deployment.node_dir(seat);
+    if !directory.is_dir() {
+        return Err(no_data(deployment, seat));
+    }
+    FsDisk::open(&directory).map_err(|error| {
+        let help = if error.op == "lock" { "\n  help: stop all nodes and their supervisor" } else { "" };
+        failure(deployment, seat, format!("{error}{help}"))
+    })
+}
+
+/// Converts the data of one node in memory, and checks that the node can recover from the result.
+fn prepare(
+    args: &Migrate,
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: Seat,
+    owner: &Owner,
+    old: &Contents,
+) -> Result<Contents> {
+    if owner.protocol != protocol.name() || owner.seat != seat {
+        let Seat { role, instance, partition } = owner.seat;
+        let message = format!(
+            "{} belongs to another node: protocol `{}`, role {role}, instance {instance}, partition {partition}\n  \
+             help: use the deployment file that wrote the data, and keep the order of the roles",
+            deployment.node_dir(seat).display(),
+            owner.protocol
+        );
+        return Err(failure(deployment, seat, message));
+    }
+    check_deployment(deployment)?;
+    let relations = match library_relations(protocol, deployment, owner)? {
+        Some(relations) => relations,
+        None => user_relations(args, protocol, deployment, owner)?,
+    };
+    let role = protocol.roles()[usize::from(seat.role)];
+    let new = convert::convert(role, &relations, old).map_err(|error| failure(deployment, seat, error))?;
+    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) };
+    convert::replay(protocol.node(setup).as_mut(), &new).map_err(|error| {
+        failure(deployment, seat, format!("this program cannot recover from the converted data: {error}"))
+    })?;
+    Ok(new)
+}
+
+/// Refuses a deployment that cannot be the one that wrote the data. Format 2 does not store the number of nodes.
+fn check_deployment(deployment: &Deployment) -> Result<()> {
+    let help = "migrate with the deployment file that wrote the data";
+    if deployment.storage.is_some() || deployment.roles.iter().any(|role| role.spare > 0) {
+        let message = format!("deployments of format 2 have neither `storage` nor `spare`\n  help: {help}");
+        return Err(CommandError::usage(message));
+    }
+    let is_node_name = |name: &str| {
+        name.split_once('.').is_some_and(|(role, numbers)| {
+            deployment.roles.iter().any(|known| known.name == role)
+                && numbers.split('.').all(|number| number.parse::<u32>().is_ok())
+        })
+    };
+    for entry in std::fs::read_dir(&deployment.data_dir).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_node_name(&name) && deployment.find_seat(&name).is_none() {
+            let path = entry.path();
+            let message = format!("{} is not a node of this deployment\n  help: {help}", path.display());
+            return Err(CommandError::usage(message));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(feature = "protocols")]
+use library::relations as library_relations;
+
+#[cfg(not(feature = "protocols"))]
+fn library_relations(_: &dyn Protocol, _: &Deployment, _: &Owner) -> Result<Option<Vec<Relation>>> {
+    Ok(None)
+}
+
+/// The relations of a role, assuming that format 2 stored them as this program declares them.
+fn user_relations(
+    args: &Migrate,
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    owner: &Owner,
+) -> Result<Vec<Relation>> {
+    if !args.relations_unchanged {
+        return Err(CommandError::usage(format!(
+            "format 2 stores no schema, so this command cannot check that the data matches `{}`\n  help: if the durable \
+             relations have the same order, columns and types as in the program that wrote the data, add \
+             `--relations-unchanged`",
+            protocol.name()
+        )));
+    }
+    check_supported(protocol, deployment).map_err(CommandError::failure)?;
+    let mut relations = Relation::all(protocol, owner.seat.role);
+    if owner.fingerprint == protocol.fingerprint() {
+        relations.iter_mut().for_each(|relation| relation.derive_tag(protocol));
+    }
+    for text in &args.tags {
+        let (role, name, tag) = parse_tag(protocol, text).ok_or_else(|| {
+            let help = "write it as in `--tag leader.next=8`";
+            CommandError::usage(format!("`--tag {text}` names no durable relation and tag\n  help: {help}"))
+        })?;
+        if role == owner.seat.role
+            && let Some(relation) = relations.iter_mut().find(|relation| relation.name == name)
+        {
+            relation.tag = Some(tag);
+        }
+    }
+    Ok(relations)
+}
+
+/// Parses `ROLE.RELATION=TAG`.
+fn parse_tag<'a>(protocol: &dyn Protocol, text: &'a str) -> Option<(u16, &'a str, u64)> {
+    let (path, tag) = text.split_once('=')?;
+    let (role, name) = path.split_once('.')?;
+    let role = protocol.roles().iter().position(|known| *known == role)? as u16;
+    let exists = protocol.logged().iter().any(|info| info.role == role && info.name == name);
+    exists.then_some((role, name, tag.parse().ok()?))
+}
+
+/// Refuses programs whose format 2 data would decode, but would have another meaning in the current runtime.
+fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::result::Result<(), String> {
+    let logged = protocol.logged();
+    let outbox = logged.iter().find_map(|info| {
+        let has_era = info.columns.iter().any(|(column, _)| *column == "era");
+        let is_outbox = (info.name.ends_with("_kept") && has_era) || info.name.ends_with("_self_own");
+        info.name.rsplit_once("_log").filter(|_| is_outbox)
+    });
+    if let Some((message, _)) = outbox {
+        return Err(format!(
+            "`{message}` is a `logged` message, and the format 2 outboxes of such messages cannot be migrated\n  help: \
+             read the rows with `inspect` of the old program, and write them to a new deployment"
+        ));
+    }
+    let infos = protocol.role_infos();
+    let whole = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
+    for (role, size) in (0u16..).zip(&deployment.roles) {
+        let has_state = |part: u16| Relation::all(protocol, part).iter().any(|r| r.kind != Kind::Event);
+        let mut parts = (0..infos.len() as u16).filter(|part| whole(*part) == whole(role));
+        let name = &size.name;
+        let is_sharded = protocol.text().contains(&format!("{name}.of("))
+            || protocol.requests().iter().any(|request| request.role == role && request.by.is_some());
+        if size.instances > 1 && is_sharded && parts.any(has_state) {
+            return Err(format!(
+                "`{name}.of(key)` and requests `by` a key choose other instances of `{name}` than they did with format 2, \
+                 so the stored rows would not be found\n  help: `{name}.at(u64::from(anabranch::Data::route(&key)))` \
+                 chooses the old instance; use it instead of `of`, and `redirect` to it instead of `by`"
+            ));
+        }
+    }
+    Ok(())
+}
