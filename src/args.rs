@@ -6,18 +6,19 @@ use std::path::PathBuf;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  something wrong was found: errors in a protocol, unformatted text, a violation, a refused request
-  2  wrong usage: arguments, or a deployment file that asks for something impossible
-  3  failure: a file, a port, a node or the network stood in the way
-  4  vacuous: nothing wrong was found, but something that was to be tried never happened
-  5  incomplete: a search was stopped by a bound before it had seen everything
-141  whoever read the output has gone: there is no verdict";
+  0  success
+  1  problem found: errors in a protocol, unformatted code, a violated property or a refused request
+  2  usage error: invalid arguments or an invalid deployment file
+  3  operational failure: a file, port, node or network error
+  4  vacuous: no violation was found, but something that the test had to exercise never happened
+  5  incomplete: model checking reached a bound before it had explored all states
+141  standard output was closed (broken pipe), so there is no verdict";
 
-/// Write, check, draw, run and measure distributed protocols.
+/// Write, check, test, scale and run distributed protocols.
 ///
-/// A protocol is a `protocol! { … }` block in a Rust file. `check`, `fmt` and `graph` read such files;
-/// `node`, `deploy`, `call`, `inspect` and `bench` work on the protocols that this program was built with.
+/// A protocol is a `protocol! { … }` block of Datalog rules in a Rust file. `check`, `fmt`, `graph`, `explain` and
+/// `rewrite` read such files. `node`, `deploy`, `call`, `inspect` and `bench` use the protocols that are compiled into
+/// this program.
 #[derive(Debug, Parser)]
 #[command(version, after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
 pub struct Arguments {
@@ -29,65 +30,68 @@ pub struct Arguments {
 /// The verbs.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a crate with a small protocol, its test and its main.rs
+    /// Create a crate with a small protocol, a test and a main.rs
     New(New),
     /// What a node runs without.
     #[command(flatten)]
     Tool(Tool),
-    /// Run one node of a deployment: what a service manager would start
+    /// Run one node of a deployment, for example under a service manager
     Node(Node),
-    /// Run the nodes of a deployment on this machine until Ctrl-C or SIGTERM, or on others
+    /// Run and supervise the nodes of a deployment, on this machine or on others
     ///
-    /// A node that ends is started again, with growing pauses if that does not help; the others go on meanwhile.
+    /// Runs until Ctrl-C or SIGTERM. A node that exits is restarted with backoff while the other nodes keep running.
     Deploy(Deploy),
-    /// Write an authority, and certificates for a deployment's nodes, clients and operators
+    /// Create a certificate authority and TLS certificates for nodes, clients and operators
     ///
-    /// With `tls = "FOLDER"` in the deployment file, all connections are encrypted, and certificates say who may do
-    /// what. Run again, it renews the certificates under the same authority.
+    /// With `tls = "DIR"` in the deployment file, all connections are encrypted, and each certificate determines what
+    /// its holder may do. Run the command again to renew the certificates under the same authority.
     Certify(Certify),
-    /// Give the instances of a role another number of partitions, while no node runs
+    /// Change the number of partitions of a role in a stopped deployment
     ///
-    /// Moves durable rows to the partitions that their tables' `routed by` now names, and writes the number into
-    /// the deployment file. The folders as they were stay in `before-rescaling`, in the data directory; older ones get a number.
+    /// Moves each durable row to the partition that its table's `routed by` selects, and updates the deployment file.
+    /// The old data directories are kept in `before-rescaling` under `data_dir`. Those of earlier runs get a numbered
+    /// suffix.
     Rescale(Rescale),
-    /// Let a node begin again whose durable state is lost
+    /// Allow a node that lost its durable state to restart with empty state
     ///
-    /// A node that finds its folder empty does not start: what it had promised to others would be forgotten, and writes that
-    /// were acknowledged may be lost. This command, on the machine where the node is to run, says that it shall. The
-    /// protocol is told in the node's first tick, and can recover the state from the other nodes.
+    /// A node refuses to start if its data directory was emptied: it would forget its promises to other nodes, and
+    /// acknowledged writes could be lost. Run this command on the node's machine to allow the start. The protocol is
+    /// notified in the node's first tick, and can recover the state from the other nodes.
     Replace(Replace),
-    /// Let a node join, leave, or go on elsewhere while the others serve
+    /// Add, remove or move a node while the deployment keeps serving
     ///
-    /// One that joins takes a `spare` instance of the deployment file, or the place of one that has left.
+    /// A new node takes a member slot: a `spare` instance in the deployment file, or the slot of a removed node.
     Member(Member),
-    /// Send one request to a running deployment and print the answer
+    /// Send one request to a running deployment and print the response
     Call(Call),
     /// Show tables and counters of running nodes
     Inspect(Inspect),
-    /// Append to a replicated log, read it, follow it, trim it
+    /// Append to, read, follow, trim or seal a replicated log
     ///
-    /// Works on a running deployment of the protocol `log`.
+    /// Needs a running deployment of the protocol `log`.
     #[cfg(feature = "protocols")]
     Log(Log),
-    /// Show all nodes on one screen: which are up, who waits for whom, who is slow, and what to do
+    /// Show the health of all nodes, with the cause of each problem and what to do
     ///
-    /// Exits with 1 if a node is not ready or something is wrong.
+    /// Exits with 1 if a node is not ready or has a problem. Warnings do not affect the exit code.
     Status(Status),
-    /// Tell what single requests led to: which node did what, when, and by which rules
+    /// Show request traces: which node ran which rules, and when
     ///
-    /// With `[traces]` in the deployment file, nodes write that for one request in so many, and for those of `call --trace`.
+    /// Needs `[traces]` in the deployment file. Nodes then trace a sample of the requests, and each request sent by
+    /// `call --trace`.
     Trace(Trace),
-    /// Look at the runs of workflows, cancel them, have them tried again, and answer them
+    /// Start, inspect, cancel, retry and signal workflow runs
     Workflows(Workflows),
-    /// Run a replicated key-value store on this machine until Ctrl-C or SIGTERM, for Redis clients
+    /// Run a replicated key-value store for Redis clients on this machine
     ///
-    /// `redis-cli` talks to it. Any minority of each role may fail; with --dir each is a process of its own, which is started
-    /// again when it ends.
+    /// Runs until Ctrl-C or SIGTERM. Connect with `redis-cli`. The store tolerates the failure of a minority of each
+    /// role. With --dir, each node is a separate process and is restarted if it exits.
     #[cfg(feature = "protocols")]
     Kv(Kv),
-    /// Serve transactions over storage that knows none, so that nobody sees half of another's update
+    /// Serve read-atomic transactions on top of non-transactional storage
     ///
-    /// Functions in any language use it over HTTP. Ctrl-C or SIGTERM ends it; what was committed is in storage.
+    /// No transaction sees only part of another transaction's writes. Functions in any language connect over HTTP. Runs
+    /// until Ctrl-C or SIGTERM; committed transactions remain in storage.
     #[cfg(feature = "protocols")]
     ReadAtomic(ReadAtomic),
 }
@@ -95,47 +99,48 @@ pub enum Command {
 /// The verbs for those who write protocols: built in with the feature `tools`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
-    /// Report mistakes in protocols; most types within expressions are left to rustc
+    /// Report errors and warnings in protocols
     ///
-    /// Unlike the compiler, which can point a macro's error at one place only, this shows every rule that
-    /// is involved. Warnings alone do not make it fail.
+    /// Shows every rule that is involved in an error, whereas rustc can point to only one place in a macro. Most type
+    /// errors inside expressions are left to rustc. Warnings do not affect the exit code.
     Check(Check),
-    /// Lay out `protocol!` blocks, keeping comments and touching nothing else
+    /// Format `protocol!` blocks, keeping comments and all other code unchanged
     Fmt(Fmt),
-    /// Draw a protocol: roles, rules, relations and messages
+    /// Draw a protocol's dataflow graph: roles, rules, relations and messages
     Graph(Graph),
-    /// Say what can be split and partitioned, how much that spreads, and what to change for more
+    /// Show how roles can be split and partitioned, how much load that spreads, and what prevents more
     Explain(Explain),
-    /// Carry out a plan of rewrites, or find one, and write the scaled protocol with its deployment
+    /// Apply or find a plan of rewrites, and write the scaled protocol and its deployment file
     Rewrite(Rewrite),
-    /// Simulate a protocol over many seeds, with faults, and look for violated properties
+    /// Test a protocol by deterministic simulation with faults, or by model checking
     ///
-    /// The compiled nodes run in a simulated world: time, network, disks and crashes follow from a seed. What
-    /// fails is made small, saved, and shown by `anabranch replay`.
+    /// By default, the compiled nodes run in a deterministic simulation: a seed determines time, network, disks and
+    /// crashes. A failing run is minimized and saved for `anabranch replay`. --exhaustive model-checks a small scope
+    /// instead. --against compares a scaled protocol with its original in a bounded scope.
     Verify(Box<Verify>),
-    /// Run a saved counterexample again and tell it step by step
+    /// Replay a saved counterexample step by step
     Replay(Replay),
-    /// Deploy on loopback, drive with closed-loop clients, print throughput, latency and CPU time
+    /// Measure throughput, latency and CPU time on loopback with closed-loop clients
     ///
-    /// With several protocols, the first is the base and the others are scaled forms of it: they are measured in
-    /// turn, and what they cost is compared by throughput as it ran and by the busiest node.
+    /// With several protocols, the first is the original and the others are scaled versions of it. They are measured in
+    /// turn, and compared by measured throughput and by the CPU time of the busiest node.
     Bench(Bench),
 }
 
 /// Output for people or programs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: one JSON document, or one object a line where output goes on.
+    /// One JSON document, or one object per line for streaming output.
     Json,
 }
 
 /// `anabranch new`
 #[derive(Debug, Args)]
 pub struct New {
-    /// Where to make it; the last part is the crate's name
+    /// Directory to create; its last component is the crate's name
     pub name: PathBuf,
     /// Depend on this checkout of Anabranch instead of the published crates
     #[arg(long, env = "ANABRANCH_PATH", value_name = "DIR")]
@@ -145,10 +150,10 @@ pub struct New {
 /// `anabranch check`
 #[derive(Debug, Args)]
 pub struct Check {
-    /// Rust files with `protocol!` blocks, or files with the text of one protocol
+    /// Rust files with `protocol!` blocks, or files that contain only one protocol's text
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// How to print diagnostics; json gives one object a line
+    /// Output format; json prints one diagnostic per line
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -159,7 +164,7 @@ pub struct Fmt {
     /// Rust files with `protocol!` blocks; `-` formats standard input to standard output
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Change nothing; name the files that would change and exit with 1 if there are any
+    /// Write nothing; list the unformatted files and exit with 1 if there are any
     #[arg(long)]
     pub check: bool,
 }
@@ -167,11 +172,11 @@ pub struct Fmt {
 /// Kinds of pictures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Picture {
-    /// A picture of its own, laid out by this program.
+    /// A standalone SVG image.
     Svg,
-    /// For Graphviz.
+    /// Graphviz source.
     Dot,
-    /// For Markdown pages.
+    /// Mermaid source, for Markdown pages.
     Mermaid,
 }
 
@@ -181,13 +186,13 @@ pub struct Graph {
     /// A Rust file with `protocol!` blocks
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Which protocol, if the file holds several
+    /// The protocol to use, if the file has several
     #[arg(long, value_name = "NAME")]
     pub protocol: Option<String>,
-    /// What to write; if absent, what the ending of OUT says, or SVG
+    /// Output format; by default taken from the extension of OUT, or else SVG
     #[arg(long, value_enum)]
     pub format: Option<Picture>,
-    /// Where to write it; standard output if absent
+    /// Output file; standard output by default
     #[arg(short, long, value_name = "OUT")]
     pub output: Option<PathBuf>,
 }
@@ -198,19 +203,19 @@ pub struct Explain {
     /// A Rust file with `protocol!` blocks
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Only this role, with the reasons and steps of each way that holds
+    /// Show only this role, with the reasons and plan steps for each possible rewrite
     #[arg(value_name = "ROLE")]
     pub role: Option<String>,
-    /// Only this key for partitions: a column, `(one, other)`, `relation.column` or `relation by expression`
+    /// Consider only this partition key: a column, `(one, other)`, `relation.column` or `relation by expression`
     #[arg(long, value_name = "KEY", requires = "role")]
     pub key: Option<String>,
-    /// Say of every way why it is right, or what prevents it
+    /// For every candidate rewrite, show why it applies or what prevents it
     #[arg(long)]
     pub details: bool,
-    /// Which protocol, if the file holds several
+    /// The protocol to use, if the file has several
     #[arg(long, value_name = "NAME")]
     pub protocol: Option<String>,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -221,25 +226,25 @@ pub struct Rewrite {
     /// A Rust file with `protocol!` blocks
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Which protocol, if the file holds several
+    /// The protocol to use, if the file has several
     #[arg(long, value_name = "NAME")]
     pub protocol: Option<String>,
-    /// The rewrites, in order, with their arguments
+    /// The plan to apply: a list of rewrites with their arguments
     #[arg(long, value_name = "PLAN.toml", conflicts_with = "auto")]
     pub plan: Option<PathBuf>,
-    /// Find a plan: split off what may be split off, partition what may be partitioned by the finest key
+    /// Find a plan: apply every possible split, and partition by the finest possible key
     #[arg(long)]
     pub auto: bool,
-    /// Where to write NAME.rs and the deployment NAME.toml; nothing is written if absent
+    /// Directory for NAME.rs and the deployment file NAME.toml; without it, nothing is written
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Write every step as a diff, too
+    /// Also write each step as a diff
     #[arg(long, requires = "out")]
     pub steps: bool,
-    /// How far to compare the result with the protocol as it was, before anything is written
+    /// How thoroughly to compare the result with the original protocol before writing it
     #[arg(long, value_enum, default_value_t)]
     pub check: Effort,
-    /// Other requests and orders of events to compare them by
+    /// Seed for the requests and event orders of the comparison
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub seed: u64,
 }
@@ -247,19 +252,19 @@ pub struct Rewrite {
 /// How much a rewrite's result is compared with its base.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Effort {
-    /// Not at all.
+    /// Skip the comparison.
     None,
-    /// Some seconds.
+    /// Compare for a few seconds.
     #[default]
     Quick,
-    /// Some minutes.
+    /// Compare for a few minutes.
     Long,
 }
 
 /// A host may have an address for each version of IP: the older one is taken, as most programs look there.
 fn address(text: &str) -> Result<SocketAddr, String> {
     let found: Vec<SocketAddr> =
-        text.to_socket_addrs().map_err(|e| format!("write HOST:PORT ({e})"))?.collect();
+        text.to_socket_addrs().map_err(|e| format!("expected HOST:PORT ({e})"))?.collect();
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| "this host has no address".into())
 }
@@ -267,19 +272,19 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 /// `anabranch node`
 #[derive(Debug, Args)]
 pub struct Node {
-    /// The deployment file, with all addresses
+    /// The deployment file; it must list the addresses of all nodes
     #[arg(value_name = "DEPLOYMENT.toml", required_unless_present = "launched")]
     pub deployment: Option<PathBuf>,
-    /// Which node, such as `participant.2`
+    /// The node to run, such as `participant.2`
     #[arg(value_name = "NODE", required_unless_present = "launched")]
     pub node: Option<String>,
-    /// Listen here and not at the node's address, which leads here in another way
+    /// Bind to this address instead of the node's advertised address, for example behind NAT
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub listen: Option<SocketAddr>,
-    /// How to write the log to standard error; RUST_LOG says how much: debug, or warn,anabranch=info
+    /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
-    /// Take orders over standard input, as `deploy` gives them
+    /// Read commands from the supervisor on standard input
     #[arg(long, hide = true, conflicts_with_all = ["deployment", "node"])]
     pub launched: bool,
 }
@@ -287,13 +292,13 @@ pub struct Node {
 /// Where else the nodes of a deployment may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Target {
-    /// The hosts of `addresses`, where this program keeps the nodes running.
+    /// Start and supervise the nodes on the hosts in `addresses`.
     Ssh,
-    /// A unit, and what to do on each machine.
+    /// Write a systemd unit and print the installation steps.
     Systemd,
-    /// A container for each node on one machine.
+    /// Write a Docker Compose file with one container per node.
     Compose,
-    /// Stateful sets with volumes, probes and disruption budgets.
+    /// Write StatefulSets with volumes, probes and disruption budgets.
     Kubernetes,
 }
 
@@ -303,13 +308,13 @@ pub struct Deploy {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Only these nodes, such as `participant.2`; others start the rest, here or on other hosts
+    /// Run only these nodes, such as `participant.2`; start the rest separately
     #[arg(value_name = "NODE", conflicts_with = "target")]
     pub nodes: Vec<String>,
-    /// Start nothing here; `ssh` starts the nodes on their hosts, the others write what they need to run them
+    /// Deploy to this target instead of running the nodes here
     #[arg(long, value_enum)]
     pub target: Option<Target>,
-    /// Where to write that
+    /// Directory for the target's generated files
     #[arg(
         long,
         value_name = "DIR",
@@ -320,16 +325,16 @@ pub struct Deploy {
     /// With `--target ssh`: stop the nodes on all hosts
     #[arg(long, requires = "target")]
     pub stop: bool,
-    /// With `--target ssh`: the program that reaches a host, with its options
+    /// With `--target ssh`: the SSH command and its options
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     pub ssh: String,
-    /// What the containers' image is called; after the protocol if absent
+    /// Name of the container image; derived from the protocol's name by default
     #[arg(long, value_name = "NAME", requires = "target")]
     pub image: Option<String>,
-    /// How to report; json prints one object a line
+    /// Output format; json prints one event per line
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
-    /// How nodes write their logs to standard error; RUST_LOG says how much: debug, or warn,anabranch=info
+    /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
 }
@@ -339,47 +344,48 @@ pub struct Deploy {
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Kv {
-    /// What to do with a store that is there. If absent, one is started
+    /// An operation on an existing store; without one, the store is started
     #[command(subcommand)]
     pub verb: Option<KvVerb>,
-    /// How many proposers, acceptors and replicas
+    /// Number of nodes in each role: proposers, acceptors and replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: u32,
-    /// Room for so many more of each, which join later: `anabranch member add`. A folder keeps the number that it was begun with
+    /// Spare member slots per role, for `anabranch member add`; fixed when the store is created
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     pub spare: u32,
-    /// Start no nodes, and serve clients of those that run by this deployment file, perhaps on other machines. Once for each
-    /// group of nodes, always in the same order
+    /// Run only the RESP proxy, for the running nodes of this deployment file
+    ///
+    /// The nodes may be on other machines. Repeat the option for each shard, always in the same order.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "spare", "dir", "scaled", "shards"])]
     pub deployment: Vec<PathBuf>,
-    /// Where nodes keep their data. If absent, it is in memory only, and ends with the command
+    /// Data directory; without it, data is kept in memory and lost on exit
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Where clients connect, on the loopback interface
+    /// Port for clients, on the loopback interface
     #[arg(long, value_name = "PORT", default_value_t = 6379)]
     pub port: u16,
-    /// Put commands in order by the scaled form of the protocol
+    /// Order commands with the scaled protocol
     #[arg(long)]
     pub scaled: bool,
-    /// How many such groups of nodes share the keys, by their hash slots
+    /// Number of shards; each is a group of nodes that owns a part of the hash slots
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub shards: u32,
-    /// Have clients say the password that this file contains before anything else
+    /// Require clients to authenticate with the password in this file
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// How to report; json prints one object a line
+    /// Output format; json prints one event per line
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
-    /// How nodes write their logs to standard error; RUST_LOG says how much: debug, or warn,anabranch=info
+    /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
-    /// Be one of its nodes, and take orders over standard input
+    /// Run as one node, reading commands from the supervisor on standard input
     #[arg(long, hide = true)]
     pub launched: bool,
-    /// The group that such a node names in its log
+    /// The shard name in this node's log output
     #[arg(long, hide = true)]
     pub group: Option<String>,
-    /// What tells the groups of a store from those of others. It is drawn when the folder is begun, and kept there
+    /// Distinguishes this store's shards from other stores'; generated at creation and kept in the data directory
     #[arg(long, hide = true)]
     pub id: Option<u32>,
 }
@@ -388,25 +394,25 @@ pub struct Kv {
 #[cfg(feature = "protocols")]
 #[derive(Clone, Debug, Subcommand)]
 pub enum KvVerb {
-    /// Let a node begin again whose folder is lost: it recovers from the others what it knew
+    /// Allow a node that lost its data directory to restart empty and recover from its peers
     Replace {
-        /// The node's folder, as `data/acceptor.1`
+        /// The node's data directory, such as `data/acceptor.1`
         #[arg(value_name = "FOLDER")]
         folder: PathBuf,
-        /// Also while another node of its role is down or raises an alarm
+        /// Skip the check that the other nodes can restore the state, for example while one is down
         #[arg(long)]
         force: bool,
     },
-    /// Write all keys to a file, while the store serves
+    /// Write all keys to a backup file while the store keeps serving
     Backup {
         /// Where to, and of which store
         #[command(flatten)]
         of: KvFile,
-        /// Replace the file if it is there
+        /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
     },
-    /// Put the keys of a backup back, each in the place of what is there under its name
+    /// Restore the keys of a backup, overwriting existing keys of the same name
     Restore(KvFile),
 }
 
@@ -414,13 +420,13 @@ pub enum KvVerb {
 #[cfg(feature = "protocols")]
 #[derive(Clone, Debug, Args)]
 pub struct KvFile {
-    /// The backup
+    /// The backup file
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Where the store listens, on the loopback interface
+    /// The store's port on the loopback interface
     #[arg(long, value_name = "PORT", default_value_t = 6379)]
     pub port: u16,
-    /// The file with the store's password
+    /// File that contains the store's password
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 }
@@ -431,10 +437,10 @@ pub struct Certify {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Where to write; what `tls` says in the deployment file if absent, or `tls` beside it
+    /// Output directory; by default the deployment file's `tls` setting, or else `tls` next to that file
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// How long the certificates are valid
+    /// Validity of the certificates, in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=7300))]
     pub days: u32,
 }
@@ -442,13 +448,13 @@ pub struct Certify {
 /// `anabranch rescale`
 #[derive(Debug, Args)]
 pub struct Rescale {
-    /// The deployment file; none of its nodes may run
+    /// The deployment file; all its nodes must be stopped
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The role and how many partitions each of its instances is to have; several with commas between them
+    /// A role and its new number of partitions per instance; separate several with commas
     #[arg(long, value_name = "ROLE=N", value_delimiter = ',', required = true)]
     pub partitions: Vec<String>,
-    /// How to report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -459,13 +465,13 @@ pub struct Replace {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Which node, such as `acceptor.1`; it must not run
+    /// The node to replace, such as `acceptor.1`; it must be stopped
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// Also while another node of its role is down or raises an alarm
+    /// Skip the check that the other nodes can restore the state, for example while one is down
     #[arg(long)]
     pub force: bool,
-    /// How to report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -484,10 +490,10 @@ pub struct MemberName {
     /// The deployment file of a running deployment
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Which node, such as `acceptor.1`
+    /// The node, such as `acceptor.1`
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// How to report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -495,30 +501,30 @@ pub struct MemberName {
 /// What can become of a node.
 #[derive(Debug, Subcommand)]
 pub enum MemberVerb {
-    /// Let a node join that is not there, with the other parts and partitions of its instance
+    /// Add a node, together with the other parts and partitions of its instance
     Add {
         /// Which node.
         #[command(flatten)]
         who: MemberName,
-        /// Where it listens; as in the deployment file if left out
+        /// The node's address; taken from the deployment file by default
         #[arg(value_name = "ADDRESS")]
         address: Option<String>,
     },
-    /// Let a node leave, with the other parts and partitions of its instance; their processes end
+    /// Remove a node, together with the other parts and partitions of its instance; their processes exit
     Remove {
         /// Which node.
         #[command(flatten)]
         who: MemberName,
     },
-    /// Let a node that is down go on at another address
+    /// Give a stopped node a new address
     Move {
         /// Which node.
         #[command(flatten)]
         who: MemberName,
-        /// Where it listens from now on
+        /// The new address
         #[arg(value_name = "ADDRESS")]
         address: String,
-        /// It will never start at its old address again: go on though too many of its role cannot be told
+        /// Move even if too many nodes of the role are unreachable; the node must never start at its old address again
         #[arg(long)]
         old_is_gone: bool,
     },
@@ -533,19 +539,21 @@ pub struct Call {
     /// The request's name
     #[arg(value_name = "REQUEST")]
     pub request: String,
-    /// Its arguments, written as in Rust: 42, "text", Some(3), (1, true), b"\x00"
+    /// The request's arguments in Rust syntax: 42, "text", Some(3), (1, true), b"\x00"
     #[arg(value_name = "ARGS", allow_negative_numbers = true)]
     pub args: Vec<String>,
-    /// The number of the instance that is asked, such as 1 for `store.1`; if absent, the first that can be reached. Not for requests `by` a key
+    /// Send to this instance, such as 1 for `store.1`; by default the first reachable one
+    ///
+    /// Not allowed for requests that are routed `by` a key.
     #[arg(long, value_name = "N")]
     pub at: Option<u32>,
-    /// Have the request traced, and say how its trace begins
+    /// Trace the request, and print the command that shows the trace
     #[arg(long)]
     pub trace: bool,
-    /// Give up after so long: 500ms, 5s, 1min
+    /// How long to wait for the response: 500ms, 5s, 1min
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     pub timeout: String,
-    /// How to print the answer
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -556,16 +564,16 @@ pub struct Inspect {
     /// The deployment file of a running deployment
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Which node, such as `participant.2`; all if absent
+    /// The node, such as `participant.2`; all nodes by default
     #[arg(value_name = "NODE")]
     pub node: Option<String>,
-    /// Which table's rows; the node's counters if absent
+    /// The table to print; without it, the node's counters are printed
     #[arg(value_name = "TABLE")]
     pub table: Option<String>,
-    /// At most so many rows
+    /// Maximum number of rows to print
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub limit: usize,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -581,7 +589,7 @@ pub struct Workflows {
 /// Which run.
 #[derive(Debug, Args)]
 pub struct RunName {
-    /// The deployment file of the running deployment, or the folder that a program uses
+    /// The deployment file, or the data directory of a running program
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
     /// The run's key
@@ -592,21 +600,22 @@ pub struct RunName {
 /// What can be done with runs.
 #[derive(Debug, Subcommand)]
 pub enum WorkflowsVerb {
-    /// Print all runs: what each waits for, or why it does not get on
+    /// List all runs, with what each waits for or why it fails
     List {
-        /// The deployment file of the running deployment, or the folder that a running program uses
+        /// The deployment file, or the data directory of a running program
         #[arg(value_name = "DEPLOYMENT.toml")]
         deployment: PathBuf,
     },
-    /// Find runs that this program's functions cannot continue, before it takes the place of the one that runs
+    /// Before an upgrade, find the runs that this program's functions cannot continue
     ///
-    /// Each run's function is played its steps so far, as it will be when the run goes on. Nothing happens outside, and nothing changes.
+    /// Replays each run's recorded steps against this program's function. Causes no external side effects and changes
+    /// no state.
     Check {
-        /// The deployment file of the running deployment, or the folder that a running program uses
+        /// The deployment file, or the data directory of a running program
         #[arg(value_name = "DEPLOYMENT.toml")]
         deployment: PathBuf,
     },
-    /// Begin a run of a function, unless there is one with this key. `show` has its result
+    /// Start a run of a function, unless a run with this key exists; `show` prints the result
     Start {
         /// Which run.
         #[command(flatten)]
@@ -614,7 +623,7 @@ pub enum WorkflowsVerb {
         /// The function's name
         #[arg(value_name = "FUNCTION")]
         function: String,
-        /// Its arguments as one value, written as in Rust: "text", (1, true), Order { item: "book" }
+        /// The arguments as one value in Rust syntax: "text", (1, true), Order { item: "book" }
         #[arg(value_name = "ARGUMENTS", allow_hyphen_values = true)]
         arguments: String,
     },
@@ -624,22 +633,22 @@ pub enum WorkflowsVerb {
         #[command(flatten)]
         name: RunName,
     },
-    /// Cancel a run and those that it has begun; its function undoes what it wants to undo
+    /// Cancel a run and its child runs; the run's function can compensate for completed steps
     Cancel {
         /// Which run.
         #[command(flatten)]
         name: RunName,
-        /// End it without its function, which undoes nothing: for one that fails for ever. Its rows are free again
+        /// End the run without compensation and release its row locks; for a function that always fails
         #[arg(long)]
         force: bool,
     },
-    /// Have a function that failed tried again at once
+    /// Retry a failed function immediately
     Retry {
         /// Which run.
         #[command(flatten)]
         name: RunName,
     },
-    /// Answer a run that waits for a signal, now or later; the first answer counts
+    /// Send a signal to a run, which may wait for it now or later; the first value wins
     Signal {
         /// Which run.
         #[command(flatten)]
@@ -647,22 +656,22 @@ pub enum WorkflowsVerb {
         /// The signal's name
         #[arg(value_name = "SIGNAL")]
         signal: String,
-        /// The answer, written as in Rust: true, "text", Some(3); or as JSON for a function in another language
+        /// The value in Rust syntax: true, "text", Some(3); JSON for a function in another language
         #[arg(value_name = "VALUE", allow_hyphen_values = true)]
         value: String,
     },
-    /// Run functions that answer HTTP requests, in whatever language; take clients' requests, and show a page
+    /// Run workflows whose functions are HTTP endpoints in any language, with an HTTP API and a status page
     ///
-    /// Ctrl-C or SIGTERM ends it; runs go on when it is started again.
+    /// Runs until Ctrl-C or SIGTERM. Unfinished runs resume after a restart.
     #[cfg(feature = "protocols")]
     Serve {
         /// Each function with its URL: order=http://127.0.0.1:8000/
         #[arg(value_name = "FUNCTION=URL", required = true)]
         functions: Vec<String>,
-        /// Where everything is kept
+        /// Data directory
         #[arg(long, value_name = "FOLDER", default_value = "workflows")]
         dir: PathBuf,
-        /// Where to take requests over HTTP
+        /// Address of the HTTP API
         #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7490", value_parser = address)]
         http: SocketAddr,
     },
@@ -681,10 +690,10 @@ pub struct Log {
 #[cfg(feature = "protocols")]
 #[derive(Debug, Args)]
 pub struct LogName {
-    /// The deployment file of the running logs
+    /// The deployment file of a running `log` deployment
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The log's name; it exists once something was appended
+    /// The log's name; the first append creates the log
     #[arg(value_name = "LOG")]
     pub log: String,
 }
@@ -693,43 +702,43 @@ pub struct LogName {
 #[cfg(feature = "protocols")]
 #[derive(Debug, Subcommand)]
 pub enum LogVerb {
-    /// Append a batch of records and print its offset; without records, the lines of standard input as they come
+    /// Append a batch of records and print its offset; without records, append the lines of standard input
     Append {
         /// Which log.
         #[command(flatten)]
         name: LogName,
-        /// The records; behind `--` they may begin with a hyphen
+        /// The records; put `--` first if one starts with a hyphen
         #[arg(value_name = "RECORD", allow_negative_numbers = true)]
         records: Vec<String>,
-        /// The log's epoch, once it was sealed
+        /// The log's current epoch; needed after the log has been sealed
         #[arg(long, value_name = "N", default_value_t = 0)]
         epoch: u64,
     },
-    /// Print what there is
+    /// Print the log's records
     Read {
         /// Which log.
         #[command(flatten)]
         name: LogName,
-        /// The first offset
+        /// Start at this offset
         #[arg(long, value_name = "OFFSET", default_value_t = 0)]
         from: u64,
-        /// How to print: offset and record, a line each, or a batch a line
+        /// Output format: text prints one offset and record per line, json one batch per line
         #[arg(long, value_enum, default_value_t)]
         format: Format,
     },
-    /// Print what there is and what comes, until Ctrl-C
+    /// Print the log's records and follow new ones until Ctrl-C
     Tail {
         /// Which log.
         #[command(flatten)]
         name: LogName,
-        /// The first offset
+        /// Start at this offset
         #[arg(long, value_name = "OFFSET", default_value_t = 0)]
         from: u64,
-        /// How to print: offset and record, a line each, or a batch a line
+        /// Output format: text prints one offset and record per line, json one batch per line
         #[arg(long, value_enum, default_value_t)]
         format: Format,
     },
-    /// Drop all below an offset, and print the first one that is kept
+    /// Delete all records below an offset, and print the first remaining offset
     Trim {
         /// Which log.
         #[command(flatten)]
@@ -738,7 +747,7 @@ pub enum LogVerb {
         #[arg(value_name = "OFFSET")]
         below: u64,
     },
-    /// Fence all who write to it, and print the epoch in which it goes on
+    /// Fence the log's current writers, and print the new epoch
     Seal {
         /// Which log.
         #[command(flatten)]
@@ -752,13 +761,13 @@ pub struct Status {
     /// The deployment file of a running deployment
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Go on until Ctrl-C, a screen a second
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     pub watch: bool,
-    /// Wait until all nodes are ready and nothing is wrong, for at most so long: 30s, 5min
+    /// Wait up to this long for all nodes to be ready and healthy: 30s, 5min
     #[arg(long, value_name = "DURATION", conflicts_with = "watch")]
     pub wait: Option<String>,
-    /// How to print; json gives one object a node
+    /// Output format; json prints one object per node
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -769,13 +778,13 @@ pub struct Trace {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Which trace, or how it begins; the last ones if absent
+    /// A trace ID or a prefix of one; the most recent traces by default
     #[arg(value_name = "TRACE")]
     pub trace: Option<String>,
-    /// Where the files of the nodes are; the folder in the deployment file if absent
+    /// Directory with the nodes' trace files; taken from the deployment file by default
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// At most so many
+    /// Maximum number of traces to print
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub last: usize,
 }
@@ -783,43 +792,46 @@ pub struct Trace {
 /// `anabranch bench`
 #[derive(Debug, Args)]
 pub struct Bench {
-    /// The protocol's name, and those of scaled forms to compare it with
+    /// The protocol's name, followed by any scaled protocols to compare with it
     #[arg(value_name = "PROTOCOL", required = true)]
     pub protocols: Vec<String>,
-    /// How many nodes, which params: at most one file for each protocol; without one, one instance of each role
-    /// that takes requests and three of each other, as many as its base has of roles with the same names, not
-    /// durable
+    /// Deployment file with node counts and params; at most one per protocol
+    ///
+    /// The default is not durable, and has one instance of each role that takes requests and three of every other role.
+    /// A scaled protocol gets the original's node counts for roles of the same name.
     #[arg(long, value_name = "FILE")]
     pub deployment: Vec<PathBuf>,
-    /// Partitions of each instance of a role, or of all partitioned roles, where no file says it
+    /// Partitions per instance, for one role or all partitioned roles; a deployment file takes precedence
     #[arg(long, value_name = "[ROLE=]N", value_delimiter = ',', default_values_t = [String::from("3")])]
     pub partitions: Vec<String>,
-    /// How often each measurement is repeated when protocols are compared
+    /// Repetitions of each measurement when protocols are compared
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub rounds: usize,
-    /// Which request to send; the protocol's first if absent
+    /// The request to send; the protocol's first request by default
     #[arg(long, value_name = "NAME")]
     pub request: Option<String>,
-    /// An argument of it that is not drawn, such as 'people=["a", "b"]'; repeat it for several
+    /// Fix an argument instead of generating it, such as 'people=["a", "b"]'; repeatable
     #[arg(long, value_name = "NAME=VALUE", requires = "request")]
     pub arg: Vec<String>,
     /// Length of byte strings in requests
     #[arg(long, value_name = "BYTES", default_value_t = 16)]
     pub payload: usize,
-    /// Numbers of closed-loop clients, one measurement each
+    /// Numbers of closed-loop clients; each is measured separately
     #[arg(long, value_name = "N,N,…", value_delimiter = ',', default_values_t = [1, 64, 1024])]
     pub clients: Vec<usize>,
-    /// Hold every node process to this share of a CPU, and add clients until throughput stops to grow: what a machine
-    /// for each node would give. Then measure a node of each role on a core of its own. Needs control groups
+    /// Limit each node process to this share of a CPU, such as 5%, and measure at saturation
+    ///
+    /// Adds clients until throughput stops growing, to estimate the throughput with one machine per node. Then measures
+    /// one node of each role on a dedicated core. Needs cgroups.
     #[arg(long, value_name = "SHARE")]
     pub slice: Option<String>,
     /// Seconds per measurement
     #[arg(long, value_name = "S", default_value_t = 1.0)]
     pub duration: f64,
-    /// Where to write results as JSON
+    /// Directory for the results as JSON
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// How to print; json prints all runs and comparisons as one document
+    /// Output format; json prints all runs and comparisons as one document
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -827,98 +839,116 @@ pub struct Bench {
 /// `anabranch verify`
 #[derive(Debug, Args)]
 pub struct Verify {
-    /// The protocol's name. With --exhaustive or --against also a file, which needs no compiling: FILE, or FILE:NAME
+    /// The protocol's name; with --exhaustive or --against also an uncompiled source file: FILE or FILE:NAME
     #[arg(value_name = "PROTOCOL")]
     pub protocol: String,
-    /// How many runs; 1000 if absent. With --against: at most so many lists of requests
+    /// Number of simulation runs (default 1000); with --against, the maximum number of request lists
     #[arg(long, value_name = "N", conflicts_with = "exhaustive")]
     pub seeds: Option<u64>,
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "exhaustive")]
     pub first_seed: u64,
-    /// What may go wrong: none, delay, all, storm, or kinds, each with its number a run if not the usual:
-    /// crash,power,partition=0.5,oneway,break,slow,lag,reorder,skew,disk; `storm` is these and hold; replace is in neither
+    /// Faults to inject: none, delay, all, storm, or a list of kinds
+    ///
+    /// The kinds in `all` are crash, power, partition, oneway, break, slow, lag, reorder, skew and disk. `storm` adds
+    /// hold. Neither includes replace. Write KIND=N to set the number of faults per run, as in crash,partition=0.5.
     #[arg(long, value_name = "KINDS", default_value = "all", conflicts_with_all = ["exhaustive", "against"])]
     pub faults: String,
-    /// Under speculative durability: messages between nodes leave before logs are stable
+    /// Use speculative durability: nodes send messages to each other before their WAL is fsynced
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
     pub speculative: bool,
-    /// How many nodes, which params, and whether they speculate; if absent three of each role, but one of a role that takes requests unless its
-    /// instances talk to each other or are chosen `by` a key. Not with --exhaustive or --against, which take --nodes and --param
+    /// Deployment file with node counts, params and speculation settings
+    ///
+    /// The default is three instances of each role. A role that takes requests gets one, unless its instances send to
+    /// each other or are chosen `by` a key. With --exhaustive or --against, use --nodes and --param instead.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["exhaustive", "against"])]
     pub deployment: Option<PathBuf>,
-    /// How many nodes of a role, such as participant=3
+    /// Number of nodes of a role, such as participant=3
     #[arg(long, value_name = "ROLE=N,…", value_delimiter = ',', conflicts_with = "deployment")]
     pub nodes: Vec<String>,
-    /// Partitions of each instance of a role, such as ender=2
+    /// Partitions per instance of a role, such as ender=2
     #[arg(long, value_name = "ROLE=N,…", value_delimiter = ',', conflicts_with = "deployment")]
     pub partitions: Vec<String>,
-    /// A value for a param, such as patience=20ms; repeat it for several. It goes before that of --deployment
+    /// Set a param, such as patience=20ms; repeatable, and overrides --deployment
     #[arg(long, value_name = "NAME=VALUE")]
     pub param: Vec<String>,
-    /// Clients in each run; 8, or 2 in a search, or one or two with --against
+    /// Clients per run (default 8; 2 with --exhaustive; 1 or 2 with --against)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: Option<u32>,
-    /// Requests in each run, of all clients together; 60, or 2 in a search, or one to four with --against
+    /// Total requests per run (default 60; 2 with --exhaustive; 1 to 4 with --against)
     #[arg(long, value_name = "N")]
     pub requests: Option<u32>,
-    /// Threads; as many as there are cores if absent. Not with --exhaustive or --against
+    /// Simulation threads; one per core by default. Not with --exhaustive or --against
     #[arg(long, value_name = "N", conflicts_with = "search")]
     pub threads: Option<usize>,
-    /// Compare every so many runs with the reference interpreter, tick by tick; 0 for none
+    /// Compare every Nth run with the reference interpreter, tick by tick; 0 disables this
     #[arg(long, value_name = "N", default_value_t = 50, conflicts_with = "search")]
     pub compare: u64,
-    /// So many faults must happen in each run: runs in which fewer did are given more
+    /// Minimum number of faults per run; a run with fewer gets additional faults
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
     pub least_faults: u64,
-    /// So many requests must be answered in each run, else the campaign is vacuous
+    /// Minimum number of responses per run; with fewer, the result is vacuous
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["exhaustive", "against"])]
     pub least_answered: u64,
-    /// Requests that nothing stands in the way of may stay unanswered
+    /// Check safety only: allow any request to get no response
     #[arg(long, conflicts_with = "search")]
     pub unanswered: bool,
-    /// This request may stay unanswered; the others may not
+    /// Allow this request, but no others, to get no response; repeatable
     #[arg(long, value_name = "REQUEST", conflicts_with = "search")]
     pub may_wait: Vec<String>,
-    /// A value for all arguments of this name, in place of drawn ones; repeat it for several
+    /// Fix all arguments of this name instead of generating them; repeatable
     #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["exhaustive", "against"])]
     pub arg: Vec<String>,
-    /// Search every order of events of a small scope, instead of many seeds of a large one
+    /// Model-check: explore every order of events in a small scope instead of simulating
     #[arg(long, group = "search")]
     pub exhaustive: bool,
-    /// Exhaustive, or with --against: a request, such as 'put("a", 1)' or 'ack(id1)', with the id of the first answer, or 'get("a") at store.1'; repeat it for several. One client asks them in this order; more --clients take turns
+    /// With --exhaustive or --against: a request to send; repeatable
+    ///
+    /// Examples: 'put("a", 1)', 'get("a") at store.1', or 'ack(id1)' to use the id from the first response. One client
+    /// sends the requests in order; several --clients take turns.
     #[arg(long, value_name = "REQUEST", conflicts_with = "requests")]
     pub ask: Vec<String>,
-    /// The protocol that this one was made from: whatever this one shows its clients, that one must be able to show
+    /// Compare with this original protocol: the original must be able to produce every result that clients observe
     #[arg(long, value_name = "BASE", group = "search")]
     pub against: Option<String>,
-    /// From the source: a further file with types and functions that the rules use
+    /// With --exhaustive or --against: another Rust file with types and functions that the rules use
     #[arg(long, value_name = "FILE", requires = "search")]
     pub rust: Vec<PathBuf>,
-    /// Exhaustive: at most so many crashes; none if absent. With --against: without it, none in some cases and one in others
+    /// With --exhaustive or --against: maximum number of crashes
+    ///
+    /// The default is 0 with --exhaustive. With --against, some cases have no crash and others have one.
     #[arg(long, value_name = "N", requires = "search")]
     pub crashes: Option<u32>,
-    /// Exhaustive, or with --against: at most so many timer rows that fire while anything else is under way; none if absent
+    /// With --exhaustive or --against: maximum number of timer rows that fire while anything else is in flight (default
+    /// 0)
     #[arg(long, value_name = "N", requires = "search")]
     pub timers: Option<u32>,
-    /// Exhaustive, or with --against: at most so many rows of a timer fire in all; without it a timer whose firings are counted, such as one
-    /// that draws ballots, makes the search endless. `_` stands for all other timers
+    /// With --exhaustive or --against: maximum total number of rows that fire per timer
+    ///
+    /// Without this bound, a timer whose firings are counted, such as one that starts new ballots, makes the state
+    /// space infinite. `_` stands for all other timers.
     #[arg(long, value_name = "TIMER=N,…", value_delimiter = ',', requires = "search")]
     pub firings: Vec<String>,
-    /// Exhaustive, or with --against: how often a client repeats a request declared `resend` that waits while nothing is under way. In a search, all
-    /// repeats but one may also come at any other time
+    /// With --exhaustive or --against: how often a client retries a request that is declared `resend`
+    ///
+    /// A client retries when it is waiting and nothing is in flight. In model checking, all retries but one may also
+    /// happen at any other time.
     #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     pub repeats: u32,
-    /// Exhaustive, or with --against: a tick takes at most so many messages, requests and timer rows
+    /// With --exhaustive or --against: maximum number of messages, requests and timer rows per tick
     #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub together: usize,
-    /// Exhaustive: stop after so many states, ten million if absent, which makes the search of a list of requests incomplete.
-    /// It also bounds how many lists are tried; the report names the next. With --against: look
-    /// at about so many in all; three million if absent, which takes less than a minute
+    /// With --exhaustive or --against: maximum number of states to explore
+    ///
+    /// With --exhaustive (default ten million), the check of a request list is incomplete if it reaches this bound. The
+    /// bound also limits how many lists are tried; the report names the next one.
+    ///
+    /// With --against (default three million, which takes less than a minute), this is the approximate total over all
+    /// cases.
     #[arg(long, value_name = "N", requires = "search")]
     pub max_states: Option<usize>,
-    /// Where to save a run that fails. What a search or a comparison finds is printed
+    /// Directory for failing simulation runs; --exhaustive and --against print their counterexamples instead
     #[arg(long, value_name = "DIR", default_value = "counterexamples", conflicts_with_all = ["exhaustive", "against"])]
     pub out: PathBuf,
     /// Print the report as one JSON document
@@ -929,19 +959,19 @@ pub struct Verify {
 /// `anabranch replay`
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The counterexample
+    /// The counterexample file
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Draw it as a space-time diagram: an SVG picture, or a page if the name ends in .html
+    /// Write a space-time diagram: SVG, or an HTML page if OUT ends in .html
     #[arg(long, value_name = "OUT")]
     pub diagram: Option<PathBuf>,
-    /// Write a test that fails as long as the run goes wrong
+    /// Write a regression test that fails until the bug is fixed
     #[arg(long, value_name = "OUT")]
     pub test: Option<PathBuf>,
-    /// Tell all facts, not only what changes
+    /// Print all facts, not only the changes
     #[arg(long)]
     pub verbose: bool,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
 }
@@ -950,60 +980,64 @@ pub struct Replay {
 #[cfg(feature = "protocols")]
 #[derive(Debug, Args)]
 pub struct ReadAtomic {
-    /// Where everything is kept: file:PATH, redis://HOST, postgres://…, s3://BUCKET
+    /// Storage backend: file:PATH, redis://HOST, postgres://…, s3://BUCKET
     #[arg(long, value_name = "URL", default_value = "file:read-atomic.redb")]
     pub storage: String,
-    /// Nodes that take transactions, one thread each
+    /// Number of nodes that serve transactions, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub nodes: u32,
-    /// Where to take requests over HTTP
+    /// Address of the HTTP API
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7480", value_parser = address)]
     pub http: SocketAddr,
-    /// Start no nodes; take requests for those of a running deployment of `read_atomic`
+    /// Run only the HTTP API, for the nodes of a running `read_atomic` deployment
     #[arg(long, value_name = "DEPLOYMENT.toml", conflicts_with_all = ["storage", "nodes", "export", "anomalies", "overhead", "curves"])]
     pub join: Option<PathBuf>,
-    /// Ask the service at --http what it does: commits a second, reads from memory, what waits to be deleted, how late nodes hear of
-    /// commits
+    /// Print statistics of the service at --http: commit rate, cache hits, pending deletions and commit lag
     #[arg(long, conflicts_with_all = ["storage", "nodes", "join", "export", "anomalies", "overhead", "curves"])]
     pub status: bool,
-    /// End the service that uses this storage, if there is one; write the newest value of each key under the key itself, for those who read
-    /// storage directly; delete what is the nodes' own
+    /// Convert the storage to plain keys and values, for programs that read it directly
+    ///
+    /// Stops any service that uses this storage, writes each key's newest value under the key itself, and deletes the
+    /// service's own data.
     #[arg(long, conflicts_with_all = ["anomalies", "overhead"])]
     pub export: bool,
-    /// Serve nobody; write 1, 5 and 10 keys so many times, straight to storage and through a node, and print how long that takes. It
-    /// writes keys that begin with `anomalies/`
+    /// Benchmark: time writes of 1, 5 and 10 keys, directly to storage and through a node
+    ///
+    /// Repeats each write TIMES times instead of serving. Writes keys that start with `anomalies/`.
     #[arg(long, value_name = "TIMES", num_args = 0..=1, default_missing_value = "1000", conflicts_with = "anomalies")]
     pub overhead: Option<u32>,
-    /// Serve nobody; run so many transactions over storage as it is, and as many through the nodes, and count who saw half of an
-    /// update. It writes keys that begin with `anomalies/`
+    /// Benchmark: count fractured reads, directly on storage and through the nodes
+    ///
+    /// Runs this many transactions on each path instead of serving. Writes keys that start with `anomalies/`.
     #[arg(long, value_name = "TRANSACTIONS", num_args = 0..=1, default_missing_value = "10000")]
     pub anomalies: Option<u32>,
-    /// Then go on through the nodes for so many seconds, and say again and again what memory and storage they take, for --anomalies
+    /// With --anomalies: continue through the nodes for this many seconds, reporting memory and storage use
     #[arg(long = "for", value_name = "SECONDS", default_value_t = 0, requires = "anomalies")]
     pub seconds: u64,
-    /// Serve nobody; measure transactions with and without a cache, by their reads, their functions, and by nodes, and draw that. It writes
-    /// keys that begin with `anomalies/`
+    /// Benchmark: chart performance with and without a cache, and by number of reads, functions and nodes
+    ///
+    /// Runs instead of serving. Writes keys that start with `anomalies/`.
     #[arg(long, value_name = "OUT.svg", conflicts_with_all = ["anomalies", "overhead", "export"])]
     pub curves: Option<PathBuf>,
-    /// Clients at the same time, for --anomalies
+    /// With --anomalies: number of concurrent clients
     #[arg(long, value_name = "N", default_value_t = 40, requires = "anomalies")]
     pub clients: u32,
-    /// Milliseconds between two functions of a transaction, for --anomalies
+    /// With --anomalies: milliseconds between the functions of a transaction
     #[arg(long, value_name = "MS", default_value_t = 5, requires = "anomalies")]
     pub pause: u64,
-    /// Functions of a transaction, for --anomalies
+    /// With --anomalies: functions per transaction
     #[arg(long, value_name = "N", default_value_t = 2, requires = "anomalies", value_parser = clap::value_parser!(u32).range(1..=100))]
     pub functions: u32,
-    /// Keys that each function writes, for --anomalies
+    /// With --anomalies: keys that each function writes
     #[arg(long, value_name = "N", default_value_t = 1, requires = "anomalies", value_parser = clap::value_parser!(u32).range(0..=100))]
     pub writes: u32,
-    /// Keys that each function reads, for --anomalies
+    /// With --anomalies: keys that each function reads
     #[arg(long, value_name = "N", default_value_t = 2, requires = "anomalies", value_parser = clap::value_parser!(u32).range(0..=100))]
     pub reads: u32,
-    /// Bytes of a value, for --anomalies
+    /// With --anomalies: size of a value in bytes
     #[arg(long, value_name = "N", default_value_t = 4096, requires = "anomalies")]
     pub bytes: usize,
-    /// How nodes write their logs to standard error; RUST_LOG says how much: debug, or warn,anabranch=info
+    /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
 }

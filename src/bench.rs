@@ -24,7 +24,9 @@ use std::time::Duration;
 /// Runs the command.
 pub fn run(args: &Bench, protocols: &Protocols) -> Result {
     if !(args.duration > 0.0 && args.duration < 1e6) || args.clients.contains(&0) || args.clients.is_empty() {
-        return Err(CommandError::usage("a measurement needs at least one client and some time"));
+        return Err(CommandError::usage(
+            "`--clients` and `--duration` must be positive, and the duration less than 1000000 seconds",
+        ));
     }
     let slice = args.slice.as_deref().map(share).transpose()?;
     let mut named_protocols = Vec::new();
@@ -59,15 +61,15 @@ fn share(text: &str) -> Result<Slice> {
     let percent = text.strip_suffix('%').and_then(|n| n.trim().parse::<f64>().ok());
     let slice = percent.and_then(|n| Slice::of(n / 100.0));
     slice.ok_or_else(|| {
-        CommandError::usage(format!("{text:?} is no share of a CPU\n  help: `5%`, from 0.1% to 50%"))
+        CommandError::usage(format!("{text:?} is not a valid share of a CPU\n  help: write a percentage from 0.1% to 50%, such as `5%`"))
     })
 }
 
 const LEGEND: &str = "
-op/s      operations that ended in a second, with all nodes on the cores of this machine
-busiest   the node that uses most CPU time for an operation (its µs/op)
-allows/s  what that node could do on a core of its own: the limit with a machine for each node
-batch     operations in a tick (op/tick). Larger ones cost less, so a scaled form is also measured with more clients
+op/s      operations completed per second, with all nodes sharing this machine's cores
+busiest   the bottleneck: the node that uses the most CPU time per operation (its µs/op)
+limit/s   estimated op/s with one machine per node: what the busiest node could do on a dedicated core
+batch     operations per tick (op/tick); larger batches are cheaper, so scaled protocols also run with more clients
 ";
 
 /// All runs, and the base beside each scaled form: as text, and as one document.
@@ -82,8 +84,9 @@ fn compared(args: &Bench, report: &Report) -> (String, Value) {
     }
     text += LEGEND;
     if report.runs.iter().any(|run| 2 * (run.refused + run.unknown) > run.operations) {
-        text += "\nwarning: most operations were refused or had no answer, so these are not the figures of work that was done\n  \
-                 help: `--request NAME --arg NAME=VALUE` says what is asked\n";
+        text += "\nwarning: most operations were refused or got no response, so these figures do not measure \
+            useful work\n  \
+            help: choose a valid request with `--request NAME --arg NAME=VALUE`\n";
     }
     (text, json!({ "runs": runs, "comparisons": compared }))
 }
@@ -136,7 +139,7 @@ fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) 
     eprintln!("{}: {}, durability {:?}", protocol.name(), sizes.join(", "), deployment.durability);
     if let (None, Some(first)) = (&args.request, protocol.requests().first()) {
         eprintln!(
-            "  clients ask `{}` with random arguments; `--request` and `--arg` change that",
+            "  clients send `{}` with random arguments; change this with `--request` and `--arg`",
             first.name
         );
     }
@@ -163,8 +166,11 @@ fn deployments(
     for path in &args.deployment {
         let (protocol, deployment) = load_deployment(path, protocols)?;
         let Some(at) = measured.iter().position(|p| p.name() == protocol.name()) else {
-            let message =
-                format!("{}: a deployment of `{}`, which is not measured", path.display(), protocol.name());
+            let message = format!(
+                "{}: this file deploys `{}`, which is not one of the protocols to measure",
+                path.display(),
+                protocol.name()
+            );
             return Err(CommandError::usage(message));
         };
         if found[at].replace(deployment).is_some() {
@@ -192,7 +198,9 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
             None => (None, text.as_str()),
         };
         let n: u32 = n.trim().parse().ok().filter(|n| (1..=1000).contains(n)).ok_or_else(|| {
-            CommandError::usage(format!("{text:?} is no number of partitions\n  help: `3` or `ender=3`"))
+            CommandError::usage(format!(
+                "{text:?} is not a valid number of partitions\n  help: write `3` or `ender=3`"
+            ))
         })?;
         if let Some(role) = &role {
             let partitioned = |p: &&'static dyn Protocol| {
@@ -241,8 +249,7 @@ fn default_deployment(
     if problems.is_empty() {
         return Ok(deployment);
     }
-    let message =
-        format!("{}\n  help: say with --deployment FILE how many nodes there are", problems.join("\n"));
+    let message = format!("{}\n  help: set the node counts with --deployment FILE", problems.join("\n"));
     Err(CommandError::usage(message))
 }
 
@@ -323,7 +330,7 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         }
     }
     eprintln!(
-        "{} in {:.0} s or more; `--clients`, `--rounds` and `--duration` change that",
+        "{} will take at least {:.0} s; change this with `--clients`, `--rounds` and `--duration`",
         count(turns.len(), "measurement"),
         (plan.warm_up + plan.duration).as_secs_f64() * turns.len() as f64
     );

@@ -24,13 +24,13 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         None => {}
     }
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
-        CommandError::usage(format!("{:?} is no duration\n  help: write it as 500ms or 5s", args.timeout))
+        CommandError::usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
     })?;
     let requests = protocol.requests();
     let info = requests.iter().find(|r| r.name == args.request).ok_or_else(|| {
         let all: Vec<String> = requests.iter().map(|info| signature(protocol, info)).collect();
         let message = format!(
-            "`{}` has no request `{}`\n  help: there is {}",
+            "`{}` has no request `{}`\n  help: available requests: {}",
             protocol.name(),
             args.request,
             all.join(", ")
@@ -39,7 +39,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     })?;
     let values = arguments(protocol, info, &args.args)?;
     if args.at.is_some() && info.by.is_some() {
-        let text = format!("`{}` goes to the instance of its key, so `--at` cannot choose one", info.name);
+        let text = format!("`{}` is routed by its key, so `--at` cannot choose the instance", info.name);
         return Err(CommandError::usage(text));
     }
     let own = Value::Addr(info.role, args.at.unwrap_or(0));
@@ -52,7 +52,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         let mut client = match Client::connect_within(protocol, &deployment, patience).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return Ok(Err(CallError::NotSent(format!(
-                    "too few nodes are up for any request; for one, {error}"
+                    "too few nodes are up to serve any request; for example, {error}"
                 ))));
             }
             client => client.map_err(|e| CommandError::failure(e.to_string()))?,
@@ -112,10 +112,10 @@ fn report(
             (Exit::Violation, value, format!("refused: {}", schema.print(&error, roles)))
         }
         Err(CallError::NotSent(why)) => {
-            (Exit::Failure, json!({ "outcome": "not sent", "why": why }), format!("not done: {why}"))
+            (Exit::Failure, json!({ "outcome": "not sent", "why": why }), format!("not sent: {why}"))
         }
         Err(CallError::Unknown(why)) => {
-            let text = format!("unknown whether it was done: {why}");
+            let text = format!("outcome unknown (the request may have been executed): {why}");
             (Exit::Failure, json!({ "outcome": "unknown", "why": why }), text)
         }
     };

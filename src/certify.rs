@@ -36,11 +36,16 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
         let text = certificate(&authority, holder, node, args.days).map_err(|e| failed(folder, &e))?;
         write(&folder.join(format!("{holder}.pem")), &text)?;
     }
-    println!("{}: certificates for {}, for {} days", folder.display(), holders.join(", "), args.days);
     println!(
-        "  a node's machine needs `authority.pem` and the node's own file; clients and operators need theirs"
+        "{}: wrote certificates for {}, valid for {} days",
+        folder.display(),
+        holders.join(", "),
+        args.days
     );
-    println!("  `authority.key` makes anybody anything: keep it where no node runs");
+    println!("  each machine needs `authority.pem` and the files of its own nodes, clients or operators");
+    println!(
+        "  `authority.key` can sign a certificate for any identity: keep it off the machines that run nodes"
+    );
     if deployment.tls.is_none() {
         // Relative to the file, which may lie elsewhere.
         let named =
@@ -60,8 +65,8 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
         }
         (true, false) => {
             let message = format!(
-                "{} is not there, without which nothing can be signed for {}\n  help: bring it back, or choose another \
-                 folder with --out for a new authority",
+                "{} is missing, so no certificates can be signed for {}\n  \
+                 help: restore the key, or create a new authority in another directory with --out",
                 secret.display(),
                 shown.display()
             );
@@ -89,14 +94,15 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     let has = |certificate: &[u8], part: &[u8]| certificate.windows(part.len()).any(|bytes| bytes == part);
     let Some(certificate) = trusted.find(|certificate| has(certificate, key.public_key_raw())) else {
         return Err(CommandError::usage(format!(
-            "{} is not the key of {}: nobody would accept what it signs\n  help: bring the right one; nothing was changed",
+            "{} is not the key of {}, so its certificates would be rejected; nothing was changed\n  help: restore the matching key",
             secret.display(),
             shown.display()
         )));
     };
     if !has(&certificate, own.as_bytes()) {
         return Err(CommandError::usage(format!(
-            "{} was not made by `anabranch certify`, which signs for no other authority\n  help: issue the certificates with the tool that made it",
+            "{} was not created by `anabranch certify`, which signs only for its own authorities\n  \
+             help: issue the certificates with the tool that created this authority",
             shown.display()
         )));
     }

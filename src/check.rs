@@ -40,13 +40,16 @@ pub fn run(args: &Check) -> Result {
             note(file, &text, &costly, args.format);
         }
         if found.protocols == 0 && found.reports.is_empty() && args.format == Format::Text {
-            eprintln!("warning: {} holds no `protocol!` block\n", file.display());
+            eprintln!("warning: {} contains no `protocol!` block\n", file.display());
         }
     }
     if args.format == Format::Text {
         let notes = match notes {
             0 => String::new(),
-            n => format!(", {} on cost (no matter where tables are small or events rare)", count(n, "note")),
+            n => format!(
+                ", {} on cost (harmless if the tables are small or the events rare)",
+                count(n, "note")
+            ),
         };
         eprintln!(
             "{}, {}, {}{notes}",

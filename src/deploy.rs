@@ -44,7 +44,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         let file = args.deployment.display();
         return Err(CommandError::failure(format!(
-            "another `deploy` runs {file} already\n  help: `anabranch status {file}` shows its nodes; for more of them, copy the file"
+            "another `deploy` is already running {file}\n  \
+             help: `anabranch status {file}` shows its nodes; to run a second deployment, copy the file"
         )));
     }
     let (protocol, options) = (shared(protocol), this_program("node", args.log)?);
@@ -211,7 +212,7 @@ impl Report {
             let file = Running::path(&self.stem);
             self.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
                 format!(
-                    "{} cannot be written: {error}; `call` and `status` read addresses there",
+                    "{} cannot be written: {error}; `call` and `status` need it to find the nodes",
                     file.display()
                 )
             });
@@ -245,7 +246,7 @@ impl Report {
             Event::Progress(Progress::Listening { node, address, pid }) => {
                 self.untried.remove(&node);
                 let value = json!({ "event": "listening", "node": node, "address": address, "pid": pid });
-                self.say(value, || format!("{node} listens at {address} (process {pid})"));
+                self.say(value, || format!("{node} is listening on {address} (process {pid})"));
             }
             Event::Progress(Progress::Ready { node }) => {
                 self.running.down.remove(&node);
@@ -264,15 +265,15 @@ impl Report {
                     let with = if with.is_empty() {
                         String::new()
                     } else {
-                        format!(", together with {}, whose fate it shares", with.join(", "))
+                        format!(", together with {} (shared fate)", with.join(", "))
                     };
                     let when = match after.as_secs() {
                         0 => "now".to_string(),
                         seconds => format!("in {seconds} s"),
                     };
-                    format!("{} ended: {}; it is started again {when}{with}", ended.name, ended.how)
+                    format!("{} exited: {}; restarting {when}{with}", ended.name, ended.how)
                 });
-                let fate = format!("it shares the fate of {}, which has ended", ended.name);
+                let fate = format!("it shares fate with {}, which exited", ended.name);
                 self.running.down.extend(with.into_iter().map(|other| (other, fate.clone())));
                 self.running.down.insert(ended.name, ended.how);
             }

@@ -24,9 +24,15 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
     protocols.iter().copied().find(|p| p.name() == name).ok_or_else(|| {
         let all: Vec<&str> = protocols.iter().map(|p| p.name()).collect();
         let help = match all.is_empty() {
-            _ if std::path::Path::new(name).is_file() => "this takes the name of a compiled protocol: `anabranch new` makes a crate for the file's rules".to_string(),
-            true => "protocols of a crate of your own are known to `cargo anabranch` there".to_string(),
-            false => format!("it has {}; in a crate of your own, write `cargo anabranch`", all.join(", ")),
+            _ if std::path::Path::new(name).is_file() => {
+                "this command takes the name of a compiled protocol, \
+                not a file; `anabranch new` creates a crate for the file's rules"
+                    .to_string()
+            }
+            true => "to use the protocols of your own crate, run `cargo anabranch` in that crate".to_string(),
+            false => {
+                format!("available protocols: {}; in your own crate, use `cargo anabranch`", all.join(", "))
+            }
         };
         CommandError::usage(format!("this program has no protocol `{name}`\n  help: {help}"))
     })
@@ -54,8 +60,9 @@ pub fn load(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol
 pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
     let (folder, path) = (path, &file_of(path));
     if folder.is_dir() && path.is_file() && !has_program(folder) {
-        let help = "start it, and name the folder that it uses, not a copy";
-        let message = format!("no program runs that uses the folder {}\n  help: {help}", folder.display());
+        let help = "start the program, and pass its own data directory, not a copy";
+        let message =
+            format!("no running program uses the data directory {}\n  help: {help}", folder.display());
         return Err(CommandError::failure(message));
     }
     let protocol = protocol_of(path, protocols)?;
@@ -92,7 +99,7 @@ pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeInde
             None => {
                 let all: Vec<String> =
                     (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();
-                let message = format!("there is no node `{name}`\n  help: there are {}", all.join(", "));
+                let message = format!("there is no node `{name}`\n  help: the nodes are {}", all.join(", "));
                 Err(CommandError::usage(message))
             }
         },

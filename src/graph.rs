@@ -17,7 +17,7 @@ pub fn run(args: &Graph) -> Result {
         (None, Some("mmd" | "mermaid")) => Picture::Mermaid,
         (None, Some(other)) => {
             return Err(CommandError::usage(format!(
-                "no picture ends in `.{other}`\n  help: there are `.svg`, `.dot` and `.mmd`; or say `--format`"
+                "unknown image format `.{other}`\n  help: use `.svg`, `.dot` or `.mmd`, or pass `--format`"
             )));
         }
     };

@@ -106,7 +106,7 @@ fn rows(
         let all: Vec<&str> = tables.iter().filter(|t| t.role == role && !t.ghost).map(|t| t.name).collect();
         let role = protocol.roles()[usize::from(role)];
         let all = if all.is_empty() { "none".into() } else { all.join(", ") };
-        let message = format!("`{role}` has no table or view `{table}`\n  help: it has {all}");
+        let message = format!("`{role}` has no table or view `{table}`\n  help: its tables and views: {all}");
         return Err(CommandError::usage(message));
     };
     if info.ghost {

@@ -33,7 +33,7 @@ pub fn run(args: &Kv) -> Result {
         // Whoever means `restore` would lose the backup when it is needed.
         Some(KvVerb::Backup { of, force: false }) if of.file.exists() => {
             return Err(CommandError::usage(format!(
-                "{} is there already\n  help: `--force` replaces it",
+                "{} already exists\n  help: pass `--force` to overwrite it",
                 of.file.display()
             )));
         }
@@ -63,13 +63,13 @@ pub fn run(args: &Kv) -> Result {
             if deployment.limits.frame_bytes < edge::FRAME_BYTES {
                 let (file, least) = (file.display(), edge::FRAME_BYTES);
                 return Err(CommandError::usage(format!(
-                    "{file}: batches of commands need `frame_bytes` of {least} at least"
+                    "{file}: `frame_bytes` must be at least {least} to hold a batch of commands"
                 )));
             }
             groups.push(deployment);
         }
         if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
-            return Err(CommandError::usage("all groups of nodes must have the same protocol"));
+            return Err(CommandError::usage("all shards must use the same protocol"));
         }
         are_all_in_order(&args.deployment, &groups)?;
         edge.open(groups)?;
@@ -78,9 +78,7 @@ pub fn run(args: &Kv) -> Result {
     }
     let Some(dir) = &args.dir else {
         if args.spare > 0 {
-            return Err(CommandError::usage(
-                "nodes join only where there are disks: `--spare` needs `--dir`",
-            ));
+            return Err(CommandError::usage("`--spare` needs `--dir`: nodes can join only a durable store"));
         }
         // A node that came back without its memory would have forgotten what it promised: here all live and end together.
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
@@ -141,14 +139,14 @@ fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     let of_folder = || store.into_iter().flatten().map(|group| group.name).collect();
     let wanted: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(of_folder);
     let why = if wanted.iter().any(|name| names.contains(&name.as_str())) && wanted != names {
-        format!("the store has the groups {}", wanted.join(", "))
+        format!("the store has the shards {}", wanted.join(", "))
     } else if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
-        "each group needs a `name` of its own".to_string()
+        "each shard needs a unique `name`".to_string()
     } else {
         return Ok(());
     };
     Err(CommandError::usage(format!(
-        "{why}, and the files are of {}\n  help: say `--deployment` once for each group, in their order",
+        "{why}, but the deployment files are for {}\n  help: pass `--deployment` once for each shard, in shard order",
         names.join(", ")
     )))
 }
@@ -168,14 +166,15 @@ fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
     let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
     match 2 * taken.count() < tried.len() {
         true => Ok(tried.into_iter().flatten().collect()),
-        false => Err(is_a_copy("another `anabranch kv` has these ports", group)),
+        false => Err(is_a_copy("another `anabranch kv` already uses these ports", group)),
     }
 }
 
 fn is_a_copy(why: &str, group: &Deployment) -> CommandError {
     CommandError::failure(format!(
-        "{why} already: is {} a copy?\n  help: stop the other one, or remove `{DEPLOYMENT}` from each group's folder of the copy, \
-         which then gets ports of its own",
+        "{why}: is {} a copy?\n  \
+         help: stop the other store, or remove `{DEPLOYMENT}` from each shard's directory in the copy, which \
+         then gets new ports",
         group.data_dir.display()
     ))
 }
@@ -191,7 +190,10 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
         while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
                 return Err(is_a_copy(
-                    &format!("{} of such a store runs at {address}", group.node_name(node)),
+                    &format!(
+                        "{} of a store with this name is already running at {address}",
+                        group.node_name(node)
+                    ),
                     &group,
                 ));
             }
@@ -287,15 +289,18 @@ fn keep_file(
         true => {
             let known = Deployment::load(&file, protocol).map_err(|error| {
                 let help =
-                    format!("mend {}, or remove it: it is written again, with other ports", file.display());
+                    format!("fix {}, or remove it to have it regenerated with new ports", file.display());
                 CommandError::usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
             })?;
-            let shape =
-                |it: &Deployment| format!("`{}` with {} seats in each role", it.name, it.roles[0].instances);
+            let shape = |it: &Deployment| {
+                format!("`{}` with {} member slots per role", it.name, it.roles[0].instances)
+            };
             if has_nodes(&group.data_dir) && shape(&known) != shape(group) {
                 return Err(CommandError::failure(format!(
-                    "{} is of {}, and the store has {} there\n  help: put each group's folder in its place, and the `--nodes` and `--spare` into the \
-                     file `{CLUSTER}` that the store was begun with; and `--id 7` if its groups have names like `kv7-0-of-2`",
+                    "{} describes {}, but the store expects {} there\n  \
+                     help: check that each shard's directory is in the right place, and that the file \
+                     `{CLUSTER}` has the store's original `--nodes` and `--spare`. If the shards have names \
+                     like `kv7-0-of-2`, that file also needs `--id 7`",
                     file.display(),
                     shape(&known),
                     shape(group)
@@ -371,7 +376,9 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
     let node = folder.file_name().filter(|_| deployment.is_file());
     let node = node.ok_or_else(|| {
         CommandError::usage(format!(
-            "{} is no node's folder of a store: there is no {DEPLOYMENT} beside it\n  help: with `--shards` the group comes first, as in data/0/replica.1. If the file was removed, a start of the store writes it again",
+            "{} is not the data directory of a store's node: there is no {DEPLOYMENT} next to it\n  \
+             help: with `--shards`, include the shard, as in data/0/replica.1. If the file was removed, start \
+             the store to regenerate it",
             folder.display()
         ))
     })?;
@@ -386,7 +393,7 @@ fn copy(of: &KvFile, what: &str, run: fn(&mut Store, &Path) -> io::Result<u64>) 
     let password = password(of.password_file.as_ref())?;
     let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
     let mut store = store.map_err(|error| {
-        CommandError::failure(format!("the store at port {} cannot be used: {error}", of.port))
+        CommandError::failure(format!("cannot use the store on port {}: {error}", of.port))
     })?;
     let much = run(&mut store, &of.file)
         .map_err(|error| CommandError::failure(format!("{}: {error}", of.file.display())))?;
@@ -400,9 +407,10 @@ fn password(file: Option<&PathBuf>) -> Result<Option<Vec<u8>>> {
     let text = std::fs::read_to_string(file)
         .map_err(|error| CommandError::usage(format!("{}: {error}", file.display())))?;
     match text.lines().next().unwrap_or_default() {
-        "" => {
-            Err(CommandError::usage(format!("{}: the first line is the password, and empty", file.display())))
-        }
+        "" => Err(CommandError::usage(format!(
+            "{}: the first line must contain the password, but is empty",
+            file.display()
+        ))),
         password => Ok(Some(password.into())),
     }
 }
@@ -410,11 +418,11 @@ fn password(file: Option<&PathBuf>) -> Result<Option<Vec<u8>>> {
 fn listen(port: u16) -> Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
         let help = if error.kind() == io::ErrorKind::AddrInUse {
-            "\n  help: stop what listens there, a Redis perhaps, or choose another --port"
+            "\n  help: stop the program that uses this port (perhaps Redis), or choose another --port"
         } else {
             ""
         };
-        CommandError::failure(format!("cannot listen at port {port}: {error}{help}"))
+        CommandError::failure(format!("cannot listen on port {port}: {error}{help}"))
     })
 }
 
@@ -428,7 +436,8 @@ fn hold(dir: &Path) -> Result<File> {
             let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
             let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
             Err(CommandError::failure(format!(
-                "another `anabranch kv` runs the store in {} already\n  help: for a further port, say `{}` in place of --dir",
+                "another `anabranch kv` is already running the store in {}\n  \
+                 help: to serve it on another port, pass `{}` instead of --dir",
                 dir.display(),
                 files.join(" ")
             )))
@@ -444,9 +453,9 @@ const CLUSTER: &str = "cluster";
 fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let file = dir.join(CLUSTER);
     let help = match dir.with_file_name(CLUSTER).is_file() {
-        true => "this is the folder of one group: `--dir` is the one above",
+        true => "this is the directory of one shard: pass its parent as `--dir`",
         false => {
-            "write the options into it that the store was begun with, such as `--nodes 3 --shards 1 --spare 0`"
+            "write the options that the store was created with into this file, such as `--nodes 3 --shards 1 --spare 0`"
         }
     };
     let failed = |why: &str| CommandError::failure(format!("{}: {why}\n  help: {help}", file.display()));
@@ -462,7 +471,7 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     let found = command
         .try_get_matches_from(options.split_whitespace())
         .and_then(|found| Kv::from_arg_matches(&found));
-    found.ok().filter(|_| !options.trim().is_empty()).map(Some).ok_or_else(|| failed("it is damaged"))
+    found.ok().filter(|_| !options.trim().is_empty()).map(Some).ok_or_else(|| failed("the file is damaged"))
 }
 
 /// A node that every group begins with.
@@ -511,21 +520,24 @@ fn are_there(dir: &Path, args: &Kv) -> Result<()> {
     let mut folders = [dir.to_owned()].into_iter().chain(numbered);
     let why = if let Some(other) = folders.find(|folder| has_nodes(folder) && !groups.contains(folder)) {
         format!(
-            "{} has the nodes of a group that `{}` does not have\n  help: write the `--shards` into {} that the store was begun with",
+            "{} contains a shard that a store with `{}` does not have\n  help: write the store's original `--shards` into {}",
             other.display(),
             options(args),
             dir.join(CLUSTER).display()
         )
     } else if let Some(gone) = groups.iter().find(|group| !has_nodes(group) || is_emptied(group)) {
         format!(
-            "{} had the nodes of a group, and has none: their keys would be gone\n  help: mount or restore the folder, or mend `--shards` in the file `{CLUSTER}`. If it is lost, \
-             the group begins without keys once its folder has nothing but an empty one named `{FIRST_NODE}`",
+            "{} has lost all node data of its shard: starting would lose the shard's keys\n  \
+             help: mount or restore the directory, or fix `--shards` in the file `{CLUSTER}`. If the data is \
+             lost for good, leave only an empty directory named `{FIRST_NODE}` there; the shard then restarts \
+             with no keys",
             gone.display()
         )
     } else if let Some(joined) = deployments(args).iter().find_map(forgotten) {
         format!(
-            "{} is of a node that has joined, and no file `*.directory` beside it says so: the first nodes would begin without the keys\n  help: \
-             restore those files. If it has never joined, remove its folder",
+            "{} belongs to a node that joined later, but no `*.directory` file next to it records that: the \
+             original nodes would restart without the keys\n  \
+             help: restore those files. If the node never joined, remove its data directory",
             joined.display()
         )
     } else {
@@ -548,14 +560,15 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
     if let Some(known) = begun_with(dir)? {
         if options(&known) != options(&args) {
             return Err(CommandError::usage(format!(
-                "{} has the data of `anabranch kv {}`\n  help: start it so, or choose another --dir",
+                "{} was created by `anabranch kv {}`\n  help: start it with those options, or choose another --dir",
                 dir.display(),
                 options(&known)
             )));
         }
         if args.spare > known.spare {
             return Err(CommandError::usage(format!(
-                "{} was begun with `--spare {}`, which stays\n  help: for more room, `anabranch kv backup` it, and `restore` that into a new store",
+                "{} was created with `--spare {}`, which cannot be increased\n  \
+                 help: for more member slots, run `anabranch kv backup`, then `restore` into a new store",
                 dir.display(),
                 known.spare
             )));
@@ -605,9 +618,10 @@ impl Edge {
             Format::Json => {
                 logs::print(Stream::Out, format!("{}\n", json!({ "event": "serving", "port": port })))
             }
-            Format::Text => {
-                logs::print(Stream::Error, format!("`redis-cli -p {port}` talks to it; Ctrl-C stops it\n"))
-            }
+            Format::Text => logs::print(
+                Stream::Error,
+                format!("ready: connect with `redis-cli -p {port}`; Ctrl-C stops the store\n"),
+            ),
         }
         edge::serve(listener, shards, self.durable, self.password).await;
         Ok(())

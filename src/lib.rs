@@ -79,8 +79,10 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     end_with_the_reader();
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
-    let arguments = Arguments::from_arg_matches(&verbs().get_matches_from(line)).unwrap_or_else(|e| e.exit());
-    match dispatch(arguments.command, protocols) {
+    let matches = verbs().get_matches_from(line);
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+    let preconditions = matches.subcommand_matches("rewrite").is_some_and(|m| m.get_flag("preconditions"));
+    match dispatch(arguments.command, protocols, preconditions) {
         Ok(exit) => exit.into(),
         Err(CommandError { exit, message }) => {
             eprintln!("error: {message}");
@@ -91,7 +93,13 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
 
 /// The command line. Its help marks the verbs that are not built in.
 fn verbs() -> clap::Command {
-    Arguments::command().mut_subcommands(|verb| {
+    // Not a field of `args::Rewrite`: a new field would break users' struct literals.
+    let preconditions = clap::Arg::new("preconditions")
+        .long("preconditions")
+        .action(clap::ArgAction::SetTrue)
+        .help("Also print the preconditions that were checked for each step");
+    let command = Arguments::command().mut_subcommand("rewrite", |rewrite| rewrite.arg(preconditions));
+    command.mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
             return verb;
         }
@@ -113,7 +121,7 @@ fn end_with_the_reader() {
     }));
 }
 
-fn dispatch(command: Command, protocols: &Protocols) -> Result {
+fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Result {
     match command {
         Command::New(args) => new::run(&args),
         Command::Node(args) => node::run(&args, protocols),
@@ -122,7 +130,7 @@ fn dispatch(command: Command, protocols: &Protocols) -> Result {
         Command::Certify(args) => certify::run(&args, protocols),
         #[cfg(not(feature = "tls"))]
         Command::Certify(_) => Err(CommandError::usage(
-            "this program was built without encryption\n  help: in its Cargo.toml, give `anabranch-cli` the feature `tls`",
+            "this program was built without TLS support\n  help: enable the feature `tls` of `anabranch-cli` in its Cargo.toml",
         )),
         Command::Rescale(args) => rescale::run(&args, protocols),
         Command::Replace(args) => replace::run(&args, protocols),
@@ -138,18 +146,18 @@ fn dispatch(command: Command, protocols: &Protocols) -> Result {
         Command::Kv(args) => kv::run(&args),
         #[cfg(feature = "protocols")]
         Command::ReadAtomic(args) => read_atomic::run(&args),
-        Command::Tool(tool) => use_tool(tool, protocols),
+        Command::Tool(tool) => use_tool(tool, protocols, preconditions),
     }
 }
 
 #[cfg(feature = "tools")]
-fn use_tool(tool: Tool, protocols: &Protocols) -> Result {
+fn use_tool(tool: Tool, protocols: &Protocols, preconditions: bool) -> Result {
     match tool {
         Tool::Check(args) => check::run(&args),
         Tool::Fmt(args) => fmt::run(&args),
         Tool::Graph(args) => graph::run(&args),
         Tool::Explain(args) => explain::run(&args),
-        Tool::Rewrite(args) => rewrite::run(&args),
+        Tool::Rewrite(args) => rewrite::run(&args, preconditions),
         Tool::Verify(args) => verify::run(&args, protocols),
         Tool::Replay(args) => replay::run(&args, protocols),
         Tool::Bench(args) => bench::run(&args, protocols),
@@ -157,9 +165,10 @@ fn use_tool(tool: Tool, protocols: &Protocols) -> Result {
 }
 
 #[cfg(not(feature = "tools"))]
-fn use_tool(_: Tool, _: &Protocols) -> Result {
+fn use_tool(_: Tool, _: &Protocols, _: bool) -> Result {
     Err(CommandError::usage(
-        "this verb is not built into this program, since nodes run without it\n  help: in a crate that `anabranch new` \
-         made, write `cargo anabranch` in the place of `cargo run --`; elsewhere, give `anabranch-cli` the feature `tools`",
+        "this subcommand is not built into this program, because nodes do not need it\n  \
+         help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \
+         elsewhere, enable the feature `tools` of `anabranch-cli`",
     ))
 }

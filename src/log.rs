@@ -61,9 +61,11 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                 if waits > if end.is_ok() { WAITS } else { 0 } {
                     let why = end.map_or_else(
                         |why| why.to_string(),
-                        |_| "no leader has said what is decided there; see `anabranch status`".into(),
+                        |_| "no leader has confirmed what is committed there; see `anabranch status`".into(),
                     );
-                    return Err(CommandError::failure(format!("the log may go on at offset {next}: {why}")));
+                    return Err(CommandError::failure(format!(
+                        "the log may have more records from offset {next}: {why}"
+                    )));
                 }
                 next = page.next;
             }
@@ -75,7 +77,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                     Ok(batch) => print(&batch, *format)?,
                     // Stores may come back.
                     Err(error) => {
-                        eprintln!("{}: {error}; trying on", name.log);
+                        eprintln!("{}: {error}; retrying", name.log);
                         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
                     }
                 }
@@ -87,7 +89,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
             let end = logs.end(&name.log).await.map_err(failed)?;
             if *below > end {
                 return Err(CommandError::usage(format!(
-                    "`{}` ends at {end}, before {below}: nothing is trimmed",
+                    "`{}` ends at {end}, before {below}: nothing was trimmed",
                     name.log
                 )));
             }
@@ -113,7 +115,7 @@ fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
     let (protocol, deployment) = running(&name.deployment, protocols)?;
     if protocol.name() != log::protocol().name() {
         let message = format!(
-            "{} is a deployment of `{}`, which has no logs\n  help: deploy one that says `protocol = \"log\"`",
+            "{} is a deployment of `{}`, which has no logs\n  help: use a deployment file with `protocol = \"log\"`",
             name.deployment.display(),
             protocol.name()
         );
@@ -126,7 +128,10 @@ fn failed(error: LogError) -> CommandError {
     match &error {
         LogError::Sealed(stands) => CommandError {
             exit: Exit::Violation,
-            message: format!("{error}\n  help: `--epoch {}` writes in the present one", stands.epoch),
+            message: format!(
+                "{error}\n  help: pass `--epoch {}` to write in the current epoch",
+                stands.epoch
+            ),
         },
         _ => CommandError::failure(error.to_string()),
     }

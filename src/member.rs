@@ -19,7 +19,9 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Said when a node cannot follow others of its instance.
-const HALF_GONE: &str = "\n  note: a part of its instance has left, so `deploy` may not start the rest: start those that are down by `anabranch node`, and run this again";
+const HALF_GONE: &str = "\n  \
+    note: part of its instance was already removed, so `deploy` may not start the rest: start the stopped nodes \
+    with `anabranch node`, then run this command again";
 
 /// Runs the command.
 pub fn run(args: &Member, protocols: &Protocols) -> Result {
@@ -28,7 +30,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (protocol, deployment) = running(&who.deployment, protocols)?;
     let node = nodes(&deployment, Some(&who.node)).map_err(|error| match args.verb {
         MemberVerb::Add { .. } => {
-            let help = "only seats of the deployment file can be taken: `spare` there, or `--spare` of a new `kv`, makes empty ones";
+            let help = "a node can join only in a member slot of the deployment file; reserve slots with \
+                `spare` there, or with `--spare` when creating a `kv` store";
             CommandError::usage(format!("{}\n  help: {help}", error.message))
         }
         _ => error,
@@ -60,7 +63,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         match who.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
             Format::Text => println!(
-                "{name} may start at {address}, and tells the others then: write the address into all deployment files"
+                "{name} can start at {address}, and will then notify the other nodes: write the new address into all deployment files"
             ),
         }
         return Ok(Exit::Ok);
@@ -85,7 +88,9 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         members = count(protocol, &deployment, node, false)?;
         uncounted = members.is_none();
         if !uncounted {
-            note = "\n  note: it does not count any more: run this again, or `member add` to have it count";
+            note = "\n  \
+                note: the node is no longer a voting member: run this command again to finish, or `member add` \
+                to restore its vote";
             survey = Survey::take(protocol, &deployment);
         }
     }
@@ -123,14 +128,17 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     if matches!(who.format, Format::Text) {
         if uncounted {
             println!(
-                "to the protocol it is a node that is down: if anything needs all nodes of its role, it fails, or waits, until `member add` fills the seat"
+                "the protocol treats the removed node as down: anything that needs all nodes of its role fails \
+                 or waits until `member add` fills the member slot"
             );
         }
         if let Some(left @ 1..=2) = members {
-            println!("only {left} of its role count now, which bear no loss: `member add` another one");
+            println!(
+                "voting members left in this role: {left}, too few to tolerate a failure; add one with `member add`"
+            );
         }
         if !late.is_empty() {
-            println!("out of reach, and told when they are back: {}", late.join(", "));
+            println!("unreachable, will be notified when they return: {}", late.join(", "));
         }
     }
     Ok(Exit::Ok)
@@ -154,8 +162,9 @@ fn admit(
         };
         if Instant::now() >= until {
             return Err(CommandError::failure(format!(
-                "{} has its seat, and is not made to count, since {} does not run{}\n  help: start it, after `anabranch replace` if the seat had \
-                 a node before, and run this again; `member move` and then `replace` mend a wrong address",
+                "{} has its member slot, but was not made a voting member, because {} is not running{}\n  \
+                 help: start the node, then run this command again. If the slot was used before, run `anabranch \
+                 replace` first. To fix a wrong address, run `member move` and then `replace`",
                 deployment.node_name(node),
                 deployment.node_name(*away),
                 in_file(survey.deployment(), *away).map_or(String::new(), |at| format!(" at {at}"))
@@ -169,18 +178,19 @@ fn admit(
 fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     let (done, on_disk) = (survey.is_done(node, change), survey.deployment().storage.is_none());
     match change {
-        Change::Add(at) | Change::Move(at) if done && survey.runs(node) => format!("is there, at {at}"),
+        Change::Add(at) | Change::Move(at) if done && survey.runs(node) => format!("is running at {at}"),
         Change::Add(at) if survey.had_node(node) && on_disk => {
             format!(
-                "may join at {at}, once it runs: the seat had a node before, so it needs `anabranch replace`, unless that was done"
+                "can join at {at} once it is started; its member slot was used before, so run `anabranch \
+                 replace` first, unless you already have"
             )
         }
-        Change::Add(at) => format!("may join at {at}, once it runs"),
+        Change::Add(at) => format!("can join at {at} once it is started"),
         Change::Move(at) if on_disk => {
-            format!("goes on at {at}: start it there, with its folder or after `anabranch replace`")
+            format!("has moved to {at}: start it there, with its data directory or after `anabranch replace`")
         }
-        Change::Move(at) => format!("goes on at {at}: start it there"),
-        Change::Remove if done => "has no seat, and does not count".into(),
+        Change::Move(at) => format!("has moved to {at}: start it there"),
+        Change::Remove if done => "has no member slot, and is not a voting member".into(),
         Change::Remove => "has left".into(),
     }
 }
@@ -194,8 +204,12 @@ fn count(
 ) -> Result<Option<usize>> {
     members(protocol, deployment, node, Some(joins)).map(|members| members.map(|all| all.len())).map_err(
         |why| {
-            let how = if joins { "has its seat, and may not count yet" } else { "keeps its seat" };
-            let help = "run this again when that is mended";
+            let how = if joins {
+                "has its member slot, but may not be a voting member yet"
+            } else {
+                "keeps its member slot"
+            };
+            let help = "fix that, then run this command again";
             CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
         },
     )
@@ -253,7 +267,7 @@ fn in_file(deployment: &Deployment, node: NodeIndex) -> Result<SocketAddr> {
     found.ok_or_else(|| {
         let name = deployment.node_name(node);
         CommandError::usage(format!(
-            "the deployment file does not say where {name} listens\n  help: write it there, or give it behind the name"
+            "the deployment file has no address for {name}\n  help: add the address there, or pass it after the node's name"
         ))
     })
 }

@@ -41,7 +41,7 @@ pub fn run(args: &ReadAtomic) -> Result {
         return runtime.block_on(join(args.http, file));
     }
     if let Some(path) = file_of(&args.storage).filter(|path| args.export && !Path::new(path).exists()) {
-        return Err(CommandError::usage(format!("there is no file {path}, so there is nothing to export")));
+        return Err(CommandError::usage(format!("{path} does not exist, so there is nothing to export")));
     }
     let storage = connect(&args.storage).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => CommandError::usage(error.to_string()),
@@ -100,14 +100,14 @@ async fn join(address: SocketAddr, file: &Path) -> Result {
             ended = async { serve(listen(address).await?, &deployment, None).await } => return ended,
             moved = other(&deployment) => moved,
         };
-        tell("the nodes are at other addresses now");
+        tell("the nodes have new addresses; reconnecting");
         deployment = moved;
     }
 }
 
 async fn listen(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.map_err(|e| {
-        failure(format!("cannot listen at {address}: {e}\n  help: --http ADDRESS names another one"))
+        failure(format!("cannot listen on {address}: {e}\n  help: choose another address with --http"))
     })
 }
 
@@ -115,7 +115,7 @@ async fn serve(listener: TcpListener, deployment: &Deployment, versions: Option<
     let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
     let client = Client::connect(deployment).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;
-    tell(&format!("http://{address}/ takes transactions; Ctrl-C stops it"));
+    tell(&format!("serving transactions at http://{address}/; Ctrl-C stops it"));
     tokio::select! {
         () = http::serve(listener, client, versions) => {}
         () = stop.come() => {}
@@ -140,31 +140,34 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     let exported = async {
         if served {
             // It looks as often, and has commits under way.
-            println!("a process that still serves this storage ends within {} s", 3 * LOOK.as_secs());
+            println!(
+                "waiting {} s for any process that still serves this storage to exit",
+                3 * LOOK.as_secs()
+            );
             tokio::time::sleep(3 * LOOK).await;
         }
         versions.export().await
     };
     let undone = |why: &dyn Display| {
         failure(format!(
-            "{why}\n  help: the export is not done: run it again before anybody reads storage directly"
+            "{why}\n  help: the export is incomplete: run it again before anything reads the storage directly"
         ))
     };
     let exported = tokio::select! {
         keys = exported => keys,
         // At its end it removes the mark.
         _ = replaced(storage.as_ref(), &me, false) => return Err(undone(
-            &"another process serves or exports this storage now\n  help: stop whatever starts the service again",
+            &"another process is now serving or exporting this storage\n  help: stop the supervisor that restarts the service",
         )),
     };
     // This process serves nobody, and the next one need not wait for it.
     let removed = storage.remove(vec![mark()]).await;
     let keys = exported.map_err(|error| undone(&error))?;
-    println!("{keys} keys have their newest values under their own names");
+    println!("exported {keys} keys: each has its newest value under its own name");
     removed.map_err(failure)?;
     if !storage.list(OWN.into(), String::new(), 1).await.map_err(failure)?.is_empty() {
         println!(
-            "{OWN}… has what transactions had begun to write that never ended; an export after a day deletes it"
+            "{OWN}… still contains writes of unfinished transactions; export again after a day to delete them"
         );
     }
     Ok(Exit::Ok)
@@ -180,11 +183,13 @@ async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static s
         tokio::time::sleep(LOOK).await;
         match storage.read(vec![mark()]).await.map(|mut values| values.pop().flatten()) {
             Ok(Some(other)) if other != *me => {
-                return "another process serves or exports this storage now, and this one ends\n  help: nodes on several machines are a deployment: see \
-                    docs/read-atomic.md";
+                return "exiting: another process is now serving or exporting this storage\n  \
+                    help: to run nodes on several machines, use a deployment: see docs/read-atomic.md";
             }
             Ok(None) if missed => {
-                return "another process has served this storage meanwhile, or exported it, or it has lost everything: this one ends\n  help: start it again to go on with what is there";
+                return "exiting: another process has served or exported this storage, or the storage has lost \
+                    its data\n  \
+                    help: restart the service to continue with the storage's current contents";
             }
             _ => {}
         }
@@ -196,20 +201,19 @@ const ANSWER: Duration = Duration::from_secs(15);
 
 /// What `GET /` of a service says.
 async fn figures(address: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
-    let elsewhere = |why: &dyn Display| {
-        Error::other(format!("{why}\n  help: --http ADDRESS says where it takes requests"))
-    };
+    let elsewhere =
+        |why: &dyn Display| Error::other(format!("{why}\n  help: pass the service's address with --http"));
     let mut stream = TcpStream::connect(address).await.map_err(|e| elsewhere(&e))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
     let mut text = String::new();
     tokio::time::timeout(ANSWER, stream.read_to_string(&mut text))
         .await
-        .map_err(|_| Error::other(format!("no answer within {ANSWER:?}")))??;
+        .map_err(|_| Error::other(format!("no response within {ANSWER:?}")))??;
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     if !head.starts_with("HTTP/1.1 200 ") {
         let said = if body.is_empty() { head } else { body }.trim();
         return Err(if said.is_empty() {
-            elsewhere(&"something else listens there")
+            elsewhere(&"another program is listening there")
         } else {
             Error::other(said)
         });
@@ -231,16 +235,16 @@ async fn status(address: SocketAddr) -> Result {
     let value = |name: &str| now.get(name).copied().unwrap_or(0);
     // What a node counted before it was restarted is gone.
     let since = |name: &str| value(name).saturating_sub(before.get(name).copied().unwrap_or(0)) as f64;
-    println!("{:28}{:.0}", "commits a second", since("commits") / seconds);
+    println!("{:28}{:.0}", "commits per second", since("commits") / seconds);
     if now.contains_key("reads") {
         let reads = since("reads");
-        println!("{:28}{:.0}", "reads a second", reads / seconds);
-        println!("{:28}{:.0} %", "  of them from memory", 100.0 * since("cache_hits") / reads.max(1.0));
-        println!("{:28}{}", "commits storage has to take", value("writing"));
+        println!("{:28}{:.0}", "reads per second", reads / seconds);
+        println!("{:28}{:.0} %", "  cache hit rate", 100.0 * since("cache_hits") / reads.max(1.0));
+        println!("{:28}{}", "commits being written", value("writing"));
     }
     println!("{:28}{}", "transactions in storage", value("transactions_kept"));
-    println!("{:28}{}", "  that wait to be deleted", value("superseded"));
-    println!("{:28}{} ms", "commits are heard of after", value("lag_ms"));
+    println!("{:28}{}", "  awaiting deletion", value("superseded"));
+    println!("{:28}{} ms", "commit propagation lag", value("lag_ms"));
     Ok(Exit::Ok)
 }
 
@@ -249,8 +253,8 @@ const VALUE: usize = 4096;
 
 async fn overhead(times: u32, storage: &dyn Storage, service: &Service) -> Result {
     let client = service.client().await.map_err(failure)?;
-    println!("one client writes values of {VALUE} bytes, {times} times in each way; ms\n");
-    println!("{:22}{:>8}{:>12}{:>12}", "", "writes", "median", "99 %");
+    println!("latency in ms of one client that writes {VALUE}-byte values, {times} times per row\n");
+    println!("{:22}{:>8}{:>12}{:>12}", "", "writes", "median", "p99");
     for writes in [1, 5, 10] {
         let counted = measure(storage, &client, writes, times, VALUE).await.map_err(failure)?;
         for (way, counted) in WAYS.iter().zip(&counted) {
@@ -294,23 +298,20 @@ async fn compare(
     let pause = Duration::from_millis(args.pause);
     let load = Load { transactions, clients, functions, writes, reads, pause, bytes, ..Load::default() };
     println!(
-        "transactions: {transactions}, by {clients} clients; functions of each: {functions}, with {} ms between them\n\
-         of a function: writes: {writes}, reads: {reads}; keys: {}, by Zipf's law ({}); bytes of a value: {bytes}\n",
+        "transactions: {transactions}, clients: {clients}, functions per transaction: {functions}, {} ms apart\n\
+         per function: {writes} writes, {reads} reads; keys: {} (Zipf exponent {}); value size: {bytes} bytes\n",
         args.pause, load.keys, load.skew
     );
-    println!(
-        "{:20} {:>12} {:>12} {:>12} {:>10} {:>10}",
-        "", "own write", "half of an", "begun", "median", "99 %"
-    );
-    println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "not read", "update read", "again", "ms", "ms");
+    println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "missed own", "fractured", "", "median", "p99");
+    println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "writes", "reads", "retries", "ms", "ms");
     let plain = count(&Way::Plain(Arc::new(Patient::new(storage))), &load).await.map_err(failure)?;
-    line("storage as it is", &plain);
+    line("plain storage", &plain);
     let client = service.client().await.map_err(failure)?;
     let way = Way::Shim(client.clone());
     let (shim, allowed) = allowed(service, &way, &load).await.map_err(failure)?;
     line("read-atomic", &shim);
     println!(
-        "\n{:.0} transactions a second were made through {}; by their CPU time, {allowed:.0} would be possible",
+        "\n{:.0} transactions per second through {}; CPU time would allow {allowed:.0}",
         f64::from(shim.transactions) / shim.lasted.as_secs_f64(),
         if args.nodes == 1 { "one node".into() } else { format!("{} nodes", args.nodes) },
     );
@@ -318,7 +319,7 @@ async fn compare(
     if args.seconds > 0 {
         println!(
             "\n{:>8} {:>10} {:>12} {:>12} {:>12} {:>12} {:>12}",
-            "after", "a second", "anomalies", "in storage", "superseded", "memory", "file"
+            "after", "txn/s", "anomalies", "in storage", "superseded", "memory", "file"
         );
     }
     let began = Instant::now();

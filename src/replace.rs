@@ -24,7 +24,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             .find(|seat| has_disk(protocol, &deployment, *seat).is_ok())
             .map(|seat| deployment.seat_name(seat));
         let help = keeper.map(|name| {
-            format!("\n  help: for its whole instance to begin anew, name {name}, which has a disk")
+            format!("\n  help: to restart the whole instance with empty state, replace {name}, which has durable state")
         });
         CommandError::usage(format!("{error}{}", help.unwrap_or_default()))
     })?;
@@ -38,21 +38,23 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let name = deployment.node_name(index);
     // The lock of its folder tells only of this machine.
     if survey.runs(index) {
-        let help = "if its state is to be given up, stop it (where it is started again at once: move its folder away), and run this on its machine";
-        return Err(CommandError::failure(format!("{name} runs\n  help: {help}")));
+        let help = "to discard its state, stop the node and run this command on its machine; if a supervisor \
+            restarts it immediately, move its data directory away";
+        return Err(CommandError::failure(format!("{name} is still running\n  help: {help}")));
     }
     if let Some(other) = survey.survivor(index) {
-        let help = "stop it: both begin without their state, and together";
+        let help = "stop that node too: both must restart together with empty state";
         return Err(CommandError::failure(format!(
-            "{other} runs, and shares the fate of {name}\n  help: {help}"
+            "{other} is still running, and shares fate with {name}\n  help: {help}"
         )));
     }
     if !args.force
         && let Some((why, first)) = hindrance(protocol, &mut survey, index)
     {
         return Err(CommandError::failure(format!(
-            "{name} stays as it is, since {why}\n  help: too many nodes without their state may stop the protocol for good. Start {name} \
-             with its folder, or {first} first; if the folder is lost for certain, say `--force`"
+            "{name} was not replaced, because {why}\n  \
+             help: if too many nodes lose their state, the protocol may stop permanently. Start {name} with its \
+             data directory, or first {first}. If the data directory is definitely lost, pass `--force`"
         )));
     }
     let kept = replace(protocol, &deployment, seat)
@@ -62,15 +64,15 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     match args.format {
         Format::Json => println!("{}", json!({ "node": name, "kept": kept, "with": with })),
         Format::Text => {
-            println!("{name} begins without its state when it is started next");
+            println!("{name} will start with empty state the next time it is started");
             if !with.is_empty() {
-                println!("so do those that share its fate: {}", with.join(", "));
+                println!("so will the nodes that share fate with it: {}", with.join(", "));
                 println!(
-                    "if one of them has its folder on another machine, run this there, too, before any of them starts"
+                    "if one of them has its data directory on another machine, run this command there too before any of them starts"
                 );
             }
             if let Some(kept) = kept {
-                println!("what was in its folder: {}", kept.display());
+                println!("the old contents of its data directory are kept in {}", kept.display());
             }
         }
     }
@@ -85,33 +87,38 @@ fn hindrance(
 ) -> Option<(String, &'static str)> {
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
     if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
-        let why = "no node of this deployment answers, so none says that they can do without its state";
-        return Some((why.into(), "start the others, or see whether this is the right file,"));
+        let why = "no node of this deployment responds, so none can confirm that its state is recoverable";
+        return Some((why.into(), "check that this is the right deployment file and start the other nodes"));
     }
     if let Some(why) = survey.uninformed(node) {
-        return Some((format!("{why}, and may keep what the others have given up"), "mend that"));
+        return Some((format!("{why}, and may keep state that the other nodes have discarded"), "fix that"));
     }
     if survey.deployment().roles[usize::from(seat.role)].instances == 1
         && has_state(survey.deployment(), seat)
     {
-        let why = "its folder is not empty, and its role has no other instance that could have the same";
-        return Some((why.into(), "see why it does not start,"));
+        let why = "its data directory is not empty, and its role has no other instance to recover from";
+        return Some((why.into(), "find out why it does not start"));
     }
     // Who runs need not count, and who counts need not have a seat.
     let members = members(protocol, survey.deployment(), node, None);
     if let Some(why) = survey.sick_fellow(node, members.as_ref().ok().and_then(Option::as_deref)) {
-        return Some((why, "mend that"));
+        return Some((why, "fix that"));
     }
     let members = match members {
         Ok(members) => members,
-        Err(why) => return Some((format!("no leader says who votes ({why})"), "mend what `status` says")),
+        Err(why) => {
+            return Some((
+                format!("no leader reports the voting members ({why})"),
+                "fix the problems that `status` reports",
+            ));
+        }
     };
     if let Some(why) = survey.down_together(node) {
-        return Some((why, "start that"));
+        return Some((why, "start that node"));
     }
     let (others, majority) = survey.lacks_majority(node, members.as_deref())?;
     Some((
-        format!("a majority is {majority}, and without it {others} would vote"),
-        "have another one count, which takes a majority with this one,",
+        format!("a majority is {majority}, and only {others} would vote without this node"),
+        "add another voting member (which needs a majority that includes this node)",
     ))
 }

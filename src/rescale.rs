@@ -13,7 +13,8 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
     let mut all = Vec::new();
     for given in &args.partitions {
         let number = given.split_once('=').and_then(|(role, n)| Some((role.trim(), n.trim().parse().ok()?)));
-        let wrong = || format!("{given:?} names no role and number\n  help: --partitions ender=3");
+        let wrong =
+            || format!("{given:?} is not of the form ROLE=N\n  help: write it as --partitions ender=3");
         all.push(number.ok_or_else(|| CommandError::usage(wrong()))?);
     }
     for (place, (role, n)) in all.iter().enumerate() {
@@ -35,8 +36,10 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
         protocol.roles().iter().zip(protocol.role_infos()).any(|(r, i)| *r == role && i.partitioned);
     if n > 0 && is_partitioned && edited.is_none() && !says(&deployment) {
         return Err(CommandError::usage(format!(
-            "{} cannot be changed, since addresses or the like depend on it; no row was moved\n  help: set `partitions = {n}` under `[roles.{role}]`, \
-             with an address for each, and run this again",
+            "{} cannot be updated automatically, because addresses or other settings depend on the number of \
+             partitions; no row was moved\n  \
+             help: set `partitions = {n}` under `[roles.{role}]`, with an address for each node, and run this \
+             command again",
             path.display()
         )));
     }
@@ -63,7 +66,7 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
             let (before, now) = done.partitions;
             let instead = if before == now { String::new() } else { format!(" instead of {before}") };
             println!(
-                "{role}: {now} partitions of each instance{instead}, also in {}; rows moved: {}",
+                "{role}: {now} partitions per instance{instead}, recorded in {}; rows moved: {}",
                 path.display(),
                 done.moved
             );
@@ -73,11 +76,11 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
             }
             if last {
                 let others = if args.partitions.len() > 1 {
-                    "; for each earlier role the same name with a number"
+                    "; those of earlier roles have a numbered suffix"
                 } else {
                     ""
                 };
-                println!("the old folders are kept in {}{others}", done.before.display());
+                println!("the old data directories are kept in {}{others}", done.before.display());
             }
         }
     }

@@ -54,13 +54,13 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
     }
     let names = found.iter().map(|p| p.name.clone()).collect::<Vec<_>>().join(", ");
     match (name, found.len()) {
-        (_, 0) => Err(CommandError::usage(format!("{file} holds no `protocol!` block"))),
+        (_, 0) => Err(CommandError::usage(format!("{file} contains no `protocol!` block"))),
         (None, 1) => Ok(found.remove(0)),
         (None, _) => Err(CommandError::usage(format!(
-            "{file} holds several protocols\n  help: choose one with --protocol: {names}"
+            "{file} contains several protocols\n  help: choose one with --protocol: {names}"
         ))),
         (Some(name), _) => found.into_iter().find(|p| p.name == name).ok_or_else(|| {
-            CommandError::usage(format!("{file} holds no protocol `{name}`\n  help: there is {names}"))
+            CommandError::usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
         }),
     }
 }
@@ -133,7 +133,7 @@ pub fn write_output(from: &Path, path: &Path, text: &str) -> Result<()> {
     let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());
     if path.is_file() && (is_input || read(path).is_ok_and(has_rules)) {
         return Err(CommandError::usage(format!(
-            "{} would be lost: name another file to write",
+            "{} is the input or contains a protocol, and would be overwritten: choose another output file",
             path.display()
         )));
     }

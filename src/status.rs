@@ -28,7 +28,7 @@ const SILENT: Duration = Duration::from_secs(3);
 const SKEW: Duration = Duration::from_secs(60);
 
 /// How it begins that nobody listens; a node that refuses to talk needs no start.
-const NOTHING: &str = "nothing at";
+const NOTHING: &str = "no connection to";
 
 type Answer = std::result::Result<NodeStats, String>;
 
@@ -91,9 +91,16 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
         // A launcher learns of an end, and writes it down, a moment later.
         let launcher = Running::read(&args.deployment).filter(Running::is_live);
-        let how =
-            launcher.map(|it| format!("its launcher (process {}) has not said how yet; if it has joined since that began, start it yourself", it.launcher_pid));
-        let program = || has_program(&args.deployment).then(|| "the log of its program says why".to_string());
+        let how = launcher.map(|it| {
+            format!(
+                "its supervisor (process {}) has not reported the cause yet; if the node \
+                joined after the supervisor started, start it yourself",
+                it.launcher_pid
+            )
+        });
+        let program = || {
+            has_program(&args.deployment).then(|| "see its program's log output for the cause".to_string())
+        };
         if let Some(how) = how.or_else(program) {
             let gone = |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(NOTHING));
             rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
@@ -227,8 +234,9 @@ fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
     let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
     let manned: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
     for row in rows.iter_mut().filter(|row| !manned.contains(&role(row))) {
-        row.state =
-            State::Down("its seat is empty, and so are all of its role: `anabranch member add` one".into());
+        row.state = State::Down(
+            "all member slots of its role are empty: add a node with `anabranch member add`".into(),
+        );
     }
     rows.retain(|row| !absent.contains(&row.name) || !manned.contains(&role(row)));
     rows
@@ -285,25 +293,28 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
         match (&row.state, down.get(&row.name)) {
             // It may run by now, or somebody else may have its port.
             (State::Down(error), Some(how)) if !error.starts_with(NOTHING) => {
-                say(format!("{error}; it has not been ready since it last ended: {how}"));
+                say(format!("{error}; it has not been ready since it last exited: {how}"));
             }
             (State::Down(_), Some(how)) => {
-                say(format!("it has ended, and is started again until it runs: {how}"));
+                say(format!("it exited, and is being restarted: {how}"));
             }
             (State::Down(error), None) if !error.starts_with(NOTHING) => say(error.clone()),
             (State::Down(error), None) => {
-                say(format!("{error}; start it, or see what the log of whoever supervises it says"));
+                say(format!("{error}; start the node, or check its supervisor's log output"));
             }
             // It may be somebody else who has its port.
             (State::Silent(_), Some(how)) => {
                 say(format!(
-                    "no answer, perhaps since a disk hangs or another program has its port, and it has not been ready since it last ended: {how}"
+                    "no response (a disk may hang, or another program may have its port); it has not been ready \
+                     since it last exited: {how}"
                 ));
             }
             (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);
                 say(format!(
-                    "no answer for {since}: its process is stopped or hangs, perhaps on its disk or `storage`, or the network from here is cut; if other nodes miss it, too, kill it"
+                    "no response for {since}: its process is suspended or hangs, perhaps on its disk or \
+                     `storage`, or it is partitioned from this machine; if other nodes cannot reach it either, \
+                     kill it"
                 ));
             }
             (State::Up(stats), _) => {
@@ -338,8 +349,9 @@ fn skewed(clock_ms: u64) -> Option<String> {
     let time = time(off.as_millis() as u64);
     (clock_ms > 0 && off > SKEW).then(|| {
         format!(
-            "its clock is {time} {how} that of this machine: set the wrong one, and restart the nodes there; where it is set \
-             back under `durability = \"off\"`, only after as long as it was ahead"
+            "its clock is {time} {how} this machine's: correct the wrong clock and restart the nodes on that \
+             machine; if you set a clock back under `durability = \"off\"`, first wait for as long as it was \
+             ahead"
         )
     })
 }
@@ -351,7 +363,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     // During an upgrade each row has its own.
     let version = versions.first().filter(|_| !mixed).map_or(String::new(), |v| format!(", version {v}"));
     let arbiter = up.iter().find_map(|stats| stats.arbiter.as_ref());
-    let arbiter = arbiter.map_or(String::new(), |node| format!(", arbiter {node}"));
+    let arbiter = arbiter.map_or(String::new(), |node| format!(", fencing coordinator {node}"));
     let mut out = format!(
         "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n\n",
         rows.iter().filter(|row| row.ready()).count(),
@@ -359,7 +371,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
         rows.iter().filter_map(|row| row.rate).sum::<u64>(),
         size(up.iter().map(|stats| stats.rss_bytes).sum()),
     );
-    let head = ["node", "state", "life", "up for", "requests/s", "behind by", "not on disk", "memory"];
+    let head = ["node", "state", "incarnation", "uptime", "requests/s", "backlog", "not fsynced", "memory"];
     let mut lines = vec![head.into_iter().chain(mixed.then_some("version")).map(str::to_string).collect()];
     for row in rows {
         let mut line = vec![row.name.clone(), row.word().to_string()];
@@ -433,7 +445,7 @@ mod tests {
 
     #[test]
     fn nobody_misses_a_node_that_has_left() {
-        let gone = Row { name: "b.1".into(), state: State::Down("nothing at b.1".into()), rate: None };
+        let gone = Row { name: "b.1".into(), state: State::Down("no connection to b.1".into()), rate: None };
         let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
@@ -487,19 +499,19 @@ mod tests {
         let rows = [
             up("a.0", &[("b.0", true, 3000), ("b.1", false, 0)]),
             up("b.0", &[("a.0", true, 0), ("b.1", false, 0)]),
-            Row { name: "b.1".into(), state: State::Down("nothing at b.1".into()), rate: None },
+            Row { name: "b.1".into(), state: State::Down("no connection to b.1".into()), rate: None },
         ];
         let down = BTreeMap::from([("b.1".to_string(), "no space is left".to_string())]);
         let text = screen("p", &rows, &troubles(&rows, &down));
         let expect = "\
 p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
 
-  node  state  life  up for  requests/s  behind by  not on disk  memory
-  a.0   ready  2     2 min   70          0 B        0 B          5 MiB
-  b.0   ready  2     2 min   70          2 KiB      0 B          5 MiB
+  node  state  incarnation  uptime  requests/s  backlog  not fsynced  memory
+  a.0   ready  2            2 min   70          0 B      0 B          5 MiB
+  b.0   ready  2            2 min   70          2 KiB    0 B          5 MiB
   b.1   DOWN
 
-b.1: it has ended, and is started again until it runs: no space is left
+b.1: it exited, and is being restarted: no space is left
 ";
         assert_eq!(text, expect);
 
@@ -517,9 +529,9 @@ b.1: it has ended, and is started again until it runs: no space is left
         let expect = "\
 p: 2 of 2 nodes ready, 140 requests/s, 10 MiB
 
-  node  state  life  up for  requests/s  behind by  not on disk  memory  version
-  a.0   ready  2     2 min   70          0 B        0 B          5 MiB   0123456789abcdef
-  b.0   ready  2     2 min   70          0 B        0 B          5 MiB   fedcba9876543210
+  node  state  incarnation  uptime  requests/s  backlog  not fsynced  memory  version
+  a.0   ready  2            2 min   70          0 B      0 B          5 MiB   0123456789abcdef
+  b.0   ready  2            2 min   70          0 B      0 B          5 MiB   fedcba9876543210
 ";
         assert_eq!(screen("p", &[up("a.0", &[]), newer], &Vec::new()), expect);
     }

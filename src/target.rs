@@ -27,7 +27,7 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
         return ssh::run(args, protocol, deployment, &program);
     }
     if args.stop {
-        let message = "`--stop` goes with `--target ssh`: what others have started they stop";
+        let message = "`--stop` works only with `--target ssh`; for other targets, stop the nodes with their service manager";
         return Err(CommandError::usage(message));
     }
     let out = args.out.as_deref().expect("the other targets require `--out`");
@@ -35,8 +35,9 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
     if let Some(group) = group {
         let names: Vec<String> = group.iter().map(|&node| deployment.node_name(node)).collect();
         return Err(CommandError::usage(format!(
-            "{} share their fate: when one ends, none may start before all have ended, which no target sees to\n  help: \
-             run them with `anabranch deploy`, here or by `--target ssh`",
+            "{} share fate: if one exits, all must exit before any restarts, and this target cannot ensure \
+             that\n  \
+             help: run them with `anabranch deploy`, locally or with `--target ssh`",
             names.join(", ")
         )));
     }
@@ -159,7 +160,7 @@ impl Files<'_> {
         self.put("kubernetes.yaml", &text)?;
         self.image()?;
         let (out, image) = (self.out.display(), self.image_name());
-        println!("docker build -t {image} {out}    # and push it to where the cluster finds it");
+        println!("docker build -t {image} {out}    # then push it to the cluster's registry");
         if tls {
             println!(
                 "kubectl create secret generic {}-tls --from-file=FOLDER    # without authority.key",

@@ -16,7 +16,8 @@ use std::time::{Duration, UNIX_EPOCH};
 /// The error of a deployment whose nodes write no traces.
 pub fn untraced(file: &std::path::Path) -> CommandError {
     CommandError::usage(format!(
-        "{} has no `[traces]`: its nodes trace nothing\n  help: add `[traces]` with `one_in = 1000`, and restart one node after the other",
+        "{} has no `[traces]` section, so its nodes record no traces\n  \
+         help: add `[traces]` with `one_in = 1000`, and restart the nodes one at a time",
         file.display()
     ))
 }
@@ -116,7 +117,7 @@ fn tell(steps: &[Step]) -> String {
             ms(step.worked.saturating_sub(step.began)),
         );
         if step.left.saturating_sub(step.worked) >= Duration::from_micros(10) {
-            out += &format!(", waited {} for the disk", ms(step.left - step.worked));
+            out += &format!(", waited {} for fsync", ms(step.left - step.worked));
         }
         out += &format!("; {}\n", places(&step.rules));
         let next = steps.iter().filter(|other| other.parent.as_ref() == Some(&step.id));
@@ -170,7 +171,7 @@ mod tests {
         let expect = "\
 0a at 1970-01-01T00:00:00.000Z, 1.45 ms
   a.0 m1: after 0.00 ms, worked 0.05 ms; src/lib.rs:7, 9
-    b.0 m2: after 0.20 ms, worked 0.05 ms, waited 1.00 ms for the disk; src/lib.rs:7, 9
+    b.0 m2: after 0.20 ms, worked 0.05 ms, waited 1.00 ms for fsync; src/lib.rs:7, 9
       a.0 m4: after 1.40 ms, worked 0.05 ms; src/lib.rs:7, 9
     b.1 m3: after 0.30 ms, worked 0.05 ms; src/lib.rs:7, 9
 ";

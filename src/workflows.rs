@@ -32,7 +32,7 @@ fn refused(message: String) -> CommandError {
 
 fn lacks(function: &str) -> CommandError {
     CommandError::usage(format!(
-        "this program has no function `{function}`\n  help: use the command of the program that has it"
+        "this program has no function `{function}`\n  help: run this subcommand with the program that defines the function"
     ))
 }
 
@@ -59,17 +59,17 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
             let schema = runs.inside(&format!("arguments of {function}")).ok_or_else(|| lacks(function))?;
             let arguments = runs.written(function, &schema, arguments)?;
             runs.ask("launch", &name.run, &[Value::str(function), arguments])?;
-            println!("{} is begun", name.run);
+            println!("{} has started", name.run);
             Ok(Exit::Ok)
         }
         WorkflowsVerb::Show { name } => show(&Asked::new(&name.deployment, protocols)?, &name.run),
         WorkflowsVerb::Cancel { name, force } => {
-            let what = if *force { "ends without its function" } else { "is being cancelled" };
+            let what = if *force { "is being terminated without compensation" } else { "is being cancelled" };
             done(name, asked(name, "cancel", &[Value::Bool(*force)])?, what, "begins just now: try again")
         }
         WorkflowsVerb::Retry { name } => {
             let running = "waits for a step, and does not fail";
-            done(name, asked(name, "retry", &[])?, "is tried again", running)
+            done(name, asked(name, "retry", &[])?, "is being retried", running)
         }
         WorkflowsVerb::Signal { name, signal, value } => {
             let runs = Asked::new(&name.deployment, protocols)?;
@@ -91,8 +91,8 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
                 }
                 None => {
                     return Err(CommandError::usage(format!(
-                        "this program does not say that `{function}` waits for `{signal}`\n  help: register the function with \
-                         `.hears(..)`"
+                        "this program does not declare that `{function}` waits for `{signal}`\n  \
+                         help: register the function with `.hears(..)`"
                     )));
                 }
             };
@@ -103,9 +103,9 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
                     if waits.starts_with("waits for `signal ")
                         && waits != format!("waits for `signal {signal}`") =>
                 {
-                    format!("{waits}, and will have this answer when it asks for `{signal}`")
+                    format!("{waits}, and will receive this value when it waits for `{signal}`")
                 }
-                _ => format!("has its answer to `{signal}`"),
+                _ => format!("has received the signal `{signal}`"),
             };
             done(name, took, &what, &format!("has another answer to {signal:?}"))
         }
@@ -137,7 +137,7 @@ mod serve {
             let (name, url) =
                 text.split_once('=').ok_or_else(|| wrong("write it as order=http://127.0.0.1:8000/"))?;
             if !names.insert(name.to_string()) {
-                return Err(wrong("there are two functions of this name"));
+                return Err(wrong("two functions have this name"));
             }
             // Functions live as long as the program.
             let name: &'static str = Box::leak(name.to_string().into_boxed_str());
@@ -148,12 +148,12 @@ mod serve {
         runtime()?.block_on(async {
             let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
             let listener = TcpListener::bind(address).await.map_err(|error| {
-                let help = "--http ADDRESS names another one";
-                CommandError::failure(format!("cannot listen at {address}: {error}\n  help: {help}"))
+                let help = "choose another address with --http";
+                CommandError::failure(format!("cannot listen on {address}: {error}\n  help: {help}"))
             })?;
             let address = listener.local_addr().map_err(|error| failure(&error))?;
             let workflows = Workflows::open(dir, definitions).await.map_err(|error| failure(&error))?;
-            tell(&format!("http://{address}/ shows the runs and takes requests; Ctrl-C stops it"));
+            tell(&format!("serving the API and the status page at http://{address}/; Ctrl-C stops it"));
             tokio::select! {
                 () = http::serve(listener, Arc::new(workflows)) => {}
                 () = stop.come() => {}
@@ -208,13 +208,14 @@ impl Asked {
         let call = calls.iter().find(|call| call.name == "advance");
         let (Some(call), Some(functions)) = (call, self.protocol.functions()) else {
             return Err(CommandError::usage(
-                "this command has no functions\n  help: use that of the program that has them",
+                "this program has no workflow functions\n  help: run this subcommand with the program that defines them",
             ));
         };
         let mut input = Vec::new();
         for ((_, schema), argument) in call.args.iter().zip(&arguments) {
             let encoded = schema.encode(argument, &mut input);
-            encoded.map_err(|_| CommandError::failure("the nodes are of another version"))?;
+            encoded
+                .map_err(|_| CommandError::failure("the nodes run a different version than this program"))?;
         }
         // One that panics says nothing of the others.
         let hook = take_hook();
@@ -298,7 +299,8 @@ fn json_of(value: &Value) -> Option<String> {
 fn without(silent: &[String], otherwise: Exit) -> Exit {
     for why in silent {
         eprintln!(
-            "error: no answer from {why}; its runs are missing here\n  help: if its program runs, the log says what is wrong"
+            "error: no response from {why}; its runs are not included\n  \
+             help: if its program is running, check the log output for the cause"
         );
     }
     if silent.is_empty() { otherwise } else { Exit::Failure }
@@ -347,14 +349,14 @@ fn check(runs: &Asked) -> Result {
         }
     }
     print!("{}", columns(&wrong));
-    println!("{good} of {} runs can go on with this program", good + wrong.len());
+    println!("{good} of {} runs can continue with this program", good + wrong.len());
     if good == 0 && !wrong.is_empty() {
         println!(
-            "  help: ask with the command of the program that has the functions: the workers', if there are any"
+            "  help: run this check with the program that defines the functions (the workers' program, if there are workers)"
         );
     }
     if elsewhere > 0 {
-        println!("{elsewhere} others are of functions in other languages, which were not asked");
+        println!("{elsewhere} other runs use functions in other languages, and were not checked");
     }
     Ok(without(&silent, if wrong.is_empty() { Exit::Ok } else { Exit::Violation }))
 }
@@ -371,10 +373,10 @@ fn same_step(waits: Option<(&Value, &Value)>, next: &Value) -> std::result::Resu
             name => format!("does `{}`", name.map(shown).unwrap_or_default()),
         },
         Value::Variant(_, word, of) if **word == *"Done" && **of == [Value::Option(None)] => {
-            "ends before it, where it is cancelled".to_string()
+            "is cancelled before that step".to_string()
         }
-        Value::Variant(_, word, _) if **word == *"Done" => "is over there".to_string(),
-        _ => "does something outside".to_string(),
+        Value::Variant(_, word, _) if **word == *"Done" => "returns before that step".to_string(),
+        _ => "performs an external side effect".to_string(),
     };
     Err(format!("step {} is `{}`, and the function now {does}", text(at), shown(was)))
 }
@@ -384,7 +386,7 @@ fn doing(state: &Value) -> (String, Option<&Value>) {
     match state {
         Value::Variant(_, name, of) => match (&**name, &of[..]) {
             ("Waits", [step]) => (format!("waits for `{}`", text(step)), None),
-            ("Fails", [why]) => (format!("is tried again: {}", text(why)), None),
+            ("Fails", [why]) => (format!("is being retried: {}", text(why)), None),
             ("Stops", [how]) => (text(how), None),
             ("Done", [result]) => ("done".to_string(), Some(result)),
             (other, _) => (other.to_lowercase(), None),
@@ -396,7 +398,7 @@ fn doing(state: &Value) -> (String, Option<&Value>) {
 fn show(runs: &Asked, run: &str) -> Result {
     let found = runs.find(run)?;
     let [function, args, born, state, steps] = items(&found) else {
-        return Err(CommandError::failure("the nodes are of another version"));
+        return Err(CommandError::failure("the nodes run a different version than this program"));
     };
     let list = match steps {
         Value::List(steps) => &steps[..],
@@ -495,7 +497,7 @@ fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
         (None, Some(why), true) => format!("is being cancelled, but {why}"),
         (None, None, true) => "is being cancelled".to_string(),
         (Some(waits), ..) => waits,
-        (None, Some(why), _) => format!("is tried again: {why}"),
+        (None, Some(why), _) => format!("is being retried: {why}"),
         (None, None, _) => "runs".to_string(),
     };
     let open = all("running").map(|row| {
@@ -538,7 +540,7 @@ mod tests {
         assert_eq!(
             told,
             [
-                "b order is tried again: no answer",
+                "b order is being retried: no answer",
                 "a order waits for `get stock`: b holds the row",
                 "c order runs",
                 "d order cancelled"

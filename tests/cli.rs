@@ -147,7 +147,7 @@ fn graph_writes_three_formats() {
     }
     let out = anabranch(&["graph", &path, "--protocol", "q"]);
     assert_eq!(out.status.code(), Some(2));
-    assert!(text(&out.stderr).contains("there is p"));
+    assert!(text(&out.stderr).contains("it contains p"));
 }
 
 #[test]
@@ -285,6 +285,31 @@ fn nothing_is_compared_in_a_size_that_is_not_permitted() {
     assert!(rewrite("s.len() < s.len()", &[]).contains("any numbers of instances that were tried"));
     rewrite("s.len() > 20", &["--check", "none", "--out", dir.to_str().expect("text")]);
     assert!(std::fs::read_to_string(dir.join("q.toml")).expect("it was written").contains("instances = 21"));
+}
+
+#[test]
+fn rewrite_lists_preconditions_in_the_header_and_on_request() {
+    let dir = folder("preconditions");
+    let rules = "protocol p; role s; request a(k: u64) -> (n: u64) at s; request b() -> () at s;
+        at s { reply a(r, k) <~ a(r, k); reply b(r) <~ b(r); }";
+    let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
+    let (rules, plan) = (file(&dir, "p.anabranch", rules), file(&dir, "plan.toml", plan));
+    let rewrite = |more: &[&str]| {
+        let out = anabranch(&[&["rewrite", &rules, "--plan", &plan], more].concat());
+        assert!(out.status.success(), "{}", text(&out.stderr));
+        text(&out.stdout)
+    };
+    let (step, precondition) = ("1. independent: split part off s\n", "no input is read by both parts");
+
+    let brief = rewrite(&["--out", dir.to_str().unwrap()]);
+    assert!(brief.starts_with(step) && !brief.contains(precondition), "{brief}");
+    assert!(brief.contains("matched: no difference found in a bounded scope\n  "), "{brief}");
+    let written = std::fs::read_to_string(dir.join("q.rs")).unwrap();
+    assert!(written.contains(precondition), "{written}");
+
+    let full = rewrite(&["--preconditions", "--check", "none"]);
+    assert!(full.starts_with(step) && full.contains(precondition), "{full}");
+    assert!(text(&anabranch(&["rewrite", "--help"]).stdout).contains("--preconditions"));
 }
 
 #[test]

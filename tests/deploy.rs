@@ -71,7 +71,7 @@ fn certificates_are_renewed_under_one_authority() {
     std::fs::remove_file(dir.join("tls/authority.key")).unwrap();
     let out = certify();
     assert_eq!(out.status.code(), Some(2));
-    assert!(text(&out.stderr).contains("help: bring it back"), "{}", text(&out.stderr));
+    assert!(text(&out.stderr).contains("help: restore the key"), "{}", text(&out.stderr));
 }
 
 #[test]
@@ -231,14 +231,14 @@ fn runs_of_workflows() {
     runs(&["list"], 0, "no runs");
     let out = run(&["call", path, "launch", "order-1", "order", ""]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-    let why = "is tried again: neither the node's program nor a worker has a workflow `order`";
+    let why = "is being retried: neither the node's program nor a worker has a workflow `order`";
     while !text(&run(&["workflows", "show", path, "order-1"]).stdout).contains(why) {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     runs(&["list"], 0, "order-1  order");
-    runs(&["retry", "order-1"], 0, "is tried again");
+    runs(&["retry", "order-1"], 0, "is being retried");
     runs(&["signal", "order-1", "approved", "true"], 2, "has no function `order`");
-    runs(&["cancel", "order-1", "--force"], 0, "ends without its function");
+    runs(&["cancel", "order-1", "--force"], 0, "is being terminated without compensation");
     while !text(&run(&["workflows", "show", path, "order-1"]).stdout).contains("cancelled") {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
@@ -274,7 +274,7 @@ fn a_new_program_is_asked_whether_runs_can_go_on() {
         let copy = deployment("copied", "");
         std::fs::copy(folder.join("workflows.toml"), copy.join("workflows.toml")).unwrap();
         let listed = run(&["workflows", "list", copy.to_str().unwrap()]);
-        assert!(text(&listed.stderr).contains("no program runs that uses"), "{}", text(&listed.stderr));
+        assert!(text(&listed.stderr).contains("no running program uses"), "{}", text(&listed.stderr));
 
         let check = |definition: Definition| {
             let protocol = anabranch_workflows::protocol([definition]);
@@ -305,7 +305,7 @@ fn nodes_are_replaced_one_after_the_other() {
     let roles = [("proposer", 1), ("acceptor", 2), ("replica", 3)].map(role).concat();
     std::fs::write(&file, format!("protocol = \"multi_paxos\"\ninsecure = true\n{roles}")).unwrap();
     assert!(
-        text(&run(&["replace", path, "acceptor.0"]).stderr).contains("no node of this deployment answers")
+        text(&run(&["replace", path, "acceptor.0"]).stderr).contains("no node of this deployment responds")
     );
     assert!(run(&["replace", path, "acceptor.0", "--force"]).status.success());
     // Alone, it never recovers.
@@ -316,14 +316,14 @@ fn nodes_are_replaced_one_after_the_other() {
         assert_eq!(out.status.code(), Some(3), "{node}");
         text(&out.stderr)
     };
-    assert!(refused("acceptor.0").contains("acceptor.0 runs"));
+    assert!(refused("acceptor.0").contains("acceptor.0 is still running"));
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
     assert!(refused("replica.1").contains("replica.0 does not answer"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
     // Who does not vote may be replaced while all are stopped, if nothing is given up by that.
     drop(node);
     assert!(run(&["replace", path, "proposer.1"]).status.success());
-    assert!(refused("proposer.1").contains("no node of this deployment answers"));
+    assert!(refused("proposer.1").contains("no node of this deployment responds"));
 }
 
 /// The server that runs may have been left out long ago, which only the other two know.
@@ -375,17 +375,17 @@ fn who_runs_need_not_count_and_who_counts_must_run() {
     // A leader may need longer than the command waits.
     let refusal = |node| loop {
         let said = text(&run(&["replace", path, node]).stderr);
-        if !said.contains("no leader says") {
+        if !said.contains("no leader reports") {
             break said;
         }
     };
     all_ready();
     let out = run(&["member", "add", path, "acceptor.3"]);
-    assert!(text(&out.stderr).contains("since acceptor.3 does not run"), "{}", text(&out.stderr));
+    assert!(text(&out.stderr).contains("because acceptor.3 is not running"), "{}", text(&out.stderr));
     while !run(&["member", "remove", path, "acceptor.3"]).status.success() {}
     all_ready();
     drop(counts);
-    assert!(refusal("acceptor.1").contains("a majority is 2, and without it 1"));
+    assert!(refusal("acceptor.1").contains("a majority is 2, and only 1 would vote"));
     let _counts = start("acceptor.1");
     all_ready();
     drop(idle);
@@ -424,7 +424,7 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     says(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
     says(&["call", &first, "commit", "an empty seat does not vote"], "committed = false");
 
-    says(&["member", "add", &first, "participant.1"], "participant.1 may join at 127.84.0.3:7000");
+    says(&["member", "add", &first, "participant.1"], "participant.1 can join at 127.84.0.3:7000");
     let mut node = start(&["node", &second, "participant.1"]);
     says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["call", &first, "commit", "all vote"], "committed = true");
@@ -432,7 +432,7 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     let taken = run(&["member", "move", &first, "participant.1", "127.84.0.2:7001"]);
     assert!(text(&taken.stderr).contains("is the address of participant.0"), "{}", text(&taken.stderr));
     stop(&mut node);
-    let goes_on = "participant.1 goes on at 127.84.0.4:7000: start it there";
+    let goes_on = "participant.1 has moved to 127.84.0.4:7000: start it there";
     says(&["member", "move", &first, "participant.1", "127.84.0.4:7000"], goes_on);
     write("second", "127.84.0.4:7000");
     let mut node = start(&["node", &second, "participant.1"]);
@@ -442,9 +442,9 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     let third = write("third", "127.84.0.3:7000");
     says(&["status", &third, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["inspect", &third, "participant.1"], "participant.1: incarnation");
-    says(&["member", "add", &third, "participant.1"], "participant.1 is there, at 127.84.0.4:7000");
+    says(&["member", "add", &third, "participant.1"], "participant.1 is running at 127.84.0.4:7000");
     let twice = run(&["deploy", &first]);
-    assert!(text(&twice.stderr).contains("another `deploy` runs"), "{}", text(&twice.stderr));
+    assert!(text(&twice.stderr).contains("another `deploy` is already running"), "{}", text(&twice.stderr));
 
     says(&["member", "remove", &first, "participant.1"], "participant.1 has left");
     assert_ne!(node.0.wait().unwrap().code(), Some(0), "it ends by itself, and says why");

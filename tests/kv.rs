@@ -100,7 +100,7 @@ fn nodes_are_killed_and_come_back() {
     let more = Command::new(BIN).args(["kv", "--port", "0", "--spare", "2", "--dir"]).arg(&dir).output();
     assert!(
         String::from_utf8_lossy(&more.expect("the command starts").stderr)
-            .contains("`--spare 0`, which stays")
+            .contains("`--spare 0`, which cannot be increased")
     );
 
     // Who has lost what it promised begins anew only if somebody says so.
@@ -112,7 +112,7 @@ fn nodes_are_killed_and_come_back() {
         .arg(&dir)
         .output()
         .expect("the command starts");
-    assert!(String::from_utf8_lossy(&twice.stderr).contains("runs the store in"));
+    assert!(String::from_utf8_lossy(&twice.stderr).contains("is already running the store in"));
     let status =
         || Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("the command starts");
     assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("its state is gone")));
@@ -122,7 +122,7 @@ fn nodes_are_killed_and_come_back() {
     let replaced = (0..20).map(|_| replace()).find(|out| out.status.success()).expect("it is replaced");
     kill("-TERM", &running.0.id().to_string());
     running.0.wait().expect("it ends");
-    assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 begins without its state"));
+    assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 will start with empty state"));
 
     // A node whose port is taken is down, and no more than that.
     let file = std::fs::read_to_string(dir.join("kv.toml")).expect("it was written");
@@ -211,7 +211,7 @@ fn other_groups_than_those_of_the_store_are_refused() {
             let files =
                 groups.iter().flat_map(|group| ["--deployment".into(), place.join(group).join("kv.toml")]);
             assert!(
-                refused(kv().args(files)).contains(&format!("the store has the groups {names}")),
+                refused(kv().args(files)).contains(&format!("the store has the shards {names}")),
                 "{groups:?}"
             );
         }
@@ -226,19 +226,24 @@ fn other_groups_than_those_of_the_store_are_refused() {
     running.0.wait().expect("it ends");
     let cluster = std::fs::read(dir.join("cluster")).expect("it was written");
     std::fs::write(dir.join("cluster"), "--nodes 1").expect("written");
-    assert!(refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"])).contains("write the `--shards`"));
+    assert!(
+        refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"]))
+            .contains("write the store's original `--shards`")
+    );
     // To another store, these groups are foreign.
     std::fs::write(dir.join("cluster"), "--nodes 1 --shards 2 --id 1000000").expect("written");
-    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("the store has `kv1000000-0-of-2`"));
+    assert!(
+        refused(kv().arg("--dir").arg(&dir).args(options)).contains("the store expects `kv1000000-0-of-2`")
+    );
     std::fs::write(dir.join("cluster"), "").expect("written");
-    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("it is damaged"));
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("the file is damaged"));
     std::fs::write(dir.join("cluster"), cluster).expect("written");
 
     std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
-    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("would lose the shard's keys"));
     std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
     std::fs::create_dir(dir.join("1/replica.0")).expect("a folder");
-    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("their keys would be gone"));
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("would lose the shard's keys"));
     std::fs::remove_dir(dir.join("1/replica.0")).expect("it is empty");
     let (_running, port, _) = start_with(&dir, &options);
     ask(&mut connect(port), "SHARD 1\r\nDBSIZE\r\n", "+OK\r\n:0\r\n");
@@ -329,7 +334,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
         }
     };
     shift(&dir, &lost);
-    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("a node that has joined"));
+    assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("a node that joined later"));
     shift(&lost, &dir);
 
     let copy = dir.with_extension("copy");
@@ -344,7 +349,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
         "{names:?}"
     );
     ask(&mut connect(port), "INCR n\r\n", ":12\r\n");
-    assert!(refused(kv().arg("--dir").arg(&copy).args(options)).contains("has these ports already"));
+    assert!(refused(kv().arg("--dir").arg(&copy).args(options)).contains("already uses these ports"));
     std::fs::remove_file(copy.join("kv.toml")).expect("it is there");
     let (_other, other, _) = start_with(&copy, options);
     ask(&mut connect(other), "INCRBY n 100\r\n", ":111\r\n");
@@ -365,6 +370,6 @@ fn a_start_with_other_seats_leaves_the_file_as_it_is() {
     let before = file();
     std::fs::write(dir.join("cluster"), "--nodes 3 --spare 0").expect("written");
     let said = refused(kv().arg("--dir").arg(&dir));
-    assert!(said.contains("is of `kv` with 4 seats in each role"), "{said}");
+    assert!(said.contains("describes `kv` with 4 member slots per role"), "{said}");
     assert_eq!(file(), before);
 }

@@ -910,7 +910,7 @@ fn names_that_nothing_imports_are_mistakes_and_pictures_replace_no_rules() {
             && said.contains("2 errors"),
         "{said}"
     );
-    assert!(check(&["graph", &file, "--format", "svg", "-o", &file], 2).contains("would be lost"));
+    assert!(check(&["graph", &file, "--format", "svg", "-o", &file], 2).contains("would be overwritten"));
 }
 
 #[test]

@@ -45,32 +45,32 @@ fn main() -> ExitCode {
 }
 
 fn show(out: &mut impl Write) -> Result<(), Box<dyn Error>> {
-    heading(out, "The rules (protocols/two_pc/src/lib.rs)")?;
+    heading(out, "The original protocol: two-phase commit (protocols/two_pc/src/lib.rs)")?;
     writeln!(out, "{}", RULES.find("anabranch::protocol!").map_or(RULES, |at| &RULES[at..]).trim_end())?;
     let mut found = anabranch_dsl::parse_file(RULES).into_iter();
-    let base = found.find_map(|found| found.outcome.protocol).ok_or("the rules have mistakes")?;
+    let base = found.find_map(|found| found.outcome.protocol).ok_or("the protocol has errors")?;
 
-    heading(out, "What the plan beside them does, and why it may")?;
+    heading(out, "Rewriting: the steps of the plan")?;
     let plan = plan::parse(PLAN)?;
     let derivation = plan::apply(&base, &plan).map_err(|stuck| {
         format!("step {} is refused: {}\n{}", stuck.step + 1, stuck.refusal.item, stuck.refusal.diagnostic)
     })?;
     write!(out, "{derivation}")?;
     if plan::emit::rust(&derivation, None) != SCALED {
-        return Err("this is not the protocol that is checked in as two_pc_scaled.rs\n  help: \
-                    `UPDATE=1 cargo test -p anabranch-rewriter --test emitted` writes it anew"
+        return Err("the result differs from the checked-in two_pc_scaled.rs\n  \
+            help: regenerate it with `UPDATE=1 cargo test -p anabranch-rewriter --test emitted`"
             .into());
     }
 
-    heading(out, "Can clients tell the result from the rules? Both are run in many small worlds")?;
+    heading(out, "Checking: can clients tell the scaled protocol from the original, in a bounded scope?")?;
     let wanted = Wanted { budget: QUICK, ..Wanted::default() };
     let checked = of_sources(&base, &derivation.protocol, &Items::of_file(RULES), &wanted)?;
     write!(out, "{checked}")?;
     if checked.judgement() != Judgement::Matched {
-        return Err("so there is nothing to measure".into());
+        return Err("the comparison did not end with a match, so the benchmark is skipped".into());
     }
 
-    heading(out, "What it gains: both run over TCP on this machine, a process for each node")?;
+    heading(out, "Benchmark: both protocols over TCP on this machine, one process per node")?;
     writeln!(out, "{}", gain(&measured()?))?;
     Ok(())
 }
@@ -106,7 +106,7 @@ fn measured() -> Result<Comparison, Box<dyn Error>> {
         }
     }
     let found = comparisons(&report, &base.name(), &scaled.name()).pop();
-    Ok(found.ok_or("no transaction ended")?)
+    Ok(found.ok_or("no transaction completed")?)
 }
 
 fn gain(found: &Comparison) -> String {
@@ -115,7 +115,7 @@ fn gain(found: &Comparison) -> String {
     for side in [&found.base, &found.scaled] {
         let nodes: usize = side.roles.iter().map(|role| role.nodes).sum();
         out += &format!(
-            "{:14} {nodes:>5} {:>8} {:>15.0}   {}, {:.2} µs of CPU a transaction\n",
+            "{:14} {nodes:>5} {:>8} {:>15.0}   {}, {:.2} µs of CPU per transaction\n",
             side.target, side.clients, side.throughput, side.busiest, side.busiest_cpu_us
         );
         if side.failed > 0 {
@@ -124,11 +124,12 @@ fn gain(found: &Comparison) -> String {
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     out + &format!(
-        "\nAs it ran, with {cores} cores for all nodes: {:.2} times as many transactions.\n\
-         With a machine for each node, the busiest one is the limit: {:.2} times as many.\n\
-         All nodes together use {:.2} times as much CPU for a transaction.\n\n\
-         This is a quick estimate, and a friendly one; benches/scaled.sh measures nodes at saturation, and\n\
-         docs/performance.md says how.",
+        "\nScaled protocol relative to the original:\n  \
+         {:.2}× throughput as measured, with all nodes sharing {cores} cores\n  \
+         {:.2}× throughput estimated for one machine per node, from the busiest node's CPU time\n  \
+         {:.2}× total CPU time per transaction\n\n\
+         This quick estimate is optimistic. benches/scaled.sh measures nodes at saturation;\n\
+         docs/performance.md describes the method.",
         found.throughput, found.allowed, found.total_cpu
     )
 }

@@ -1,4 +1,4 @@
-# Holds {program} as it stands beside this file: it must not have been built for a newer C library than the image has.
+# Packages the {program} binary next to this file. It must not need a newer C library than the image has.
 FROM debian:stable-slim
 RUN install -d -o 10001 -g 10001 /data
 COPY --chmod=755 {program} /usr/local/bin/node

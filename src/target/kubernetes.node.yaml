@@ -1,5 +1,5 @@
 ---
-# A pod gets another address whenever it moves; this one stays, and is known before the pod is there.
+# A pod's address changes when it moves. This Service gives it a fixed address that exists before the pod does.
 apiVersion: v1
 kind: Service
 metadata:

@@ -35,7 +35,7 @@ metadata:
 spec:
   serviceName: {set}
   replicas: {size}
-  # None is ready before it has met all others, so they must begin together.
+  # A node is not ready until it has connected to all others, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels:

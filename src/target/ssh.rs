@@ -47,7 +47,7 @@ pub fn run(args: &Deploy, protocol: &dyn Protocol, deployment: &Deployment, prog
     for group in fate_groups(&protocol.role_infos(), &deployment.layout()) {
         if !nodes.values().any(|host| group.iter().all(|node| host.contains(node))) {
             return Err(CommandError::usage(format!(
-                "{} share their fate: give them addresses of one host, so that they are started again together",
+                "{} share fate: give them addresses on the same host, so that they are restarted together",
                 names(deployment, &group).join(", ")
             )));
         }
@@ -140,8 +140,8 @@ impl Host<'_> {
                 if Instant::now() > until {
                     let log = self.script(&format!("tail -n 5 \"$HOME/{}/log\" >&2\n", self.folder));
                     return Err(CommandError::failure(format!(
-                        "{} on {} is not ready after {} s; hosts that are not named above were left as they are\n  help: its \
-                         log is `{}/log` there{}",
+                        "{} on {} is not ready after {} s; hosts that are not listed above were not changed\n  \
+                         help: its log output is in `{}/log` on that host{}",
                         self.deployment.node_name(node),
                         self.ip,
                         PATIENCE.as_secs(),
@@ -186,7 +186,7 @@ impl Host<'_> {
         if status.success() {
             Ok(())
         } else {
-            Err(failed(format!("`{program}` ended with {status}; see above")))
+            Err(failed(format!("`{program}` failed with {status}; see above")))
         }
     }
 }

@@ -173,7 +173,7 @@ impl Comparison {
         let _ = writeln!(
             out,
             "  {:wide$} {:>7} {:>9} {:>9}  {:16} {:>9} {:>9} {:>9} {:>10}",
-            "", "clients", "op/s", "p50 µs", "busiest", "its µs/op", "allows/s", "its batch", "all µs/op"
+            "", "clients", "op/s", "p50 µs", "busiest", "its µs/op", "limit/s", "its batch", "all µs/op"
         );
         for side in [base, scaled] {
             let _ = writeln!(

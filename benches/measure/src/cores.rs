@@ -46,7 +46,7 @@ fn run_on(pid: u32, cores: &CpuSet) -> Result<()> {
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let name = task?.file_name();
         let tid = name.to_str().and_then(|n| n.parse().ok());
-        let tid = tid.ok_or_else(|| Error::other(format!("{name:?} is no thread")))?;
+        let tid = tid.ok_or_else(|| Error::other(format!("{name:?} is not a thread ID")))?;
         match sched_setaffinity(Pid::from_raw(tid), cores) {
             // It has ended since.
             Err(Errno::ESRCH) => {}

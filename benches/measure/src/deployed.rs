@@ -79,7 +79,7 @@ impl Deployed {
                 Err(ConnectError::Unreachable { .. }) if Instant::now() < until => {
                     if let Some((node, _)) = self.nodes.iter().find(|(node, _)| Usage::of(node.pid).is_none())
                     {
-                        return Err(Error::other(format!("{} has ended while it was measured", node.name)));
+                        return Err(Error::other(format!("{} exited during the measurement", node.name)));
                     }
                 }
                 other => return other.map_err(Error::other),

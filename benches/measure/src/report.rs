@@ -214,7 +214,7 @@ impl Report {
             "wakes/op",
             "busiest",
             "its µs/op",
-            "allows/s"
+            "limit/s"
         );
         self.each(|target, clients, sample| {
             let m = |figure: fn(&Measurement) -> f64| self.median(target, clients, figure).unwrap_or(0.0);

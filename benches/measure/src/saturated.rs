@@ -316,7 +316,7 @@ impl Saturated {
 
     /// All figures.
     pub fn text(&self) -> String {
-        let mut out = format!("every node held to {}% of a CPU, at saturation\n", self.slice * 100.0);
+        let mut out = format!("every node limited to {}% of a CPU, at saturation\n", self.slice * 100.0);
         let wide = self.forms.iter().map(|f| f.target.len()).max().unwrap_or(0).max(8);
         let _ = writeln!(out, "  {:wide$} {:>5} {:>7} {:>9} {:>7}", "", "nodes", "clients", "op/s", "ratio");
         for form in &self.forms {
@@ -329,8 +329,8 @@ impl Saturated {
         }
         let _ = writeln!(
             out,
-            "\ndearest node of each role, µs of CPU time per operation\n  {:wide$} {:14} {:>5} {:>9} {:>9} {:>9} {:>9}",
-            "", "role", "nodes", "in crowd", "alone", "its load", "timers/op"
+            "\nbusiest node of each role, µs of CPU time per operation\n  {:wide$} {:14} {:>5} {:>9} {:>9} {:>9} {:>9}",
+            "", "role", "nodes", "together", "alone", "its load", "timers/op"
         );
         for form in &self.forms {
             for role in &form.roles {

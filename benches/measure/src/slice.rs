@@ -60,12 +60,13 @@ impl fmt::Display for SliceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SliceError::NoController => f.write_str(
-                "this machine has no control groups for CPUs: processes cannot be held to a share of one",
+                "this machine has no cgroup CPU controller, so processes cannot be limited to a share of a CPU",
             ),
             SliceError::Denied { path, error } => write!(
                 f,
-                "processes cannot be held to a share of a CPU: {}: {error}\n  help: control groups belong to root: run \
-                 this as root, or with `systemd-run --user --scope` where a user has groups of their own",
+                "cannot limit processes to a share of a CPU: {}: {error}\n  \
+                 help: creating cgroups needs privileges: run this as root, or under `systemd-run --user \
+                 --scope` if your user has delegated cgroups",
                 path.display()
             ),
         }
@@ -292,7 +293,7 @@ mod tests {
     fn without_groups_or_permission_the_message_says_so() {
         let fake = Fake::new("none", "30 24 0:26 / / rw - ext4 /dev/vda rw\n", "0::/\n", &[]);
         let error = Slices::within(&fake.0).err().expect("no groups").to_string();
-        assert!(error.starts_with("this machine has no control groups for CPUs"), "{error}");
+        assert!(error.starts_with("this machine has no cgroup CPU controller"), "{error}");
         let fake = Fake::new("denied", V1, "4:cpu:/gone\n", &[]);
         let error = Slices::within(&fake.0).err().expect("no such folder").to_string();
         assert!(error.contains("/gone/anabranch-bench-") && error.contains("help: "), "{error}");
