@@ -28,7 +28,7 @@ pub fn run(args: &Explain) -> Result {
             let help =
                 if keys.is_empty() { String::new() } else { format!("\n  help: try {}", keys.join(", ")) };
             return Err(CommandError::usage(format!(
-                "`{key}` is no column that anything here could be routed by{help}"
+                "`{key}` is not a column that can serve as a partition key here{help}"
             )));
         }
     }
@@ -42,14 +42,14 @@ pub fn run(args: &Explain) -> Result {
                     .for_each(|role| details(&args.file, &text, role, args.details || args.key.is_some()));
             } else {
                 println!(
-                    "\nWhy, and how to write it into a plan: anabranch explain {file} ROLE [--key COLUMN]"
+                    "\nFor the reasons and the plan steps: anabranch explain {file} ROLE [--key COLUMN]"
                 );
                 if roles
                     .iter()
                     .flat_map(|role| &role.ways)
                     .any(|way| way.verdict.as_ref().is_ok_and(auto::accepts) && way.relieves())
                 {
-                    println!("To do it: anabranch rewrite {file} --auto --out DIR");
+                    println!("To apply the rewrites: anabranch rewrite {file} --auto --out DIR");
                 }
             }
         }
@@ -73,7 +73,8 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
         false => Ok(found),
         true => {
             let names: Vec<&str> = p.roles.iter().map(|r| r.name.as_str()).collect();
-            let message = format!("`{}` has no role `{name}`\n  help: there is {}", p.name, names.join(", "));
+            let message =
+                format!("`{}` has no role `{name}`\n  help: the roles are {}", p.name, names.join(", "));
             Err(CommandError::usage(message))
         }
     }
@@ -96,7 +97,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     for way in &role.ways {
         let Ok(justification) = &way.verdict else { continue };
         let trust =
-            if auto::accepts(justification) { "" } else { ", but only if what is taken on trust is so" };
+            if auto::accepts(justification) { "" } else { ", but only if the assumptions below hold" };
         println!("\nyes  {}{trust}", way.title);
         if let Some(gain) = way.gain {
             println!("     {:<12} {gain}", "moves");
@@ -105,7 +106,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
             println!("     {:<12} {}", evidence.item.name, evidence.because);
         }
         for assumption in &justification.assumptions {
-            println!("     {:<12} {assumption}", "on trust");
+            println!("     {:<12} {assumption}", "assumes");
         }
         println!();
         way.step().lines().for_each(|line| println!("     {line}"));
@@ -117,7 +118,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     if all || role.ways.iter().all(|way| way.verdict.is_err()) {
         others.into_iter().for_each(tell);
     } else if !others.is_empty() {
-        println!("\nOther keys and splits are refused; `--details` says why.");
+        println!("\nOther keys and splits are refused; `--details` gives the reasons.");
     }
 }
 

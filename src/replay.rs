@@ -18,9 +18,9 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let plan = file.plan(protocol).map_err(|e| wrong(e.to_string()))?;
     let tester = file.tester(protocol, &usual_checks(protocol)).map_err(|e| wrong(e.to_string()))?;
     if file.fingerprint != format!("{:016x}", protocol.fingerprint()) {
-        eprintln!("note: `{}` has changed since this run was found", file.protocol);
+        eprintln!("note: `{}` has changed since this counterexample was found", file.protocol);
     }
-    let replaying = after_a_while("still replaying: each tick is interpreted, to name its rules. A run that `verify` has made smaller takes less".into());
+    let replaying = after_a_while("still replaying: every tick is interpreted to find the rules that fired. A counterexample that `verify` has shrunk replays faster".into());
     let (outcome, mut trace) = tester.replay(&plan);
     drop(replaying);
     trace.about.push(format!("found: {}: {}", file.property, file.says.lines().next().unwrap_or_default()));
@@ -28,7 +28,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         let html = path.extension().is_some_and(|e| e == "html" || e == "htm");
         let picture = if html { diagram::html(&trace) } else { diagram::svg(&trace) };
         crate::source::write_output(&args.file, path, &picture)?;
-        eprintln!("drawn: {}", path.display());
+        eprintln!("wrote the diagram {}", path.display());
     }
     if let Some(path) = &args.test {
         let protocol = format!("{}::protocol()", protocol.module());
@@ -38,7 +38,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
             &file.as_test(&tester, &protocol, &args.file.display().to_string()),
         )?;
         eprintln!(
-            "written: {}; see to the paths in it, of `{protocol}` and of the run. It needs `anabranch-verifier` among the `dev-dependencies`",
+            "wrote the test {}\n  check its two paths: `{protocol}` and the counterexample file\n  add `anabranch-verifier` to `dev-dependencies`",
             path.display()
         );
     }
@@ -59,7 +59,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
             Ok(Exit::Vacuous)
         }
         None => {
-            eprintln!("\nnothing goes wrong in this run any more");
+            eprintln!("\nno violation: this counterexample no longer fails");
             Ok(Exit::Ok)
         }
     }

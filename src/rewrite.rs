@@ -14,8 +14,8 @@ use anabranch_verifier::equivalence::check::{Judgement, LONG, QUICK, Wanted, of_
 use anabranch_verifier::eval::Items;
 use std::path::{Path, PathBuf};
 
-/// Runs the command.
-pub fn run(args: &Rewrite) -> Result {
+/// Runs the command. With `preconditions`, it also lists what was checked for each step.
+pub fn run(args: &Rewrite, preconditions: bool) -> Result {
     let text = source::read(&args.file)?;
     let (plan, chosen) = match &args.plan {
         Some(path) => {
@@ -30,7 +30,7 @@ pub fn run(args: &Rewrite) -> Result {
         None if args.auto => (None, true),
         None => {
             let message =
-                "which rewrites?\n  help: give a plan by --plan PLAN.toml, or let one be found by --auto";
+                "no plan was given\n  help: give one with `--plan PLAN.toml`, or let `--auto` choose one";
             return Err(CommandError::usage(message));
         }
     };
@@ -46,7 +46,7 @@ pub fn run(args: &Rewrite) -> Result {
                 || deployment.get("roles")?.get(&role.name)?.get("instances")?.as_integer()?.try_into().ok();
             if deployment.get("roles").and_then(|roles| roles.get(&role.name)).is_none() {
                 eprintln!(
-                    "note: the crate's deployment.toml has no role `{}`, so its instances are not taken from there",
+                    "note: the crate's deployment.toml has no role `{}`, so it does not set that role's number of instances",
                     role.name
                 );
             }
@@ -61,14 +61,17 @@ pub fn run(args: &Rewrite) -> Result {
         return Err(CommandError {
             exit: Exit::Violation,
             message: format!(
-                "no rewrite was found that relieves a node of `{}`, so nothing is written\n  help: `anabranch explain --details {}` says more",
+                "no rewrite was found that reduces the load on a node of `{}`, so nothing is written\n  help: `anabranch explain --details {}` gives the reasons",
                 base.name,
                 args.file.display()
             ),
         });
     }
     if chosen {
-        println!("# The plan that was chosen; keep it with --plan.\n{}", plan::file::write(&plan));
+        println!(
+            "# The chosen plan. To reuse it, save it to a file and pass that to --plan.\n{}",
+            plan::file::write(&plan)
+        );
     }
     let mut derivation = match plan::apply(&base, &plan) {
         Ok(derivation) => derivation,
@@ -81,14 +84,18 @@ pub fn run(args: &Rewrite) -> Result {
             eprintln!("{}\n", render_diagnostic(&path, source, &refusal.diagnostic, styled()));
             let rewrite = plan.steps[stuck.step].rewrite.name();
             let message = format!(
-                "step {} of the plan ({rewrite}) is refused: {} does not hold",
+                "step {} of the plan ({rewrite}) is refused: the precondition {} does not hold",
                 stuck.step + 1,
                 refusal.item
             );
             return Err(CommandError { exit: Exit::Violation, message });
         }
     };
-    print!("{derivation}");
+    if preconditions {
+        print!("{derivation:#}");
+    } else {
+        print!("{derivation}");
+    }
     routings_have_types(&base, &derivation.protocol, &items)?;
     import_from_base(&args.file, &text, &base, &items, &mut derivation.protocol);
     let permitted = plan::emit::instances(&derivation, &plan);
@@ -96,7 +103,7 @@ pub fn run(args: &Rewrite) -> Result {
         if let Some((wanted, n)) = size.instances.zip(permitted.get(name)).filter(|(wanted, n)| wanted != *n)
         {
             eprintln!(
-                "warning: the deployment gets {n} of `{name}`, not {wanted}: a `require` takes that, with the other roles as planned and the defaults of params"
+                "warning: the deployment gets {n} instances of `{name}`, not {wanted}: a `require` demands that, given the other roles in the plan and the default params"
             );
         }
         let wrong = match derivation.protocol.roles.iter().find(|role| role.name == *name) {
@@ -117,14 +124,14 @@ pub fn run(args: &Rewrite) -> Result {
         };
         for role in base.roles.iter().filter(whole) {
             println!(
-                "`{0}` stays as it is: `anabranch explain {1} {0}` says what would allow more",
+                "`{0}` is unchanged: `anabranch explain {1} {0}` shows what would allow a rewrite",
                 role.name,
                 args.file.display()
             );
         }
         let (base, scaled) = (&base.name, &derivation.protocol.name);
         println!(
-            "\nThe rules do not say which role is busy, nor how many keys are in use at once. `bench {base} {scaled}` shows whether this plan gains anything."
+            "\nThe rules do not show which role is the bottleneck, or how many keys are in use at once.\nRun `bench {base} {scaled}` to measure whether this plan helps."
         );
     }
     Ok(Exit::Ok)
@@ -139,7 +146,7 @@ fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Re
         let text = format!(" {}", e.tokens.0).replace('(', "( ").replace(". ", ".");
         if let Some(function) = items.generic.iter().find(|name| text.contains(&format!(" {name} ("))) {
             let message = format!(
-                "`{}` would be routed by `{function}`, which may give another type there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",
+                "`{}` would be routed by the generic function `{function}`, whose type may be inferred differently there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",
                 relation.name
             );
             return Err(CommandError { exit: Exit::Violation, message });
@@ -218,7 +225,7 @@ fn check(
 ) -> Result<String> {
     let derived = &derivation.protocol;
     let budget = match args.check {
-        Effort::None => return Ok("Not compared with its base: `--check none`.".into()),
+        Effort::None => return Ok("Not compared with the original protocol (`--check none`).".into()),
         Effort::Quick => QUICK,
         Effort::Long => LONG,
     };
@@ -230,7 +237,7 @@ fn check(
     let wanted =
         Wanted { defaults, budget, seed: args.seed, crashes: apart.then_some(0), ..Wanted::default() };
     let _comparing = crate::verify::after_a_while(format!(
-        "still comparing the result with `{}`. That takes longer the more one request sets off, as with large params; `--check none` does without",
+        "still comparing the result with `{}`\n  this takes longer if one request causes much work, as with large params; `--check none` skips the comparison",
         base.name
     ));
     keys(derivation, items, &wanted)?;
@@ -240,11 +247,11 @@ fn check(
     })?;
     print!("\ncompared with `{}`: {checked}", base.name);
     if !base.invariants.is_empty() {
-        println!("  its properties were not asked: `verify` does that");
+        println!("  properties were not checked: run `verify` for that");
     }
     if apart {
         println!(
-            "  crashes were left out, since the plan assumes them: `verify {}` tries them",
+            "  crashes were left out, because the plan assumes `crashes`: `verify {}` tests them",
             derived.name
         );
     }
@@ -253,8 +260,7 @@ fn check(
         // It was seen that it is not so.
         (Judgement::Matched, Some(on_trust)) if checked.contradicts.is_some() => {
             let message = format!(
-                "the result rests on this: {on_trust}; but `{}` was seen to answer a request twice, and differently: nothing is written\n  help: let what \
-                 remembers the request be gone once it is answered",
+                "nothing is written: `{}` gave two different responses to one request\n  the rewrite assumes: {on_trust}\n  help: delete the row that holds the request when the request is answered",
                 base.name
             );
             (Exit::Violation, message)
@@ -266,24 +272,25 @@ fn check(
                 missed.map(|(requests, how)| format!("; `{}` was {how}", requests.join("`, `"))).collect();
             let order = match checked.contradicts.is_some() {
                 true => {
-                    "; it may answer some request, or a repeat of it, twice and differently, and which answer comes first was not compared"
+                    "; the original may give two different responses to a request or its retry, and their order was not compared"
                 }
                 false => "",
             };
             let silent = match checked.silent.len() {
                 0 => String::new(),
-                rules => format!("; of its rules {rules} never gave anything"),
+                rules => format!("; rules that never fired: {rules}"),
             };
             return Ok(format!(
-                "Compared with `{}` when it was written, with {}: {}{silent}{but}{order}.",
+                "Compared with `{}` in a bounded scope ({}): {}{silent}{but}{order}.",
                 base.name,
                 checked.instances(),
                 checked.covered()
             ));
         }
-        (Judgement::Different, _) => {
-            (Exit::Violation, format!("`{}` is not `{}`: nothing is written", derived.name, base.name))
-        }
+        (Judgement::Different, _) => (
+            Exit::Violation,
+            format!("`{}` behaves differently from `{}`, so nothing is written", derived.name, base.name),
+        ),
         (Judgement::Incomplete, _) => (
             Exit::Incomplete,
             format!("not all requests could be compared, so nothing is written\n  help: {UNCHECKED}"),
@@ -303,15 +310,15 @@ fn keys(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<()> {
             let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
             let found = key.broken(&step.before, items, wanted).map_err(|why| CommandError {
                 exit: Exit::Vacuous,
-                message: format!("the result rests on this: {on_trust}; and that cannot be tried: {why}\n  help: {UNCHECKED}"),
+                message: format!("an assumption cannot be tested: {why}\n  the rewrite assumes: {on_trust}\n  help: {UNCHECKED}"),
             })?;
             let Some((why, sure)) = found else { continue };
-            let message = format!("the result rests on this: {on_trust}; but a run had {why}");
+            let message = format!("the rewrite assumes: {on_trust}\n  but a run had {why}");
             if sure {
-                let help = "\n  help: the key has only the columns that all relations of the part carry, ghosts too: give them one that tells the two apart";
+                let help = "\n  help: the key consists of the columns that all relations of the part share, including ghosts: add a column to them that distinguishes the two rows";
                 return Err(CommandError {
                     exit: Exit::Violation,
-                    message: message + ": nothing is written" + if *once { help } else { "" },
+                    message: message + "\n  nothing is written" + if *once { help } else { "" },
                 });
             }
             println!("\nWARNING: {message}, unless your functions rule that out");
@@ -377,14 +384,14 @@ impl Key<'_> {
             )
         };
         // The search at one node, without crashes, gets further.
-        let hint = if once { " (the last column tells the two times apart)" } else { "" };
+        let hint = if once { " (the last column distinguishes the two occurrences)" } else { "" };
         let own = format!("at {role} {{ {keeps} {body}; }}");
         let own = with(&own)?;
         // A key must not rest on a `forget`, which may never happen.
         let mut keeping = own.clone();
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
         let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
-        let keeping = keeping.map_err(|_| "the rules do not stand without their `forget`")?;
+        let keeping = keeping.map_err(|_| "the rules are not valid without their `forget` rules")?;
         // A later search may be sure of what it finds.
         let mut unsure = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
@@ -398,7 +405,7 @@ impl Key<'_> {
             "role {witness}; message {told}({first}, {values}) to {witness};
              at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
         );
-        let apart = " (the last column tells the two times apart: they were at two instances, which `require` can rule out, or a crash lay between them)";
+        let apart = " (the last column distinguishes the two occurrences: they were at two instances, which `require` can rule out, or a crash came between them)";
         let found = match once {
             true => {
                 search(with(&across)?, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
@@ -414,7 +421,8 @@ pub(crate) fn has_written(text: &str) -> bool {
     text.lines().take(1).any(|line| line.contains("Written by `anabranch rewrite`"))
 }
 
-const UNCHECKED: &str = "`--check long` looks further; `--check none` writes it as it is";
+const UNCHECKED: &str =
+    "`--check long` uses a larger scope; `--check none` writes the result without comparing it";
 
 fn write(
     out: &Path,
@@ -437,7 +445,7 @@ fn write(
     let foreign = |path: &&PathBuf| std::fs::read_to_string(path).is_ok_and(|text| !has_written(&text));
     if let Some(path) = [&rules, &deployment].into_iter().find(foreign) {
         return Err(CommandError::usage(format!(
-            "{} is there already, and not by this command: nothing is written\n  help: `--out` another folder, or give the plan another `name`",
+            "{} already exists and was not written by `rewrite`, so nothing is written\n  help: choose another directory with `--out`, or give the plan another `name`",
             path.display()
         )));
     }
@@ -445,15 +453,15 @@ fn write(
     let params = params.map_or(String::new(), |params| format!("\n[params]\n{params}"));
     put(&deployment, &(plan::emit::deployment(derivation, plan) + &params))?;
     println!(
-        "wrote {}: in `src/` it needs `pub mod {name};`, and `CRATE::{name}::{name}::protocol()` in `main!`; clients in Rust use that module, too",
+        "wrote {}\n  to use it in `src/`, add `pub mod {name};`, and add `CRATE::{name}::{name}::protocol()` to `main!`\n  Rust clients must use that module too",
         rules.display()
     );
     let data = match *name == derivation.base {
-        true => "; to keep yours, keep your own file and `rescale` it",
+        true => "; to keep your data, keep your own deployment file and `rescale` it",
         false => "",
     };
     println!(
-        "wrote {}: see to its `instances` and addresses; its nodes begin without data{data}",
+        "wrote {}\n  check its `instances` and addresses\n  its nodes start with empty state{data}",
         deployment.display()
     );
     if steps {

@@ -36,10 +36,10 @@ use std::time::Duration;
 /// What is said of a campaign that takes long.
 fn slow(tester: &Tester) -> String {
     let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
-        format!(". Runs last longer the longer timers wait (`{name}`: {time:?} at first), and the more time a property's `within` allows: shorten these, by `--param NAME=VALUE` if they are params")
+        format!("\n  long timers (`{name}` starts at {time:?}) and long `within` bounds make runs longer: shorten them, with `--param NAME=VALUE` if they are params")
     });
     format!(
-        "still running; fewer `--seeds` end sooner. Some runs are also interpreted, which is slow: `--compare 0` does without{timers}"
+        "still running\n  use fewer `--seeds` to finish sooner, or `--compare 0` to skip the slow comparison with the interpreter{timers}"
     )
 }
 
@@ -49,11 +49,15 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         return from_source(args);
     }
     if !args.rust.is_empty() {
-        return Err(CommandError::usage("`--rust` is for a protocol in a file: a compiled one has its Rust"));
+        return Err(CommandError::usage(
+            "`--rust` is for a protocol in a source file: a compiled protocol already includes its Rust code",
+        ));
     }
     let protocol = named(protocols, &args.protocol)?;
     let unfit = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
-    unfit.iter().for_each(|problem| eprintln!("warning: its nodes would not start: {problem}"));
+    unfit
+        .iter()
+        .for_each(|problem| eprintln!("warning: the nodes of this protocol would not start: {problem}"));
     let rules = &compiled_rules(protocol)?;
     if let Some(base) = &args.against {
         let base = named(protocols, base)?;
@@ -66,8 +70,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         return small(args, rules, |wanted| {
             let mut told = Wanted { params, ..wanted }.explore(protocol)?;
             if !usual_checks(protocol).is_empty() {
-                let what =
-                    "the checks of what clients were told, which random runs have beside the properties";
+                let what = "the checks of client histories, which only simulation runs";
                 told.text += &format!("left out: {what}\n");
                 told.json["left_out"] = what.into();
             }
@@ -75,8 +78,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         });
     }
     if !args.ask.is_empty() {
-        let text =
-            "`--ask` is for `--exhaustive` and `--against`\n  help: random runs take values by `--arg`";
+        let text = "`--ask` is for `--exhaustive` and `--against`\n  help: in simulation, give argument values with `--arg`";
         return Err(CommandError::usage(text));
     }
     let (layout, params, deployed) = scope(args, protocol, rules)?;
@@ -101,7 +103,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     if workload.is_empty() {
         return Err(CommandError::usage(format!(
-            "`{}` takes no requests: nothing would happen",
+            "`{}` has no requests, so there is nothing to simulate",
             protocol.name()
         )));
     }
@@ -143,7 +145,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         if let Progress::Found(failure) = progress
             && !args.json
         {
-            let long = "still making it smaller; the file always has the smallest run so far, so Ctrl-C loses nothing";
+            let long = "still shrinking; the file always holds the smallest counterexample so far, so Ctrl-C is safe";
             *running.lock().expect("nothing panics with it") =
                 bar.is_hidden().then(|| after_a_while(long.into()));
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
@@ -153,7 +155,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
                 .unwrap_or_default();
             bar.suspend(|| {
                 eprintln!(
-                    "violated: seed {}: {}\n{path}now the run is made smaller",
+                    "violated: seed {}: {}\n{path}shrinking the counterexample",
                     failure.seed, failure.violation
                 )
             });
@@ -174,17 +176,17 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     bar.finish_and_clear();
     if !args.json && protocol.requests().iter().any(|request| request.gone.is_some()) {
         eprintln!(
-            "where rules read `gone`, a fifth of the clients go early: their requests are unknown, or not done"
+            "note: rules read `gone`, so a fifth of the clients disconnect early; their requests count as unknown or not executed"
         );
     }
     let happened = |kind| report.faults.0.contains_key(&kind);
     if happened(Kind::Reorder) && happened(Kind::Crash) && !happened(Kind::Hold) && report.failure.is_none() {
         report.left_out.push(
-            "messages that are very late, or reach a later life of their receiver: `--faults storm`".into(),
+            "messages that are very late, or reach a later incarnation of their receiver (use `--faults storm`)".into(),
         );
     }
     if args.compare == 0 {
-        report.left_out.push("which rules were never tried: only the interpreter tells (`--compare`)".into());
+        report.left_out.push("rule coverage, which only the interpreter measures (use `--compare`)".into());
     }
     if args.deployment.is_none() && args.nodes.is_empty() {
         let ir = first.ir();
@@ -196,25 +198,28 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         for (name, n) in
             alone.map(|(role, _)| (&role.name, ir.several_instances(&role.name))).filter(|(_, n)| *n > 1)
         {
-            report
-                .left_out
-                .push(format!("several instances of `{name}`: `--nodes {name}={n}`, or `--deployment FILE`"));
+            report.left_out.push(format!(
+                "several instances of `{name}` (use `--nodes {name}={n}` or `--deployment FILE`)"
+            ));
         }
     }
     let [answered, refused, _] = report.requests;
     if refused > 2 * answered && answered < 5 * report.passed && report.failure.is_none() {
-        report
-            .untried
-            .insert(0, "much of what answers lead to, since most requests were refused or not done".into());
+        report.untried.insert(
+            0,
+            "much of the behaviour after a response, because most requests were refused or not executed"
+                .into(),
+        );
     } else if refused > answered && report.failure.is_none() {
         report.left_out.push(
-            "most requests were refused or not done; `--arg NAME=VALUE` gives values that make sense".into(),
+            "most requests were refused or not executed; give meaningful values with `--arg NAME=VALUE`"
+                .into(),
         );
     }
     let saved = report.failure.as_ref().map(|failure| save(&args.out, &first, failure)).transpose()?;
     if let Some(first) = first_saved.get().filter(|first| Some(*first) != saved.as_ref()) {
         eprintln!(
-            "looked at after every step, the run violates another property before that one; {} is removed",
+            "note: when checked after every step, the run violates another property first; removing {}",
             first.display()
         );
         let _ = std::fs::remove_file(first);
@@ -316,7 +321,7 @@ fn params(
     let mut declared = protocols.iter().flat_map(|protocol| protocol.params());
     match declared.find(|param| param.default.is_none() && !all.contains_key(param.name)) {
         Some(ParamInfo { name, ty, .. }) => Err(CommandError::usage(format!(
-            "the param `{name}: {ty}` has no default\n  help: give it by `--param {name}=VALUE`"
+            "the param `{name}: {ty}` has no default\n  help: set it with `--param {name}=VALUE`"
         ))),
         None => Ok(all),
     }
@@ -360,14 +365,14 @@ fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     for given in given {
         let Some((role, n)) = number(given).filter(|&(_, n)| (1..=1000).contains(&n)) else {
             return Err(CommandError::usage(format!(
-                "`{given}` is no number of nodes: write role=3, for `--nodes` as for `--partitions`"
+                "`{given}` is not a valid number of nodes: `--nodes` and `--partitions` take ROLE=N, such as role=3"
             )));
         };
         let roles = Vec::from_iter(rules.roles.iter().map(|role| role.name.as_str()));
         if !roles.contains(&role) {
             let (name, roles) = (&rules.name, roles.join(", "));
             return Err(CommandError::usage(format!(
-                "`{name}` has no role `{role}`\n  help: it has {roles}"
+                "`{name}` has no role `{role}`\n  help: the roles are {roles}"
             )));
         }
         all.insert(role.to_string(), n);
@@ -381,7 +386,7 @@ fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let mut named = rules.roles.iter().filter(|role| all.contains_key(&role.name));
     match named.find_map(|role| Some((&role.name, &rules.role(role.part_of?).name))) {
         Some((part, whole)) => Err(CommandError::usage(format!(
-            "`{part}` is a part of `{whole}`, and has as many instances\n  help: write `--nodes {whole}=N`, or `--partitions {part}=N`"
+            "`{part}` is a part of `{whole}`, so it has the same number of instances\n  help: write `--nodes {whole}=N`, or `--partitions {part}=N`"
         ))),
         None => Ok(all),
     }
@@ -392,7 +397,7 @@ fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let all = numbers(rules, &args.partitions)?;
     match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
         Some(role) => Err(CommandError::usage(format!(
-            "`{}` is not partitioned\n  help: `--nodes` gives it more instances",
+            "`{}` is not partitioned\n  help: use `--nodes` to give it more instances",
             role.name
         ))),
         None => Ok(all),
@@ -403,16 +408,18 @@ fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
 fn clients(args: &Verify) -> Result<Option<usize>> {
     let requests = if args.ask.is_empty() { args.requests } else { Some(args.ask.len() as u32) };
     match args.clients.zip(requests).filter(|(clients, requests)| clients > requests) {
-        Some((clients, n)) => {
-            Err(CommandError::usage(format!("{clients} clients need as many requests, not {n}")))
-        }
+        Some((clients, n)) => Err(CommandError::usage(format!(
+            "{clients} clients need at least one request each, but the number of requests is {n}"
+        ))),
         None => Ok(args.clients.map(|n| n as usize)),
     }
 }
 
 /// How many rows of which timers may fire, as in `election=2`; `_` stands for all others.
 fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
-    let wrong = |given: &String| format!("`{given}` is no number of firings: write timer=2");
+    let wrong = |given: &String| {
+        format!("`{given}` is not a valid number of firings: write TIMER=N, such as timer=2")
+    };
     let limit = |(timer, n): (&str, u32)| (timer.to_string(), n);
     let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g))));
     let mut named = named.collect::<Result<BTreeMap<_, _>>>()?;
@@ -486,7 +493,7 @@ fn from_source(args: &Verify) -> Result {
         }
         None if args.exhaustive => small(args, &rules, |wanted| wanted.explore_source(&rules, &items, &file)),
         None => Err(CommandError::usage(format!(
-            "random runs take compiled nodes\n  help: `verify {} --exhaustive` searches the file as it is; in a crate of `anabranch new`, `cargo anabranch verify {}` compiles it",
+            "simulation needs a compiled protocol\n  help: `verify {} --exhaustive` model-checks the source file; in a crate made by `anabranch new`, `cargo anabranch verify {}` compiles and simulates it",
             args.protocol, rules.name
         ))),
     }
@@ -514,11 +521,11 @@ fn small(
         ..Wanted::default()
     };
     let seen = wanted.seen.clone();
-    let fewer = "Fewer nodes, requests or crashes make fewer states.";
+    let fewer = "Use fewer nodes, requests or crashes to reduce the state space.";
     let mut advice = Some(if timers(rules).is_empty() { fewer } else { ENDLESS });
     let searching = now_and_then(move || {
         let (seen, advice) = (seen.load(Ordering::Relaxed), advice.take().unwrap_or_default());
-        let text = format!("still searching: {seen} states so far. {advice}");
+        let text = format!("still model checking: {seen} states so far. {advice}");
         Some(text.trim_end().into())
     });
     let mut told = explore(wanted).map_err(CommandError::usage)?;
@@ -562,7 +569,7 @@ fn against(
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
     };
-    let comparing = after_a_while("still comparing; a smaller `--max-states` ends sooner".into());
+    let comparing = after_a_while("still comparing; use a smaller `--max-states` to finish sooner".into());
     let checked = compare(&wanted).map_err(CommandError::usage)?;
     drop(comparing);
     match args.json {
@@ -614,7 +621,7 @@ fn show(bar: &ProgressBar, progress: &Progress<'_>) {
         Progress::Smaller(run) => {
             let (requests, faults) = (run.plan.requests(), run.plan.faults.len());
             bar.set_message(format!(
-                "smaller: {requests} requests, {faults} faults, {} messages",
+                "shrinking: {requests} requests, {faults} faults, {} messages",
                 run.messages
             ));
         }
@@ -641,15 +648,15 @@ fn tell(report: &Report, saved: Option<&Path>) {
         println!("not tried: {what}");
     }
     if report.untried.len() > SHOWN {
-        println!("not tried: {} things more; --json names them all", report.untried.len() - SHOWN);
+        println!("not tried: {} more items; `--json` lists them all", report.untried.len() - SHOWN);
     }
     if report
         .untried
         .iter()
-        .any(|what| !what.starts_with("nothing ever went from ") && !what.ends_with("`--param`"))
+        .any(|what| !what.starts_with("no message went from ") && !what.ends_with("`--param`"))
     {
         println!(
-            "  help: what takes certain values in requests is reached by `--arg NAME=VALUE`, once for each; what takes a crash at a certain tick, by `--exhaustive --crashes 1`, without speculation"
+            "  help: to reach rules that need specific request values, give `--arg NAME=VALUE` once per value\n  help: to try a crash at every tick, use `--exhaustive --crashes 1` (without speculation)"
         );
     }
     for reason in &report.vacuous {
@@ -659,7 +666,7 @@ fn tell(report: &Report, saved: Option<&Path>) {
         println!("\nviolated: {failure}");
         // In a crate of one's own, the installed command does not know the protocol.
         let command = if cfg!(feature = "protocols") { "anabranch" } else { "cargo anabranch" };
-        println!("\nsaved; look at it with\n  {command} replay {}", path.display());
+        println!("\ncounterexample saved; replay it with\n  {command} replay {}", path.display());
     } else if report.pass() {
         println!("no violation found");
     }

@@ -280,8 +280,8 @@ fn nothing_is_compared_in_a_size_that_is_not_permitted() {
         let out = anabranch(&[&["rewrite", &rules, "--plan", &plan], more].concat());
         text(&out.stdout) + &text(&out.stderr)
     };
-    assert!(rewrite("s.len() == 1 && t.len() - 2 == s.len()", &[]).contains("looked at: 1 s, 3 t;"));
-    assert!(rewrite("s.len() > 20", &[]).contains("`require` takes 21 instances of `s`"));
+    assert!(rewrite("s.len() == 1 && t.len() - 2 == s.len()", &[]).contains("instances: 1 s, 3 t\n"));
+    assert!(rewrite("s.len() > 20", &[]).contains("`require` needs 21 instances of `s`"));
     assert!(rewrite("s.len() < s.len()", &[]).contains("any numbers of instances that were tried"));
     rewrite("s.len() > 20", &["--check", "none", "--out", dir.to_str().expect("text")]);
     assert!(std::fs::read_to_string(dir.join("q.toml")).expect("it was written").contains("instances = 21"));

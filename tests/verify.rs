@@ -105,7 +105,7 @@ anabranch::protocol! {
 fn a_count_that_stays_names_its_rows() {
     let dir = folder("hoard");
     let said = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
-    assert!(said.contains("in the end it counts kept(") && !said.contains("even("), "{said}");
+    assert!(said.contains("at the end it counts kept(") && !said.contains("even("), "{said}");
     assert!(said.contains("`if n == 0` fails for n = 1"), "{said}");
 }
 
@@ -115,7 +115,7 @@ fn firings_that_are_used_up_violate_nothing() {
         ["verify", "brief", "--exhaustive", "--ask", "put(1)", "--ask", "put(2)", "--firings", firings]
     };
     check(&line("expiry=2"), 0);
-    assert!(check(&line("expiry=1"), 5).contains("INCOMPLETE: `empty` has not come about"));
+    assert!(check(&line("expiry=1"), 5).contains("INCOMPLETE: `empty` did not become true"));
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_request_names_the_id_of_an_earlier_answer() {
     let line = |take| ["verify", "tokens", "--exhaustive", "--ask", "give()", "--ask", take];
     check(&line("take(id1)"), 0);
     check(&line("take(#0.0.0)"), 4);
-    assert!(check(&line("take(id2)"), 2).contains("no earlier one"));
+    assert!(check(&line("take(id2)"), 2).contains("not an earlier request"));
     // Without being told, too.
     check(&["verify", "tokens", "--exhaustive"], 0);
 }
@@ -287,7 +287,7 @@ fn a_search_has_a_client_stay_with_one_instance() {
     assert!(said.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{said}");
     search("add() at site.1", "remove() at site.1", 1);
     search("add() at site.1", "remove() at site.0", 4); // nothing is deleted, so `overtaken` meets no row
-    assert!(search("add() at site.2", "remove()", 2).contains("instance 2, and there are 2"));
+    assert!(search("add() at site.2", "remove()", 2).contains("instance 2, but there are only 2"));
     assert!(search("add() at server.0", "remove()", 2).contains("write `at site.0`"));
 }
 
@@ -297,10 +297,10 @@ fn a_search_notices_refusals_and_arithmetic_without_a_value() {
         let asks = asks.iter().flat_map(|ask| ["--ask", ask]);
         check(&["verify", "halves", "--exhaustive"].into_iter().chain(asks).collect::<Vec<_>>(), code)
     };
-    assert!(search(&["share(0)"], 4).contains("unless by a refusal"));
+    assert!(search(&["share(0)"], 4).contains("except by a refusal"));
     let said = search(&["share(0)", "share(2)"], 0);
     assert!(said.contains("refusal: share(0)") && !said.contains("refusal: share(2)"), "{said}");
-    assert!(search(&["share(1)"], 1).contains("arithmetic has no value"));
+    assert!(search(&["share(1)"], 1).contains("arithmetic error"));
 }
 
 anabranch::protocol! {
@@ -497,7 +497,10 @@ fn a_search_asks_every_choice_of_requests() {
     let said = check(&roomy, 0);
     assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
     let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
-    assert!(said.contains("not tried: further lists") && said.contains("`sometimes used`"), "{said}");
+    assert!(
+        said.contains("not tried: further request sequences") && said.contains("`sometimes used`"),
+        "{said}"
+    );
     let said = check(&[&roomy[..], &["--max-states", "5000"]].concat(), 0);
     assert!(!said.contains("VACUOUS"), "{said}");
 }
@@ -566,7 +569,7 @@ fn requests_meet_in_one_tick_without_any_fault() {
 #[test]
 fn a_search_lets_time_pass() {
     let said = check(&["verify", "lease", "--exhaustive"], 1);
-    assert!(said.contains("goes on by 5001 ms") && said.contains("5001 ms pass"), "{said}");
+    assert!(said.contains("advances by 5001 ms") && said.contains("5001 ms pass"), "{said}");
 }
 
 #[test]
@@ -721,11 +724,11 @@ fn a_file_that_shows_nothing_any_more_and_one_that_does_not_fit() {
     let path = dir.join("fixed.json");
     std::fs::write(&path, &fixed).unwrap();
     let said = check(&["replay", path.to_str().unwrap()], 4);
-    assert!(said.contains("violated `again`, which nothing checks here"), "{said}");
+    assert!(said.contains("violated `again`, which is not checked here"), "{said}");
     std::fs::write(&path, fixed.replace("\"again\"", "\"answered\"")).unwrap();
     let said = check(&["replay", path.to_str().unwrap()], 0);
-    assert!(said.contains("nothing goes wrong in this run any more"), "{said}");
-    assert!(said.contains("has changed since this run was found"), "{said}");
+    assert!(said.contains("this counterexample no longer fails"), "{said}");
+    assert!(said.contains("has changed since this counterexample was found"), "{said}");
     std::fs::write(&path, "{}").unwrap();
     check(&["replay", path.to_str().unwrap()], 2);
     check(&["replay", "there/is/no.json"], 3);
@@ -741,7 +744,7 @@ fn what_tests_nothing_is_vacuous() {
     assert!(said.contains("vacuous: `sometimes far` never held"), "{said}");
     let few = ["--requests", "4", "--clients", "1", "--faults", "none", "--seeds", "3"];
     let line = [&["verify", "sound", "--least-answered", "9"], &few[..]].concat();
-    assert!(check(&line, 4).contains("fewer than 9 answers"));
+    assert!(check(&line, 4).contains("fewer than 9 responses"));
     check(&["verify", "sound", "--exhaustive", "--requests", "1"], 4);
 }
 
@@ -768,7 +771,7 @@ fn a_search_asks_what_it_is_told_to() {
     assert!(check(&two, 0).contains("client.0 asks wait(0); client.1 asks look()\n"));
     // The first number is the same in both.
     let against = ["verify", "skipping", "--against", "sound", "--ask", "draw()", "--ask", "draw()"];
-    assert!(check(&against[..6], 0).contains("lists of up to 1 requests"));
+    assert!(check(&against[..6], 0).contains("sequences of up to 1 requests"));
     assert!(check(&against, 1).contains("could only answer: 2"));
     assert!(check(&["verify", "sound", "--ask", "draw()"], 2).contains("`--ask` is for"));
     assert!(
@@ -785,7 +788,7 @@ fn what_cannot_be_asked() {
     assert!(check(&["verify", "nothing"], 2).contains("nothing"));
     assert!(check(&["verify", "sound", "--faults", "flood"], 2).contains("no kind of fault `flood`"));
     assert!(check(&["verify", "sound", "--nodes", "client=2"], 2).contains("no role `client`"));
-    assert!(check(&["verify", "sound", "--nodes", "server=0"], 2).contains("no number of nodes"));
+    assert!(check(&["verify", "sound", "--nodes", "server=0"], 2).contains("not a valid number of nodes"));
     check(&["verify", "sound", "--exhaustive", "--seeds", "3"], 2);
 }
 
@@ -829,11 +832,11 @@ fn a_file_has_no_verdict_that_rests_on_a_guess() {
     let search =
         |file: &str, more: &[&str], code| check(&[&["verify", file, "--exhaustive"], more].concat(), code);
     let minus = counter("minus", "let left = n - least", "");
-    assert!(search(&minus, &["--param", "least=2"], 1).contains("arithmetic has no value"));
+    assert!(search(&minus, &["--param", "least=2"], 1).contains("arithmetic error"));
     search(&minus, &["--param", "least=0"], 0);
     assert!(search(&minus, &["--param", "most=0"], 2).contains("`most=0`"));
     assert!(search(&minus, &["--nodes", "a=3"], 2).contains("does not hold"));
-    assert!(check(&["verify", &minus], 2).contains("random runs take compiled nodes"));
+    assert!(check(&["verify", &minus], 2).contains("simulation needs a compiled protocol"));
     assert!(
         search(&counter("panics", "let left = n.checked_sub(2).unwrap()", ""), &[], 1).contains("panics")
     );
@@ -874,7 +877,7 @@ fn searches_ask_with_the_constants_of_the_rules() {
     let file = counter("constant", "let left = if n > 40 { 7 - n } else { n }", "");
     assert!(check(&["verify", &file, "--exhaustive"], 1).contains("take(41)"));
     let file = counter("silent", "let left = n; reply take(req, 9) <~ take(req, n), if n < n", "");
-    assert!(check(&["verify", &file, "--exhaustive"], 0).contains("never gave anything: 1"));
+    assert!(check(&["verify", &file, "--exhaustive"], 0).contains("never fired: 1"));
 }
 
 #[test]
@@ -894,7 +897,10 @@ fn what_options_ask_for_has_to_happen() {
         |more: &[&str], code| check(&[&["verify", "waiting", "--against", "waiting"], more].concat(), code);
     let said = compare(&["--ask", "wait(0)", "--ask", "wait(1)", "--ask", "wait(0)"], 4);
     assert!(said.contains("more than 2 of the 3 requests"), "{said}");
-    assert!(compare(&["--clients", "3", "--requests", "2"], 2).contains("3 clients need as many requests"));
+    assert!(
+        compare(&["--clients", "3", "--requests", "2"], 2)
+            .contains("3 clients need at least one request each")
+    );
     assert!(check(&["verify", "sound", "--exhaustive", "--clients", "3"], 0).contains("client.2 asks"));
 }
 
@@ -1040,7 +1046,8 @@ fn a_search_blames_no_protocol_for_its_own_limits() {
         timer t(k: u64) after 1s while s(k); table d(k: u64); d(k) <= t(k);";
     let outside = "message m(k: u64) to a, once; eventually fired() within 10s <= d(_) at _;";
     assert!(
-        searched("starved", "u64", [rules, outside, ""], "--ask go(1)", 5).contains("messages never rest")
+        searched("starved", "u64", [rules, outside, ""], "--ask go(1)", 5)
+            .contains("messages are always in flight")
     );
     for edge in ["if f[k] == Some(1)", "f(k, 1)"] {
         let rules = format!(

@@ -51,31 +51,30 @@ pub fn asymmetric(p: &Protocol, cut: &Cut) -> Outcome {
 }
 
 fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Against> {
-    units::levels(s, "move it too, or let an event carry what is read")?;
+    units::levels(s, "move it too, or send the value in an event")?;
     let feeds: Vec<RuleId> = s.rules_on(s.up).collect();
     for id in &feeds {
         kept(s, *id)?;
-        units::streams(s, *id, "leave it with the half that is fed")?;
+        units::streams(s, *id, "keep it in the downstream part")?;
     }
     awaited(s)?;
     first_ticks(s)?;
     let mut shown = Shown { pure: feeds.clone(), ..Shown::default() };
     let how = match feeds.iter().try_for_each(|id| accumulates(s, *id)) {
-        Ok(()) => "the half that feeds neither forgets, replaces nor negates",
+        Ok(()) => "the upstream part does not delete, replace or negate",
         Err(why) if !cut.general => return Err(why),
         Err(_) => {
             shown.assumptions.push(Assumption::Other(
-                "the half that feeds need not be monotone, since its units are taken in order and its outputs wait \
-                 for them (asked for by `general`)"
+                "the upstream part need not be monotone, because its units are processed in order and its outputs wait for them (requested by `general`)"
                     .into(),
             ));
-            "asked for: the half that feeds forgets, replaces or negates"
+            "as requested, the upstream part may delete, replace or negate"
         }
     };
-    shown.say("level", "no state crosses", &feeds);
-    shown.say("first-tick", "what crosses does so in the first tick of a macro-step", &feeds);
-    shown.say("kept", "the half that feeds has nothing durable", &feeds);
-    shown.say("ordered", "and sends nothing else that is ordered", &feeds);
+    shown.say("level", "no state crosses the split", &feeds);
+    shown.say("first-tick", "facts cross the split only in the first tick of a macro-step", &feeds);
+    shown.say("kept", "the upstream part has no durable state", &feeds);
+    shown.say("ordered", "the upstream part sends no other ordered messages", &feeds);
     shown.say("general", how, &feeds);
     Ok(shown)
 }
@@ -90,31 +89,33 @@ fn awaited(s: &Sides<'_>) -> Result<(), Against> {
     let Some((rel, rule)) = waits else { return Ok(()) };
     let (role, sender) = (&s.p.role(s.role).name, &s.p.role(rule.role).name);
     let message = format!(
-        "`{sender}` waits until `{role}` has taken `{}`, and the half that is fed would take it later",
+        "`{sender}` waits until `{role}` has received `{}`, and the downstream part would receive it later",
         s.name(rel)
     );
     Err(Against::new("ordered", s.relation(rel).place, message)
-        .here("taken in units")
+        .here("received in units")
         .label(rule.place, "sent in units, by a held part")
-        .help("cut this part first, and then the one that feeds it"))
+        .help("split off this part first, and then its upstream part"))
 }
 
 fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     if let Some(m) = s.reads(id).into_iter().find(|m| s.relation(m.rel).delivery.logged) {
-        let message =
-            format!("`{}` is logged, and a crash may take the unit of the tick that took it", s.name(m.rel));
+        let message = format!(
+            "`{}` is logged, and a crash may lose the unit of the tick that received it",
+            s.name(m.rel)
+        );
         return Err(Against::new("kept", m.place, message)
-            .here("taken by the half that feeds the other")
-            .help("let the half that is fed take it"));
+            .here("received by the upstream part")
+            .help("receive it in the downstream part"));
     }
     let Some(head) = units::durable_head(s, id) else { return Ok(()) };
     Err(Against::new(
         "kept",
         s.rule(id).place,
-        format!("`{}` is durable, and a crash may take the unit of the tick that wrote it", s.name(head)),
+        format!("`{}` is durable, and a crash may lose the unit of the tick that wrote it", s.name(head)),
     )
-    .here("written by the half that feeds the other")
-    .help("let the half that is fed keep it"))
+    .here("written by the upstream part")
+    .help("keep it in the downstream part"))
 }
 
 /// What crosses does so in the first tick of a macro-step.
@@ -139,9 +140,9 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
             let mut why = Against::new(
                 "first-tick",
                 c.place,
-                format!("`{}` may cross in a later tick of a macro-step", s.name(c.rel)),
+                format!("`{}` may cross the split in a later tick of a macro-step", s.name(c.rel)),
             )
-            .here("read here, where an input may have been taken since its first tick");
+            .here("read here, where another input may have arrived since the first tick");
             if let Some(id) = s.written_at(c.rel) {
                 why = why.label(s.rule(id).place, "derived here");
             }
@@ -155,9 +156,9 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
 fn accumulates(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     let not = |place, what: &str| {
-        Err(Against::new("general", place, format!("the half that feeds the other {what}"))
+        Err(Against::new("general", place, format!("the upstream part {what}"))
             .here("here")
-            .help("nothing is known against it: say `general = true` in the plan's step"))
+            .help("no counterexample is known: to allow it, set `general = true` in the plan's step"))
     };
     match &rule.head {
         Head::Delete { .. } => return not(rule.place, "forgets"),
@@ -168,7 +169,7 @@ fn accumulates(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
         match m.form {
             Form::Lookup => return not(m.place, "looks up an exact value"),
             Form::Atom { negated: true, .. } => return not(m.place, "negates"),
-            Form::Atom { version: Version::Old, .. } => return not(m.place, "reads the past"),
+            Form::Atom { version: Version::Old, .. } => return not(m.place, "reads `old` state"),
             Form::Atom { .. } => {}
         }
     }

@@ -73,7 +73,7 @@ pub struct BadHead(
 
 impl fmt::Display for BadHead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` names no head: write a relation's name, or `name#1` for its second rule", self.0)
+        write!(f, "`{}` is not a rule head: write a relation's name, or `name#1` for its second rule", self.0)
     }
 }
 impl std::error::Error for BadHead {}

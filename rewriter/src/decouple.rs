@@ -112,7 +112,7 @@ impl Decoupling {
         let (owed, mut assumptions) = obligations::answers(&cutting, self.name)?;
         let mut established = vec![owed];
         if self.carries != Carries::Nothing {
-            let because = "facts cross in one direction".into();
+            let because = "facts cross the split in one direction only".into();
             established.push(self.evidence("independent", because, Vec::new()));
         }
         established.extend(
@@ -135,7 +135,7 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
                 c.place,
                 format!("`{}` is ghost state, which no message carries", s.name(c.rel)),
             )
-            .here("read by the other half")
+            .here("read by the other part")
             .help("move it together with the rules that read it"));
         }
         // Ids lie where the first column of their event does, and the message for an edge has fewer columns.
@@ -152,10 +152,10 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
             return Err(Against::new(
                 "draws",
                 rule.place,
-                "the ids that this draws would be routed by another value",
+                "the ids that this generates would be routed by a different value",
             )
-            .label(c.place, "it crosses without the columns that are left out")
-            .help("let a variable stand in its first column"));
+            .label(c.place, "it crosses the split without the omitted columns")
+            .help("put a variable in its first column"));
         }
     }
     Ok(())
@@ -165,14 +165,17 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
 fn one_way(s: &Sides<'_>) -> Result<(), Against> {
     let Some(c) = s.crossings.iter().find(|c| c.to == s.up) else { return Ok(()) };
     let (half, other) = if s.up == Side::Stays { ("stays", "moves") } else { ("moves", "stays") };
-    let mut why =
-        Against::new("independent", c.place, format!("what {half} reads `{}`, which {other}", s.name(c.rel)))
-            .here("read here");
+    let mut why = Against::new(
+        "independent",
+        c.place,
+        format!("the part that {half} reads `{}`, which {other}", s.name(c.rel)),
+    )
+    .here("read here");
     if let Some(id) = s.written_at(c.rel) {
         why = why.label(s.rule(id).place, format!("`{}` is derived here", s.name(c.rel)));
     }
     for rule in &c.rules {
         why = why.label(s.rule(*rule).place, format!("by a rule that {half}"));
     }
-    Err(why.help("facts may cross in one direction only: move the reader too, or leave both"))
+    Err(why.help("facts may cross the split in one direction only: move the reader too, or move neither"))
 }

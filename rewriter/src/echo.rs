@@ -43,15 +43,19 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     let rules = echoing::bound_rules(s, cone);
     let event = event(s, &rules)?;
     if let Some(place) = echoing::lookup(s, &rules) {
-        return Err(Against::new("key", place, "a look-up is not seen to be under the key")
+        return Err(Against::new("key", place, "a look-up cannot be shown to stay within the key")
             .here("looked up here")
             .help("join with an atom instead"));
     }
     for id in &rules {
         if s.rule(*id).head.relation().is_some_and(|h| s.relation(h).kind.is_machine_input()) {
-            return Err(Against::new("machine", s.rule(*id).place, "a machine takes all keys in one order")
-                .here("fed here")
-                .help("leave the machine with what stays"));
+            return Err(Against::new(
+                "machine",
+                s.rule(*id).place,
+                "a state machine processes all keys in a single order",
+            )
+            .here("fed here")
+            .help("keep the state machine in the part that stays"));
         }
     }
     // Each column that holds everything together is part of the key.
@@ -72,7 +76,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     let places: Vec<_> = found.into_iter().flatten().collect();
     if let Some(id) = rules.iter().find(|id| !echoing::groups(s, &places, **id)) {
         return Err(Against::new("key", s.rule(*id).place, "this aggregates over several keys at once")
-            .here("the facts of two keys may meet here in one tick, though they came in two")
+            .here("facts of two keys may arrive here in one tick, although the original has them in two")
             .help("let the head carry the key"));
     }
     let mut echoed = BTreeSet::new();
@@ -85,11 +89,11 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
                 return Err(Against::new(
                     "echo",
                     m.place,
-                    format!("`{}` does not come of what crosses", s.name(m.rel)),
+                    format!("`{}` is not derived from the event that crosses the split", s.name(m.rel)),
                 )
                 .here("read by the part")
                 .label(s.rule(*id).place, "in this rule")
-                .help("let the half that stays read it, or let it be a message that answers the part"));
+                .help("read it in the part that stays, or make it a message that responds to the new part"));
             }
             if echoed.insert(m.rel) {
                 echoing::echoes(s, cone, m.rel, &places)
@@ -106,10 +110,10 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
             return Err(Against::new(
                 "echo",
                 m.place,
-                format!("`{}` does not come of what crosses", s.name(m.rel)),
+                format!("`{}` is not derived from the event that crosses the split", s.name(m.rel)),
             )
             .here("read by a timer of the part, which may panic")
-            .help("let the timer wait for what the fact brings"));
+            .help("make the timer wait for a row that the event writes"));
         }
     }
     forgets(s, cone, event)?;
@@ -121,13 +125,13 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
         relation: s.name(event).to_string(),
         columns: names.clone(),
         once: true,
-        because: "what the part does for it begins once, at any instance and in any incarnation".into(),
+        because: "the part starts its work for a key only once, across all instances and incarnations".into(),
     });
     let echoed: Vec<&str> = echoed.into_iter().map(|r| s.name(r)).collect();
-    let heard = if echoed.is_empty() { "nothing else".into() } else { echoed.join(", ") };
-    shown.say("event", format!("`{}` crosses, and nothing else", s.name(event)), &rules);
-    shown.say("key", format!("every rule of the part is about one ({})", names.join(", ")), &rules);
-    shown.say("echo", format!("the part hears of {heard}, which answer it"), &rules);
+    let heard = if echoed.is_empty() { "no messages".into() } else { echoed.join(", ") };
+    shown.say("event", format!("only `{}` crosses the split", s.name(event)), &rules);
+    shown.say("key", format!("every rule of the part concerns a single ({})", names.join(", ")), &rules);
+    shown.say("echo", format!("the part receives only responses to its own messages: {heard}"), &rules);
     Ok(shown)
 }
 
@@ -140,20 +144,24 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
         .collect();
     for c in &read {
         if c.way != Way::Event {
-            return Err(Against::new("event", c.place, format!("`{}` crosses as state", s.name(c.rel)))
-                .here("read here")
-                .help("let an event cross, once for each key"));
+            return Err(Against::new(
+                "event",
+                c.place,
+                format!("`{}` crosses the split as state", s.name(c.rel)),
+            )
+            .here("read here")
+            .help("send an event across the split, once for each key"));
         }
     }
     match read[..] {
         [one] => Ok(one.rel),
-        [] => Err(Against::new("event", s.p.role(s.role).place, "nothing crosses")
-            .help("a part that shares nothing is split off by the independent rewrite")),
+        [] => Err(Against::new("event", s.p.role(s.role).place, "nothing crosses the split")
+            .help("use the independent rewrite to split off a part that shares nothing")),
         [first, second, ..] => {
-            Err(Against::new("event", second.place, "two events cross, and may come in another order")
+            Err(Against::new("event", second.place, "two events cross the split, and may be reordered")
                 .here("the second")
                 .label(first.place, "the first")
-                .help("let one event begin each key"))
+                .help("start each key with a single event"))
         }
     }
 }
@@ -166,10 +174,11 @@ fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
             || crate::analysis::walk::readers(s.p, **rel).iter().any(forgets)
     };
     let Some(rel) = echoing::stirring(s, cone).iter().find(acts).copied() else { return Ok(()) };
-    let message = format!("`{}` may have a row for a key before its fact has crossed", s.name(rel));
+    let message =
+        format!("`{}` may have a row for a key before that key's event has crossed the split", s.name(rel));
     Err(Against::new("echo", s.relation(rel).place, message)
-        .here("it does not wait for anything that the fact brings")
-        .help("let it read a row that only the fact brings"))
+        .here("it does not depend on any row that the event writes")
+        .help("make it read a row that only the event writes"))
 }
 
 /// `forget` rules: one event, and nothing that is negated or exact from across.
@@ -182,10 +191,11 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
     if let Some(id) = s.rules_on(cone::down(s)).find(meets)
         && let Some(longer) = echoing::prolongs(s, cone, event)
     {
-        let message = format!("this may forget in the midst of what `{}` sets off", s.name(event));
+        let message =
+            format!("this may delete rows while the effects of `{}` are still in progress", s.name(event));
         return Err(Against::new("echo", s.rule(id).place, message)
-            .label(s.rule(longer).place, "it goes on in the next tick")
-            .help("let the fact write with `<=` alone"));
+            .label(s.rule(longer).place, "they continue in the next tick")
+            .help("make the event write with `<=` only"));
     }
     for id in cone.rules.union(&cone.timed) {
         let rule = s.rule(*id);
@@ -201,11 +211,11 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
                 return Err(Against::new(
                     "event",
                     c.place,
-                    "a `forget` rule may read one event from across, and no state",
+                    "a `forget` rule may read one event from the other part, and none of its state",
                 )
                 .here("read here")
                 .label(rule.place, "in this rule")
-                .help("join what it needs where it comes from"));
+                .help("do the join in the part that sends the event"));
             }
         }
     }

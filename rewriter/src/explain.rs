@@ -67,24 +67,20 @@ pub enum Gain {
 impl fmt::Display for Gain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Gain::Keys { of: 0, .. } => write!(f, "each partition takes the messages of its own keys"),
-            Gain::Keys { rules: 1, of: 1 } => write!(f, "its one rule, each partition for its own keys"),
+            Gain::Keys { of: 0, .. } => write!(f, "each partition receives the messages for its own keys"),
+            Gain::Keys { rules: 1, of: 1 } => write!(f, "its only rule is sharded by key"),
             Gain::Keys { rules, of } if rules == of => {
-                write!(f, "all {of} rules, each partition for its own keys")
+                write!(f, "all {of} rules are sharded by key")
             }
             Gain::Keys { rules, of } => {
-                write!(f, "{rules} of {of} rules, each partition for its own keys; one node runs the rest")
+                write!(f, "{rules} of {of} rules are sharded by key; one node runs the rest")
             }
             Gain::Part { rules, of, messages, of_messages, between, .. } => {
                 write!(f, "{rules} of {of} rules")?;
                 if *messages > 0 {
-                    write!(f, ", {messages} of the {of_messages} kinds of messages that it takes or sends")?;
+                    write!(f, ", {messages} of its {of_messages} message types")?;
                 }
-                if *between > 0 {
-                    write!(f, "; kinds of messages between the parts: {between}")
-                } else {
-                    Ok(())
-                }
+                if *between > 0 { write!(f, "; message types between the parts: {between}") } else { Ok(()) }
             }
         }
     }
@@ -439,7 +435,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             diagnostic.help = Some(
                 first
                     + &format!(
-                        "this is in the rules of the library's `{name}`: use that module in a role of its own, or write what you need of it with your key"
+                        "this is in the library module `{name}`: use that module in a separate role, or write the rules that you need with your key"
                     ),
             );
         }

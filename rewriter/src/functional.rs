@@ -39,8 +39,8 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     let rules: Vec<RuleId> = cone.rules.iter().chain(&cone.timed).copied().collect();
     rules.iter().try_for_each(|id| map(s, *id))?;
     let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
-    shown.say("one-atom", "each rule of the cone reads one fact", &rules);
-    shown.say("head", "and makes it an event, a message or an answer", &rules);
+    shown.say("one-atom", "each rule that depends on a crossing fact reads only that fact", &rules);
+    shown.say("head", "each such rule derives an event, a message or a response", &rules);
     Ok(shown)
 }
 
@@ -53,9 +53,9 @@ fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
         Some(timer) => Err(Against::new(
             "head",
             s.relation(*timer).place,
-            format!("the rows of timer `{}` depend on what crosses", s.name(*timer)),
+            format!("the rows of timer `{}` depend on facts that cross the split", s.name(*timer)),
         )
-        .here("a part that keeps nothing has no such rows")
+        .here("a stateless part cannot hold such rows")
         .help("leave the timer upstream, or use the monotone rewrite")),
     }
 }
@@ -74,21 +74,24 @@ pub(crate) fn leaves(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
         Head::Delete { .. } => None,
         _ => return Ok(()),
     };
-    let keeps = |what| format!("a map keeps nothing, and this rule {what}");
+    let keeps = |what| format!("a functional part must be stateless, but this rule {what}");
     let (message, help) = match to {
         None => (keeps("deletes"), ""),
-        Some(to) if !matches!(to.kind, RelationKind::Event) => {
-            (keeps("keeps what crosses"), "; what only grows may go by the monotone rewrite")
-        }
-        Some(to) if to.durable => (keeps("tells the application, in the order of the ticks"), ""),
+        Some(to) if !matches!(to.kind, RelationKind::Event) => (
+            keeps("stores facts that cross the split"),
+            "; for state that only grows, use the monotone rewrite",
+        ),
+        Some(to) if to.durable => (keeps("notifies the application in tick order"), ""),
         Some(to) if to.key.is_some_and(|key| key < to.columns.len()) => {
-            let message =
-                format!("`{}` has one row for a key in one tick, and facts of two may meet", to.name);
-            (message, "; or leave out the `=>`, if it does not matter to who reads it")
+            let message = format!(
+                "`{}` allows one row per key in a tick, but facts from two ticks may arrive together",
+                to.name
+            );
+            (message, "; or remove the `=>`, if its readers do not need the key")
         }
         _ => return Ok(()),
     };
     Err(Against::new("head", rule.place, message)
-        .here("derived from what crosses")
+        .here("derived from facts that cross the split")
         .help(format!("leave this rule upstream{help}")))
 }

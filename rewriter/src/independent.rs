@@ -38,19 +38,19 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
         let mut why = Against::new(
             "nothing-crosses",
             c.place,
-            format!("`{}` {there}, and the other half reads it", s.name(c.rel)),
+            format!("`{}` {there}, and the other part reads it", s.name(c.rel)),
         )
-        .here("read by the other half");
+        .here("read by the other part");
         if let Some(id) = s.written_at(c.rel) {
             why = why.label(s.rule(id).place, "derived here");
         }
         return Err(why.help(
-            "move what derives it too; or use the functional or monotone rewrite, which let facts cross",
+            "also move the rules that derive it; or use the functional or monotone rewrite, which let facts cross the split",
         ));
     }
     let mut shown = Shown::default();
-    shown.say("nothing-crosses", "neither half reads what the other derives", &[]);
-    shown.say("own-inputs", "no input is read by both", &[]);
+    shown.say("nothing-crosses", "neither part reads what the other derives", &[]);
+    shown.say("own-inputs", "no input is read by both parts", &[]);
     Ok(shown)
 }
 
@@ -59,13 +59,13 @@ fn own_inputs(s: &Sides<'_>) -> Result<(), Against> {
     let relation = s.relation(*rel);
     let reader = |side: Side| s.rules_on(side).find(|id| s.reads(*id).iter().any(|m| m.rel == *rel));
     let place = reader(Side::Moves).map_or(relation.place, |id| s.rule(id).place);
-    let mut why = Against::new("own-inputs", place, format!("both halves read `{}`", relation.name))
-        .here("read by the half that moves");
+    let mut why = Against::new("own-inputs", place, format!("both parts read `{}`", relation.name))
+        .here("read by the part that moves");
     if let Some(id) = reader(Side::Stays) {
-        why = why.label(s.rule(id).place, "read by the half that stays");
+        why = why.label(s.rule(id).place, "read by the part that stays");
     }
     Err(why.help(match relation.kind {
-        RelationKind::Timer(_) => "one firing moves both halves, and copies would fire apart: give each half a timer of its own, if the protocol stays right",
-        _ => "let one half take it, and pass on what the other needs: the functional rewrite",
+        RelationKind::Timer(_) => "one firing drives both parts, and copies of the timer would fire separately: give each part its own timer, if the protocol stays correct",
+        _ => "receive it in one part, and forward what the other needs with the functional rewrite",
     }))
 }

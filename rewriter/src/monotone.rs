@@ -73,13 +73,13 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     }
     for c in s.crossings.iter().filter(|c| c.way == Way::Level) {
         level(s, &mut growing, c.rel)
-            .map_err(|why| why.label(c.place, "it crosses as state, because it is read here"))?;
+            .map_err(|why| why.label(c.place, "it crosses the split as state, because it is read here"))?;
     }
     machines(s, cone)?;
     let pure = cone.rules.iter().chain(&cone.timed).copied().collect();
     let mut shown = Shown { pure, assumptions: forgetting.assumptions.clone(), ..Shown::default() };
     for (kind, rules) in kinds {
-        shown.say(kind, format!("{} rules of the cone are of this kind", rules.len()), &rules);
+        shown.say(kind, format!("rules of this kind that depend on crossing facts: {}", rules.len()), &rules);
     }
     Ok(shown)
 }
@@ -89,21 +89,21 @@ fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(),
     match growing.relation(rel)? {
         Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
             let message = format!(
-                "`{}` may have rows from the beginning, which are never new, and would not cross",
+                "`{}` may have initial rows, which are never `new` and would not cross the split",
                 s.name(rel)
             );
             Err(Against::new("start", s.relation(rel).place, message)
-                .here("a rule of it reads only instances and variables")
-                .help("move the view, and let what it reads cross"))
+                .here("one of its rules reads only instances and variables")
+                .help("move the view, and send its inputs across the split"))
         }
         Growth::Rows => Ok(()),
         Growth::Count => Err(Against::new(
             "exported-count",
             s.relation(rel).place,
-            format!("the values of `{}` pass through steps that the original skips", s.name(rel)),
+            format!("`{}` takes intermediate values that the original skips", s.name(rel)),
         )
-        .here("a count crosses")
-        .help("test it where it is counted, and let the threshold cross")),
+        .here("a count crosses the split")
+        .help("test the threshold where the count is computed, and send the result across the split")),
     }
 }
 
@@ -128,10 +128,10 @@ fn kind(
             None => Err(Against::new(
                 "forgets",
                 rule.place,
-                "what crosses makes this delete rows of the part's own",
+                "a fact that crosses the split makes this delete the part's own rows",
             )
-            .here("deleted at another moment than in the original")
-            .help("a `forget` rule may be late; other deletions must be spent or answered")),
+            .here("deleted at a different time than in the original")
+            .help("a `forget` rule may run late; other rules may delete only spent or answered rows")),
         };
     }
     if crate::analysis::local_head(s.p, rule).is_some_and(|h| forgetting.answers.contains(&h)) {
@@ -152,11 +152,11 @@ fn kind(
         return Err(Against::new(
             "own-event",
             with,
-            "an event of the part's own may come before what has crossed, though it was caused by it",
+            "one of the part's own events may overtake the crossing fact that caused it",
         )
-        .here("this crosses, or depends on what does")
-        .label(m.place, format!("`{}` comes to the part by itself", s.name(m.rel)))
-        .help("let the half that stays take the event too, and join there; or let the event be an echo of what crosses"));
+        .here("this crosses the split, or depends on a fact that does")
+        .label(m.place, format!("`{}` reaches the part directly", s.name(m.rel)))
+        .help("receive the event in the part that stays, and join there; or make the event an echo of the crossing fact"));
     }
     stored(s, forgetting, growing, id)
 }
@@ -192,7 +192,9 @@ fn stored(
         }
         _ => return functional::map(s, id).map(|()| "map"),
     };
-    growing.relation(table).map_err(|why| why.label(rule.place, "what crosses is kept by this rule"))?;
+    growing
+        .relation(table)
+        .map_err(|why| why.label(rule.place, "this rule stores facts that cross the split"))?;
     // A storing rule may leave out what is spent already.
     let spent = |l: &Literal| match (l, forgetting.spent.get(&table)) {
         (Literal::Atom(a), Some(spent)) if a.negated && a.rel == spent.by && a.version == Version::Now => {
@@ -224,11 +226,13 @@ fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), 
     if walk::aggregates(rule) && rule.head.relation().is_some_and(|head| s.relation(head).is_table()) {
         return Err(Against::new("aggregate", rule.place, "a table would keep values that the original skips")
             .here("aggregated over what has arrived so far")
-            .help("count in a view, and keep that a threshold is reached; or write each value into a `Max` or `Min`"));
+            .help("count in a view, and store only that a threshold was reached; or write each value into a `Max` or `Min`"));
     }
     growing.rule(id)?;
     if let Head::Now { rel, .. } = &rule.head {
-        growing.relation(*rel).map_err(|why| why.label(rule.place, "what crosses is kept by this rule"))?;
+        growing
+            .relation(*rel)
+            .map_err(|why| why.label(rule.place, "this rule stores facts that cross the split"))?;
     }
     Ok(())
 }
@@ -260,9 +264,9 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
                 first.place,
                 format!("this happens once, and `{}` may arrive later", s.name(first.rel)),
             )
-            .here("read beside the edge")
+            .here("read together with the `new` atom")
             .label(rule.place, "in this rule")
-            .help("name the join: `view both(..) <= ..`, and let `new both(..)` make it happen, or `new (.., ..)`"));
+            .help("name the join: `view both(..) <= ..`, and trigger the rule with `new both(..)`, or use `new (.., ..)`"));
         }
         driven = true;
     }
@@ -274,10 +278,10 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
         return Err(Against::new(
             "lookup",
             m.place,
-            format!("`{}` may arrive later than this happens", s.name(m.rel)),
+            format!("`{}` may arrive after this rule has fired", s.name(m.rel)),
         )
         .here("looked up here")
-        .help("name the join, and let `new` of it make it happen"));
+        .help("name the join as a view, and trigger the rule with `new` of that view"));
     }
     growing.body(id, &rule.body)?;
     growing.edge(id, &rule.body)?;
@@ -304,11 +308,11 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
                 return Err(Against::new(
                     "one-atom",
                     m.place,
-                    "two events that cross may come of different ticks",
+                    "two events that cross the split may come from different ticks",
                 )
                 .here("a second one")
                 .label(rule.place, "in this rule")
-                .help("join them where they come from"));
+                .help("join them in the part that sends them"));
             }
             // An edge that the part evaluates itself may be of a value that the original skips.
             if let Some(atom) =
@@ -327,11 +331,13 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
     }
     match event {
         Some(_) => Ok(()),
-        None => {
-            Err(Against::new("own-event", rule.place, "state that crosses may come too late to forget by")
-                .here("this rule has an event of the part's own")
-                .help("let what crosses be its event"))
-        }
+        None => Err(Against::new(
+            "own-event",
+            rule.place,
+            "state that crosses the split may arrive too late for this `forget`",
+        )
+        .here("this rule is triggered by one of the part's own events")
+        .help("trigger it with the fact that crosses the split")),
     }
 }
 
@@ -351,9 +357,9 @@ fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) 
             m.place,
             format!("`{}` may hold less here than in the original when the timer fires", s.name(m.rel)),
         )
-        .here("read beside the timer")
+        .here("read together with the timer")
         .label(rule.place, "in this rule")
-        .help("give the timer the columns that the rule needs, so that its row tells them"));
+        .help("give the timer the columns that the rule needs"));
     }
     if let Some(head) = crate::analysis::local_head(s.p, rule)
         && cone.relations.contains(&head)
@@ -364,9 +370,13 @@ fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) 
 }
 
 fn machine(s: &Sides<'_>, id: RuleId) -> Against {
-    Against::new("machine", s.rule(id).place, "a machine fed by what crosses answers by what has arrived")
-        .here("fed here")
-        .help("leave the machine with what feeds it, or use the state-machine rewrite")
+    Against::new(
+        "machine",
+        s.rule(id).place,
+        "the output of a state machine would depend on which crossing facts have arrived",
+    )
+    .here("fed here")
+    .help("keep the state machine with the rules that feed it, or use the state-machine rewrite")
 }
 
 fn machines(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {

@@ -107,10 +107,14 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             place,
             format!("no rule of `{}` sends `{}`, or answers it", wanted.role, wanted.head),
         )
-        .help("an event is given to what a message or an answer says"));
+        .help("naming introduces an event for the contents of a message or a response"));
     }
     if !is_name(&wanted.event) {
-        return Err(Against::new("sends", place, format!("`{}` is no name for an event", wanted.event)));
+        return Err(Against::new(
+            "sends",
+            place,
+            format!("`{}` is not a valid name for an event", wanted.event),
+        ));
     }
     if !Names::of(p).is_free(&wanted.event) {
         return Err(Against::new("sends", place, format!("the name `{}` is taken", wanted.event)));
@@ -123,7 +127,8 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             prefix(p, role, group, &wanted.event)?
         }
         Some((id, _)) => {
-            let message = "this rule shares what its `on` block draws or calculates with the others there";
+            let message =
+                "this rule shares generated or calculated values with the other rules of its `on` block";
             return Err(Against::new("draws", p.rules[id.index()].place, message)
                 .here("named together with rules from elsewhere")
                 .help("name it by itself: `rules = [..]`"));
@@ -136,10 +141,10 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             let mut pairs =
                 answers().enumerate().flat_map(|(i, rule)| answers().take(i).map(move |rival| (rule, rival)));
             if let Some((rule, rival)) = pairs.find(|(rule, rival)| !commute(p, rule, rival)) {
-                return Err(Against::new("alike", rule.place, "two rules may answer one request differently, and the first answer counts")
-                    .here("one rule for both would hide that from later cuts")
+                return Err(Against::new("alike", rule.place, "two rules may answer one request differently, and the first response wins")
+                    .here("merging them into one rule would hide that from later splits")
                     .label(rival.place, "the other one")
-                    .help("let what remembers the request be gone once it is answered, or name each by itself: `rules = [..]`"));
+                    .help("delete the row that holds the request when it is answered, or name each rule separately: `rules = [..]`"));
             }
             named
         }
@@ -147,9 +152,9 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
     let item = |name| Item { rewrite: NAME, name };
     let established = [
         ("sends", "the rules do nothing but send"),
-        ("draws", "nothing is drawn for each receiver"),
+        ("draws", "no value is generated per receiver"),
         ("types", "columns have the types of the variables"),
-        ("alike", "the rules broadcast alike"),
+        ("alike", "the rules broadcast in the same way"),
     ];
     let established = established.map(|(name, because)| Evidence {
         item: item(name),
@@ -201,7 +206,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
         return Err(Against::new(
             "draws",
             place,
-            "this counts, or draws for, matches that the event would not tell apart",
+            "this counts, or generates values for, matches that the event would not distinguish",
         )
         .here("they differ in what the block does not name, or are equal items of a list")
         .help("name all columns in the block's prefix, and move a `for` into the rules"));
@@ -210,9 +215,13 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     let leads = matches!(&body[0], Literal::Atom(a)
         if !a.negated && p.relation(a.rel).is_event() && matches!(a.args.first(), Some(Pattern::Var(_))));
     if let Some(place) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
-        return Err(Against::new("draws", place, "this id would be routed by another value than before")
-            .here("it goes by the first column of the event that draws it")
-            .help("begin the block with its event, and name that one's first column"));
+        return Err(Against::new(
+            "draws",
+            place,
+            "this id would be routed by a different value than in the original",
+        )
+        .here("it is routed by the first column of the event that generates it")
+        .help("begin the block with its event, and name that event's first column"));
     }
     let mut names: Vec<&str> = Vec::new();
     for name in body.iter().flat_map(walk::literal_vars) {
@@ -306,7 +315,7 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
             return Err(Against::new(
                 "draws",
                 drawn.place,
-                "this is drawn or aggregated for each receiver by itself",
+                "this is generated or aggregated separately for each receiver",
             )
             .here("in a rule that broadcasts")
             .help("compute it in an event, and broadcast that"));
@@ -363,10 +372,14 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
             let same = std::mem::discriminant(&rule.head) == std::mem::discriminant(&first.head)
                 && body_text(p, &parts.spread) == body_text(p, &cut[0].spread);
             if !same {
-                return Err(Against::new("alike", rule.place, "rules that feed one event must send alike")
-                    .here("this one sends otherwise")
-                    .label(first.place, "than this one")
-                    .help("name them apart"));
+                return Err(Against::new(
+                    "alike",
+                    rule.place,
+                    "rules that feed one event must send in the same way",
+                )
+                .here("this rule sends differently")
+                .label(first.place, "than this rule")
+                .help("name them separately"));
             }
         }
         // Columns: whatever differs, or is not the same constant or receiver in all rules.
@@ -388,7 +401,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
                     exprs[0][i].place,
                     "this depends on the receiver, and not in the same way in all rules",
                 )
-                .help("name the rules apart"));
+                .help("name the rules separately"));
             }
             let name = free.variable(&column_name(p, first, i));
             *expr = Expr::variable(&name, place);
@@ -416,7 +429,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
                 "this may panic, and would be evaluated where the rule sends nothing",
             )
             .here("it would go into the event")
-            .help("write the event yourself, with what guards this"));
+            .help("write the event yourself, including the guard of this expression"));
         }
     }
     let first = feeds[0].0;

@@ -49,20 +49,20 @@ pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
 /// What a rewrite has made does not pass the checks of the language.
 pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_dsl::diag::Diagnostic]) -> Against {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
-    Against::new("checks", p.place, format!("the result is no protocol: {}", text.join("; ")))
-        .help("unless that is about a `key` of the plan, it is a fault of the rewriter: please report it with the protocol")
+    Against::new("checks", p.place, format!("the result is not a valid protocol: {}", text.join("; ")))
+        .help("unless the error is about a `key` in the plan, this is a bug in the rewriter: please report it with the protocol")
 }
 
 /// Whether a part can be called so.
 pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Against> {
     if !is_name(part) {
-        return Err(Against::new("cut", place, format!("`{part}` is no name for a role")));
+        return Err(Against::new("cut", place, format!("`{part}` is not a valid name for a role")));
     }
     if !names.is_new(part) {
         return Err(Against::new(
             "cut",
             place,
-            format!("the name `{part}` is taken, if only by a variable or a type"),
+            format!("the name `{part}` is taken, possibly by a variable or a type"),
         )
         .help("choose another name for the part"));
     }
@@ -386,7 +386,7 @@ impl Work {
             }
         }
         Err(Against::new("checks", *place, format!("the type of `{name}` is not written anywhere"))
-            .here("this join crosses")
+            .here("this join crosses the split")
             .help("name it: `event e(..) <= new (..)`"))
     }
 

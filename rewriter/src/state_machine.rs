@@ -51,10 +51,10 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
     }
     let why = sub_ticks(s, &moved)?;
     let mut shown = Shown { pure: moved.clone(), ..Shown::default() };
-    shown.say("level", "no state crosses", &moved);
+    shown.say("level", "no state crosses the split", &moved);
     shown.say("sub-ticks", why, &moved);
-    shown.say("kept", "nothing durable lies in the part", &moved);
-    shown.say("ordered", "the part sends nothing ordered", &moved);
+    shown.say("kept", "the part has no durable state", &moved);
+    shown.say("ordered", "the part sends no ordered messages", &moved);
     Ok(shown)
 }
 
@@ -63,10 +63,10 @@ fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     Err(Against::new(
         "kept",
         s.rule(id).place,
-        format!("`{}` is durable, and a unit that a crash takes would be missing in it", s.name(head)),
+        format!("`{}` is durable, and would miss any unit that a crash loses", s.name(head)),
     )
     .here("written in the part")
-    .help("leave what is durable with the half that stays"))
+    .help("keep durable state in the part that stays"))
 }
 
 /// Which of the three ways makes a unit of one tick enough.
@@ -74,7 +74,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
     let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
     let late =
         s.crossings.iter().find(|c| c.to == Side::Moves && !(c.way == Way::Event && first.contains(&c.rel)));
-    let later = |rel| format!("`{}` may cross in a later tick of a macro-step", s.name(rel));
+    let later = |rel| format!("`{}` may cross the split in a later tick of a macro-step", s.name(rel));
     let own_timer = |m: &walk::Mention<'_>| {
         matches!(s.relation(m.rel).kind, RelationKind::Timer(_)) && s.crossings.iter().all(|c| c.rel != m.rel)
     };
@@ -83,17 +83,19 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
         return Err(Against::new("sub-ticks", timer.place, message)
             .here("a timer of the part")
             .label(late.place, later(late.rel))
-            .help("move the rules that derive it too, so that all crosses in the first tick"));
+            .help(
+                "also move the rules that derive it, so that all facts cross the split in the first tick",
+            ));
     }
     let defers = |id: &&RuleId| matches!(s.rule(**id).head, Head::Next { .. } | Head::Delete { .. });
     let Some(deferring) = moved.iter().find(defers) else {
         return Ok("the part defers nothing");
     };
     let Some(late) = late else {
-        return Ok("what crosses does so in the first tick of a macro-step");
+        return Ok("facts cross the split only in the first tick of a macro-step");
     };
     let restless = |place, what: &str, help: &str| {
-        Err(Against::new("sub-ticks", place, "the part would tell apart what it defers and what crosses in the next tick of the same macro-step")
+        Err(Against::new("sub-ticks", place, "the part's deferred facts would no longer share a tick with the facts that cross the split in the next tick of the same macro-step")
             .here(what)
             .label(s.rule(*deferring).place, "the part defers here")
             .label(late.place, later(late.rel))
@@ -112,11 +114,15 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
                     return restless(
                         m.place,
                         "it waits for something to become true",
-                        "let what crosses make it happen",
+                        "trigger it with a fact that crosses the split",
                     );
                 }
                 Form::Atom { version: Version::Old, .. } => {
-                    return restless(m.place, "it reads what the tick began with", "read the present");
+                    return restless(
+                        m.place,
+                        "it reads the state from the start of the tick",
+                        "read the current state",
+                    );
                 }
                 _ => {}
             }
@@ -133,10 +139,10 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
         {
             return restless(
                 rule.place,
-                "this may give two rows for a key in between",
+                "this may temporarily give two rows for a key",
                 "declare the view without a key",
             );
         }
     }
-    Ok("the part does nothing between units but change tables")
+    Ok("between units, the part only updates tables")
 }

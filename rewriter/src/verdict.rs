@@ -115,31 +115,37 @@ impl fmt::Display for Assumption {
         match self {
             Assumption::Unchecked { state, why, properties } => write!(
                 f,
-                "the base was verified: `{state}` {why}, so the properties over it are left out ({})",
+                "the original protocol was verified: `{state}` {why}, so the properties that read it are left out ({})",
                 properties.join(", ")
             ),
             Assumption::Pure { function } => write!(f, "`{function}` is pure, and does not panic"),
             Assumption::Key { relation, columns, because, .. } => {
-                write!(f, "`{relation}` has one row for each ({}), ever: {because}", columns.join(", "))
+                write!(
+                    f,
+                    "`{relation}` has at most one row for each ({}) over all time: {because}",
+                    columns.join(", ")
+                )
             }
             Assumption::Timer { name } => {
                 write!(
                     f,
-                    "nobody goes by how soon `{name}` fires: the parts hear at different times of its start, or its end"
+                    "nothing depends on how soon `{name}` fires: the parts learn of its start or its end at different times"
                 )
             }
             Assumption::Clocks { role } => write!(
                 f,
-                "nothing rests on an order of times that `{role}` has read for inputs that are routed by different values: each partition has its own clock"
+                "nothing depends on the order of clock readings that `{role}` takes for inputs with different keys: each partition has its own clock"
             ),
             Assumption::Crashes { role } => write!(
                 f,
-                "a crash of `{role}` may take what is volatile of some keys, and `start` come for these, while the others go on"
+                "it is acceptable that a crash of `{role}` loses the volatile state of only some keys, and `start` fires for those while the others continue"
             ),
-            Assumption::Answers { rule } => write!(f, "`{rule}` answers a request once, or always alike"),
+            Assumption::Answers { rule } => {
+                write!(f, "`{rule}` answers a request only once, or always with the same response")
+            }
             Assumption::Late { rule } => write!(
                 f,
-                "`{rule}` does no harm when it sees its event late, and reads rows that were written since: `verify` does not try that"
+                "`{rule}` is harmless if it sees its event late and reads rows written since then; `verify` does not test this"
             ),
             Assumption::Other(text) => f.write_str(text),
         }

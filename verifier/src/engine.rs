@@ -151,7 +151,7 @@ pub fn endless(relation: &str, rows: usize) -> Broken {
 
 /// What is said of a rule, at its place, that gave up a match.
 pub fn no_value(rule: &str) -> String {
-    format!("{rule}: arithmetic has no value (an overflow, a division by zero), and the rule does nothing")
+    format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
 }
 
 /// Whether a tick broke because it does not end.

@@ -30,7 +30,7 @@ impl Clone for MachineState {
 pub fn fresh(protocol: &Protocol, role: RoleId, leaves: &dyn Leaves) -> BTreeMap<MachineId, MachineState> {
     let all = protocol.machines.iter().zip(0..).filter(|(m, _)| m.role == role);
     all.map(|(m, i)| {
-        let machine = leaves.machine(i).unwrap_or_else(|| panic!("the machine `{}`", m.name));
+        let machine = leaves.machine(i).unwrap_or_else(|| panic!("the state machine `{}`", m.name));
         (MachineId(i), MachineState { next: 0, machine, early: BTreeMap::new(), coming: None })
     })
     .collect()
@@ -53,7 +53,7 @@ impl MachineState {
         let name = &declared.name;
         let number =
             |value: &Value| u64::from_value(value).unwrap_or_else(|| panic!("a number, not {value:?}"));
-        let no_image = |by: &str| Broken { message: format!("`{name}.{by}` was given no image") };
+        let no_image = |by: &str| Broken { message: format!("`{name}.{by}` was given no snapshot") };
         if let Some([next, Value::Bytes(image)]) = rows(declared.load).last().map(Vec::as_slice)
             && number(next) > self.next
         {

@@ -268,7 +268,7 @@ fn a_failing_test_prints_the_command_that_replays_it() {
     let run = std::panic::AssertUnwindSafe(|| must_pass(&|| case.tester(), &workload, &options));
     let failed = std::panic::catch_unwind(run);
     let said = *failed.expect_err("it fails").downcast::<String>().expect("a message");
-    let file = said.split_once("look at it with: cargo anabranch replay ").expect("the command").1;
+    let file = said.split_once("replay it with: cargo anabranch replay ").expect("the command").1;
     let text = std::fs::read_to_string(file).expect("the run is saved");
     assert!(rerun(case.protocol, &[], &text).unwrap().violation.is_some());
     std::fs::remove_file(file).unwrap();

@@ -305,12 +305,12 @@ mod empty {
 #[test]
 fn a_verdict_that_rests_on_nothing_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
-    assert_eq!(report.vacuous, ["`never large` asks about `lost(x) at _`: no such row ever was"], "{report}");
+    assert_eq!(report.vacuous, ["`never large` reads `lost(x) at _`: no such row ever existed"], "{report}");
     assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
     let told =
         |text: &str| assert!(report.untried.iter().any(|what| what.contains(text)), "{:?}", report.untried);
     told("lost(x) <= put(_, x)");
-    told("`never both` asks about `lost(x) at _`");
+    told("`never both` reads `lost(x) at _`");
 }
 
 /// A run whose requests use earlier answers is written down, read again, and is the same.
@@ -579,7 +579,7 @@ fn a_request_that_is_repeated_is_owed_an_answer_across_a_crash() {
     let right = forgets(0, 10);
     passes(&right);
     assert!(
-        matches!(&right.untried[..], [off] if off.ends_with("takes another `--param`")),
+        matches!(&right.untried[..], [off] if off.ends_with("needs another `--param`")),
         "{:?}",
         right.untried
     );
@@ -817,8 +817,8 @@ mod hourly {
 #[test]
 fn a_missing_instance_and_a_timer_that_no_run_outlasts_are_named() {
     let report = run(hourly::hourly::protocol(), &[1], 1, shape(Faults::none()));
-    assert!(report.untried[0].starts_with("`shared` names two"), "{:?}", report.untried);
-    assert!(report.untried[1].starts_with("`expires` takes 3600s"), "{:?}", report.untried);
+    assert!(report.untried[0].starts_with("`shared` compares two"), "{:?}", report.untried);
+    assert!(report.untried[1].starts_with("`expires` waits 3600s"), "{:?}", report.untried);
 }
 
 mod restless {

@@ -210,7 +210,7 @@ fn pairs_that_two_clients_never_asked_are_told() {
         let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
         let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
         assert_eq!(
-            said.contains("never from two clients at once: put with put"),
+            said.contains("never sent concurrently by two clients: put with put"),
             scripts.is_some(),
             "{said}"
         );

@@ -235,7 +235,7 @@ fn effects_are_those_of_one_run_where_nodes_speculate() {
         if let Some(failure) = &report.failure {
             panic!("{failure}");
         }
-        assert!(report.undone > 0, "no node ever had to go back");
+        assert!(report.undone > 0, "no node ever had to roll back");
     }
 }
 

@@ -90,17 +90,17 @@ impl<'s, 'p> Growing<'s, 'p> {
                             return Err(Against::new(
                                 "forgets",
                                 rule.place,
-                                format!("`{}` forgets rows, and one that crosses late is not there to be seen", relation.name),
+                                format!("rows of `{}` are deleted, so a fact that crosses the split late may miss them", relation.name),
                             )
                             .here("deleted here")
-                            .help("delete only what is spent or answered, with a tombstone that stays (see the rewrites' documentation)"));
+                            .help("delete only rows that are spent or answered, and keep a tombstone (see the documentation of the rewrites)"));
                         }
                         Head::Next { .. } if relation.key.is_some() && !merges => {
                             return Err(Against::new(
                                 "replaces",
                                 rule.place,
                                 format!(
-                                    "`{}` replaces values, and what crosses may arrive in another order",
+                                    "`{}` replaces values, and facts that cross the split may be reordered",
                                     relation.name
                                 ),
                             )
@@ -129,8 +129,8 @@ impl<'s, 'p> Growing<'s, 'p> {
                                 relation.name
                             );
                             return Err(Against::new("aggregate", relation.place, message)
-                                .here("the original jumps over such counts")
-                                .help("let its key be what it groups by"));
+                                .here("the original skips such counts")
+                                .help("make its grouping columns its key"));
                         }
                         growth = count;
                     }
@@ -160,7 +160,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         Against::new(
             "lookup",
             m.place,
-            format!("a look-up in `{name}` says what is there now, which may be too little"),
+            format!("a look-up in `{name}` sees only the rows that have arrived so far"),
         )
         .here("looked up here")
         .help(format!("join with an atom `{name}(..)` instead"))
@@ -198,11 +198,13 @@ impl<'s, 'p> Growing<'s, 'p> {
                     return Err(Against::new(
                         "negation",
                         m.place,
-                        format!("`{name}` may still change while rows are on their way, so its absence says nothing"),
+                        format!(
+                            "`{name}` may still change while rows are in flight, so it cannot be negated"
+                        ),
                     )
                     .here("negated here")
                     .label(rule.place, "in this rule")
-                    .help("ask the half that knows, and let the answer cross"));
+                    .help("negate it in the part that owns it, and send the result across the split"));
                 }
                 Form::Atom { version: Version::Old, .. } => {
                     return Err(Against::new(
@@ -217,7 +219,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         }
         for expr in walk::body_exprs(body) {
             if walk::holes(expr).iter().any(|h| matches!(h, Hole::Unique | Hole::NowMs | Hole::Random)) {
-                return Err(Against::new("pure", expr.place, "this takes a value from the tick").here("here"));
+                return Err(Against::new("pure", expr.place, "this value depends on the tick").here("here"));
             }
         }
         Ok(())
@@ -250,9 +252,9 @@ impl<'s, 'p> Growing<'s, 'p> {
                 return Err(Against::new(
                     "exported-lattice",
                     atom.place,
-                    format!("`new {}` happens at every step of its value", relation.name),
+                    format!("`new {}` fires for every intermediate value", relation.name),
                 )
-                .here("the original skips steps")
+                .here("the original skips intermediate values")
                 .label(rule.place, "in this rule")
                 .help("name the test: `view enough(..) <= .., if n >= k`"));
             }
@@ -268,9 +270,9 @@ impl<'s, 'p> Growing<'s, 'p> {
                     return Err(Against::new(
                         "exported-count",
                         atom.place,
-                        format!("`new {}` happens at every step of the count", relation.name),
+                        format!("`new {}` fires for every intermediate count", relation.name),
                     )
-                    .here("the original jumps over steps")
+                    .here("the original skips intermediate counts")
                     .label(rule.place, "in this rule")
                     .help("name the threshold: `view enough(..) <= .., if n >= k`"));
                 }
@@ -287,11 +289,11 @@ impl<'s, 'p> Growing<'s, 'p> {
                 return Err(Against::new(
                     "exported-lattice",
                     atom.place,
-                    format!("the value of `{}` passes through steps that the original skips", column.name),
+                    format!("`{}` takes intermediate values that the original skips", column.name),
                 )
                 .here("its exact value is used")
                 .label(rule.place, "in this rule")
-                .help("compare it upwards only: `if n >= k`"));
+                .help("compare it with a lower bound only: `if n >= k`"));
             }
         }
         Ok(())
@@ -317,19 +319,13 @@ impl<'s, 'p> Growing<'s, 'p> {
             let (item, message, help) = if exported {
                 (
                     "exported-count",
-                    format!(
-                        "the count of `{}` takes values that the original jumps over",
-                        self.s.name(atom.rel)
-                    ),
+                    format!("the count of `{}` takes values that the original skips", self.s.name(atom.rel)),
                     "name the threshold: `view enough(..) <= .., if n >= k`",
                 )
             } else {
                 (
                     "ceiling",
-                    format!(
-                        "the original may jump over one value of the count of `{}`",
-                        self.s.name(atom.rel)
-                    ),
+                    format!("the original may skip a value of the count of `{}`", self.s.name(atom.rel)),
                     "test with `>=`, or with `== r.len()` a count of different addresses of `r`",
                 )
             };
@@ -382,7 +378,7 @@ fn counts(rule: &Rule) -> Result<Option<Growth>, Against> {
                     "the exact value of an aggregate changes as facts arrive",
                 )
                 .here("aggregated here")
-                .help("only `count` that is compared with `>=` stays true once it is"));
+                .help("only a `count` that is compared with `>=` is monotone"));
             }
             found = Some(Growth::Count);
         }

@@ -87,7 +87,7 @@ pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str)
         return Err(Against::new(
             "one-atom",
             s.rule(id).place,
-            "two events may meet here that came in different ticks",
+            "two events from different ticks may be joined here",
         )
         .here("one of them is late")
         .help("let a `forget` rule have one event"));
@@ -99,9 +99,9 @@ pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str)
     Err(Against::new(
         item,
         m.place,
-        format!("`{}` may be on its way, so its absence is no reason to forget", s.name(m.rel)),
+        format!("`{}` may be in flight, so its absence cannot justify a `forget`", s.name(m.rel)),
     )
     .here("read here")
     .label(s.rule(id).place, "in this rule")
-    .help("forget by what is there"))
+    .help("base the `forget` on rows that are present"))
 }

@@ -40,7 +40,7 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
         Against::new(
             "key",
             place,
-            format!("`{name}` of `{}` does not hold the rules of the part together", s.name(event)),
+            format!("`{name}` of `{}` is not a common key of the part's rules", s.name(event)),
         )
         .here(what)
         .help("put the key into every relation that the part keeps or reads")
@@ -90,7 +90,7 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
                 || s.relation(*timers.first().expect("one is open")).place,
                 |id| s.rule(*id).place,
             );
-            return Err(lost(place, "nothing here tells the key".into()));
+            return Err(lost(place, "nothing here determines the key".into()));
         }
     }
 }
@@ -124,8 +124,10 @@ pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Against> {
     let message = format!("`{}` has one row for several values of `{name}`", relation.name);
     let why = Against::new("key", relation.place, message);
     Some(
-        why.here("the first of them and the last may meet here in one tick, though they came in two")
-            .help(format!("put `{name}` before the `=>`")),
+        why.here(
+            "the first and the last value may arrive here in one tick, although the original has them in two",
+        )
+        .help(format!("put `{name}` before the `=>`")),
     )
 }
 
@@ -234,10 +236,10 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
     ) -> Result<(), Against> {
         // No rule sends the answer to a call, or that a client has gone, and it comes all the same.
         if s.relation(message).call.is_some() {
-            let text = format!("`{}` may come before what it should answer", s.name(message));
+            let text = format!("`{}` may arrive before the message that it responds to", s.name(message));
             return Err(Against::new("echo", s.relation(message).place, text)
-                .here("it comes from outside")
-                .help("let the half that stays read it"));
+                .here("it is an external input")
+                .help("read it in the part that stays"));
         }
         if !seen.insert((message, at.to_vec())) {
             return Ok(());
@@ -248,12 +250,12 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
             let mut why = Against::new(
                 "echo",
                 rule.place,
-                format!("`{}` may come before what it should answer", s.name(top)),
+                format!("`{}` may arrive before the message that it responds to", s.name(top)),
             )
-            .here("sent without having been asked under the same key")
-            .help("let a message that the part sends under this key be what triggers it");
+            .here("sent without a preceding message with the same key")
+            .help("trigger it with a message that the part sends with this key");
             if message != top {
-                why = why.label(s.relation(top).place, format!("by way of `{}`", s.name(message)));
+                why = why.label(s.relation(top).place, format!("through `{}`", s.name(message)));
             }
             let vars: Option<Vec<&String>> = at.iter().map(|i| args[*i].var.as_ref()).collect();
             let Some(vars) = vars else { return Err(why) };

@@ -41,17 +41,22 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     let (shared, because) = match lost(s.p, s.role, |r| s.is_static(r)) {
         Some(what) => (true, format!("{what}, so the parts share fate")),
         // Who lost a disk says so in one part; the others must have lost theirs, and no more than that.
-        None if s.p.role(s.role).replaced.is_some() => {
-            (true, "a lost disk is noted, so the parts share fate, and lose theirs together".into())
-        }
+        None if s.p.role(s.role).replaced.is_some() => (
+            true,
+            "a rule records the loss of a disk, so the parts share fate and lose their disks together".into(),
+        ),
         // Whoever splits off a stream has its ends share fate.
-        None if s.streamed => (false, "a stream begins anew with each life, so the parts share fate".into()),
+        None if s.streamed => {
+            (false, "a stream restarts with each incarnation, so the parts share fate".into())
+        }
         None if s.p.role(s.role).shares_fate => {
-            (false, "the role shares fate already, and so do its parts".into())
+            (false, "the role already shares fate, so its parts do too".into())
         }
-        None => {
-            (false, "nothing that a crash takes is remembered elsewhere: the parts may restart apart".into())
-        }
+        None => (
+            false,
+            "no other part depends on state that a crash loses, so the parts may restart independently"
+                .into(),
+        ),
     };
     let mut out = Fate { shared, because, logged: BTreeSet::new(), durable: BTreeSet::new() };
     for (n, crossing) in s.crossings.iter().enumerate() {
@@ -65,21 +70,18 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
                     return Err(Against::new(
                         "durable",
                         crossing.place,
-                        format!(
-                            "after a crash, part of `{}` is still there and part of it is not",
-                            s.name(crossing.rel)
-                        ),
+                        format!("a crash loses only some rows of `{}`", s.name(crossing.rel)),
                     )
-                    .here("it crosses as state")
+                    .here("it crosses the split as state")
                     .help("derive it from durable tables alone, or from volatile ones alone"));
                 }
                 Durability::Volatile if !reached(s, crossing).1.is_empty() => {
                     let name = s.name(crossing.rel);
                     let message = format!(
-                        "`{name}` ends in a durable table, so it is sent again after a crash that has emptied it"
+                        "`{name}` feeds a durable table, so it is sent again after a crash that has emptied it"
                     );
                     return Err(Against::new("durable", crossing.place, message)
-                        .here("it crosses as state")
+                        .here("it crosses the split as state")
                         .help(format!("make `{name}` durable, or let an event cross to the durable table")));
                 }
                 Durability::Volatile => {}
@@ -100,15 +102,15 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
         let name = s.name(crossing.rel);
         if out.logged.contains(&n) {
             let message =
-                format!("after a crash, what takes `{name}` would go on to a tick that its sender never had");
+                format!("after a crash, the receiver of `{name}` would run a tick that its sender never ran");
             return Err(Against::new("durable", s.rule(ahead).place, message)
                 .here("this happens in a later tick")
                 .label(lasts, "and so does this, which the crash prevents")
-                .help("write what is durable in the first tick, or leave these rules together"));
+                .help("write durable state in the first tick, or keep these rules together"));
         }
         if !std::mem::replace(&mut out.shared, true) {
             out.because = format!(
-                "both halves go on after the tick in which `{name}` crosses, so the parts share fate"
+                "both parts continue after the tick in which `{name}` crosses the split, so they share fate"
             );
         }
     }
@@ -124,12 +126,12 @@ pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
             all().filter(|(other, of)| other.shares_fate && before.family(*of) == before.family(id));
         if let Some((other, _)) = fellows.find(|(other, _)| role.replaced.or(other.replaced).is_some()) {
             let message = format!(
-                "`{}` would come to share fate with `{}`, and lose its disk with it",
+                "`{}` would share fate with `{}`, and both would lose their disks together",
                 role.name, other.name
             );
             return Err(Against::new("durable", role.place, message)
                 .label(other.place, "shares fate already")
-                .help("say `shares fate` of both, and verify that with `--faults all,replace`"));
+                .help("declare both `shares fate`, and verify that with `--faults all,replace`"));
         }
     }
     Ok(())
@@ -152,19 +154,19 @@ pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Opt
     let taken = own.iter().find(table).map(|r| format!("`{}` is lost in a crash", p.relation(*r).name));
     let starts = !walk::readers(p, p.role(role).start).is_empty();
     taken
-        .or_else(|| Some(format!("machine `{}` is lost in a crash", machine?.name)))
+        .or_else(|| Some(format!("state machine `{}` is lost in a crash", machine?.name)))
         .or_else(|| {
             let (request, _) = p.watched().find(|(request, _)| p.relation(*request).role == Some(role))?;
-            Some(format!("a crash forgets which clients of `{}` wait", p.relation(request).name))
+            Some(format!("a crash loses the waiting clients of `{}`", p.relation(request).name))
         })
         .or_else(|| starts.then(|| "a rule reads `start`".to_owned()))
         .or_else(|| {
             let name = &p.relation(*own.iter().find(once)?).name;
-            Some(format!("timer `{name}` fires once more after a crash (one that says `every` would anyway)"))
+            Some(format!("timer `{name}` fires again after a crash (an `every` timer would anyway)"))
         })
         .or_else(|| {
             let call = p.relations.iter().find(|r| r.role == Some(role) && r.call == Some(Call::Made))?;
-            Some(format!("a crash ends all calls of `{}`", call.name))
+            Some(format!("a crash aborts all calls of `{}`", call.name))
         })
 }
 
@@ -294,9 +296,9 @@ fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
         s.name(crossing.rel)
     );
     Err(Against::new("durable", defers.place, message)
-        .here("durable with this tick, and there in the next")
-        .label(crossing.place, "it crosses as state")
-        .help("write it by `<=`, or move it together with the rules that read it"))
+        .here("durable in this tick, but visible only in the next")
+        .label(crossing.place, "it crosses the split as state")
+        .help("write it with `<=`, or move it together with the rules that read it"))
 }
 
 fn durability(s: &Sides<'_>, rel: RelId) -> Durability {
@@ -382,11 +384,13 @@ fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
         let (Head::Next { rel, .. } | Head::Delete { rel, .. }) = defers.head else { continue };
         if let Some(id) = walk::set_off(s.p, &there, BTreeSet::from([rel])).into_iter().find(lasts) {
             let message =
-                format!("a crash after the tick that takes `{}` would lose this", s.name(crossing.rel));
+                format!("a crash after the tick that receives `{}` would lose this", s.name(crossing.rel));
             return Err(Against::new("durable", s.rule(id).place, message)
                 .here("durable only with a later tick")
                 .label(defers.place, "takes effect in the next tick")
-                .help("write what is durable in the tick that the fact comes in, or leave these rules where they are"));
+                .help(
+                    "write durable state in the tick in which the fact arrives, or do not move these rules",
+                ));
         }
     }
     Ok(())
@@ -435,19 +439,19 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             && s.reads(*id).iter().any(|m| relations.contains(&m.rel))
     };
     if let Some(id) = s.rules_on(crossing.to).find(to_fellow).filter(|_| shares_fate(s.role)) {
-        let message = format!("`{name}` is sent again after a crash, which would have ended this message");
+        let message = format!("`{name}` is sent again after a crash that would have dropped this message");
         return Err(Against::new("durable", s.rule(id).place, message)
             .here("its receiver shares fate with the sender")
-            .help("leave this rule with the half that stays"));
+            .help("keep this rule in the part that stays"));
     }
     let written = relations.iter().find(|r| **r != crossing.rel && s.relation(**r).is_table() && lost(**r));
     // A row that volatile ones have derived before the crash would be new once more after it.
     let view = relations.iter().find(|r| s.relation(**r).kind == RelationKind::View && lost(**r));
     if let (None, Some(view)) = (written, view) {
         let message =
-            format!("`{name}` may come only after a crash, which empties a part of `{}`", s.name(*view));
+            format!("`{name}` may arrive only after a crash, which loses some rows of `{}`", s.name(*view));
         return Err(Against::new("durable", s.relation(*view).place, message)
-            .here("follows from durable and volatile rows")
+            .here("derived from both durable and volatile rows")
             .help("derive it from durable tables alone, or from volatile ones alone"));
     }
     match written {
@@ -460,10 +464,10 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             Err(Against::new(
                 "durable",
                 place,
-                format!("`{name}` ends in a durable table, so it is sent again after a crash, and comes here again too"),
+                format!("`{name}` feeds a durable table, so it is sent again after a crash, and this rule also receives it again"),
             )
             .here(format!("`{}` is lost in a crash", s.name(*table)))
-            .help(format!("make `{}` durable, or let a fact of its own cross to it", s.name(*table))))
+            .help(format!("make `{}` durable, or send a separate fact across the split for it", s.name(*table))))
         }
     }
 }

@@ -67,9 +67,9 @@ pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
                 Against::new(
                     "forgets",
                     s.rule(*id).place,
-                    format!("`{}` forgets at a moment that may come too early", s.name(*rel)),
+                    format!("rows of `{}` may be deleted too early", s.name(*rel)),
                 )
-                .here("what it deletes may still be waited for")
+                .here("a rule may still be waiting for the deleted rows")
                 .help("delete when an insert-only table says that the row is spent, or answered"),
             );
             continue;
@@ -173,7 +173,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
             ),
         )
         .here("deleted here")
-        .help("let the key join them"));
+        .help("join them on the key"));
     }
     Ok((key, by_key))
 }
@@ -199,7 +199,7 @@ fn stays(s: &Sides<'_>, rel: RelId) -> bool {
 }
 
 fn apart(s: &Sides<'_>, rel: RelId) -> String {
-    format!("`{}` has a key, under which rows may meet that the deletion kept apart", s.name(rel))
+    format!("`{}` has a key, and rows that the deletion kept apart may conflict on it", s.name(rel))
 }
 
 type Found = (Spent, Vec<RelId>, Vec<Assumption>);
@@ -216,13 +216,13 @@ fn spent(
     let not = |place: anabranch_dsl::ir::Place, message: String| {
         Against::new("forgets", place, message)
             .label(rule.place, "deleted here")
-            .help("everything read from it must end in the table that the deletion waits for")
+            .help("everything derived from it must feed the table that the deletion waits for")
     };
     if !stays(s, by) {
         return Err(not(
             trigger.place,
             format!(
-                "`{}` does not stay, so it cannot tell that rows of `{}` are spent",
+                "`{}` is not permanent, so it cannot record that rows of `{}` are spent",
                 s.name(by),
                 s.name(rel)
             ),
@@ -231,7 +231,7 @@ fn spent(
     let (key, by_key) = key_of(s, id, trigger)?;
     if (0..s.relation(by).columns.len()).any(|column| !by_key.contains(&column)) {
         let message = format!(
-            "`{}` holds more than the key, and what that is depends on which rows come first",
+            "`{}` has columns besides the key, and their values depend on which rows arrive first",
             s.name(by)
         );
         return Err(not(trigger.place, message));
@@ -268,7 +268,7 @@ fn spent(
                 _ => {
                     return Err(not(
                         rule.place,
-                        format!("`{}` is read for something else than `{}`", s.name(rel), s.name(by)),
+                        format!("`{}` is also read for something other than `{}`", s.name(rel), s.name(by)),
                     ));
                 }
             };
@@ -276,13 +276,13 @@ fn spent(
             if let Some(e) = walk::exprs(rule).into_iter().find(|e| rust::may_stop(e)) {
                 return Err(not(
                     e.place,
-                    "this may panic, or not end, for rows that the deletion kept apart".into(),
+                    "this may panic, or not terminate, for rows that the deletion kept apart".into(),
                 ));
             }
             if recursive.contains(&to) {
                 return Err(not(
                     rule.place,
-                    "this recursion may not end for rows that the deletion kept apart".into(),
+                    "this recursion may not terminate for rows that the deletion kept apart".into(),
                 ));
             }
             let places = carried(rule, read, &at[&read]).ok_or_else(|| {
@@ -292,14 +292,14 @@ fn spent(
                 if m.rel != read && !at.contains_key(&m.rel) && !s.is_static(m.rel) {
                     growing
                         .relation(m.rel)
-                        .map_err(|why| why.label(rule.place, "read beside what is forgotten"))?;
+                        .map_err(|why| why.label(rule.place, "read together with the deleted rows"))?;
                 }
             }
             match at.get(&to) {
                 Some(known) if *known != places => {
                     return Err(not(
                         rule.place,
-                        format!("the key stands in other columns of `{}` here", s.name(to)),
+                        format!("the key is in different columns of `{}` here", s.name(to)),
                     ));
                 }
                 Some(_) => {}
@@ -355,7 +355,7 @@ fn answered(
     let rule = s.rule(id);
     let not = |place: anabranch_dsl::ir::Place, message: String| {
         Against::new("forgets", place, message).label(rule.place, "deleted here").help(
-            "answer through a view that joins it with what settles it and negates a tombstone, which the answer raises",
+            "answer through a view that joins the request with its result and negates a tombstone; write the tombstone with the response",
         )
     };
     let rules = walk::writers(s.p, view);
@@ -363,7 +363,7 @@ fn answered(
         return Err(not(trigger.place, format!("`{}` has several rules", s.name(view))));
     };
     let join = s.rule(joins);
-    let Head::Now { args, .. } = &join.head else { return Err(not(join.place, "this is no view".into())) };
+    let Head::Now { args, .. } = &join.head else { return Err(not(join.place, "this is not a view".into())) };
     // The tombstone.
     let negated: Vec<&Atom> = join
         .body
@@ -374,12 +374,12 @@ fn answered(
     let [tomb] = negated[..] else {
         return Err(not(
             join.place,
-            format!("`{}` has no tombstone: an answer may come twice, or be lost", s.name(view)),
+            format!("`{}` has no tombstone: a response may be sent twice, or be lost", s.name(view)),
         ));
     };
     let done = tomb.rel;
     if !stays(s, done) {
-        return Err(not(tomb.place, format!("`{}` does not stay", s.name(done))));
+        return Err(not(tomb.place, format!("`{}` is not permanent", s.name(done))));
     }
     let names: Option<Vec<&str>> = tomb.args.iter().map(var).collect();
     let Some(names) = names.filter(|n| !n.is_empty()) else {
@@ -389,7 +389,7 @@ fn answered(
     let column = |name: &str| args.iter().position(|e| e.var.as_deref() == Some(name));
     let view_key: Option<Vec<usize>> = names.iter().map(|n| column(n)).collect();
     let Some(view_key) = view_key else {
-        return Err(not(join.place, format!("`{}` does not tell the key", s.name(view))));
+        return Err(not(join.place, format!("`{}` does not determine the key", s.name(view))));
     };
     let mut raised = false;
     for writer in walk::writers(s.p, done) {
@@ -415,18 +415,18 @@ fn answered(
         if !right {
             return Err(not(
                 w.place,
-                format!("`{}` is raised by something else than the answer", s.name(done)),
+                format!("`{}` is also written by something other than the response", s.name(done)),
             ));
         }
         raised = true;
     }
     if !raised {
-        return Err(not(tomb.place, format!("nothing raises `{}`", s.name(done))));
+        return Err(not(tomb.place, format!("no rule writes `{}`", s.name(done))));
     }
     // The view joins on the key, and is the only reader.
     let (mut assumptions, mut own_key) = (Vec::new(), None);
     let (deleted, by_key) = key_of(s, id, trigger)?;
-    let vague = || not(rule.place, "the deletion does not go by the key".into());
+    let vague = || not(rule.place, "the deletion does not use the key".into());
     if walk::aggregates(join) {
         return Err(not(join.place, format!("`{}` aggregates what has arrived so far", s.name(view))));
     }
@@ -435,7 +435,7 @@ fn answered(
         l => matches!(l, Literal::For(..)),
     };
     if join.body.iter().any(several) && join.body.iter().any(|l| matches!(l, Literal::If(_))) {
-        let why = format!("the rows of `{}` for one key may come one after the other", s.name(view));
+        let why = format!("the rows of `{}` for one key may arrive in different ticks", s.name(view));
         return Err(not(join.place, why));
     }
     for m in walk::mentions(join) {
@@ -479,7 +479,7 @@ fn answered(
     if let Some(other) = walk::readers(s.p, rel).into_iter().find(reads_row) {
         return Err(not(
             s.rule(other).place,
-            format!("`{}` is read by others than `{}`", s.name(rel), s.name(view)),
+            format!("`{}` has readers other than `{}`", s.name(rel), s.name(view)),
         ));
     }
     if let Some(timer) = walk::timers_on(s.p, rel).into_iter().chain(walk::timers_on(s.p, view)).next() {
@@ -500,7 +500,7 @@ fn answered(
         if !edge {
             return Err(not(
                 r.place,
-                format!("`{0}` is read otherwise than as `new {0}(..)` with its key", s.name(view)),
+                format!("`{0}` is read in a form other than `new {0}(..)` with its key", s.name(view)),
             ));
         }
     }

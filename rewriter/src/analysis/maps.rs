@@ -18,12 +18,12 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
         Against::new(
             "one-atom",
             second,
-            "a rule that moves may read one crossing fact and nothing else that changes",
+            "a moved rule may read one fact that crosses the split, and nothing else that changes",
         )
         .here(format!("it reads `{name}` too"))
         .label(first, "the fact that crosses")
         .label(rule.place, "in this rule")
-        .help("join them in the half that has both, into an event, and let only the event cross")
+        .help("join them into an event in the part that has both, and send only that event across the split")
     };
     for (n, literal) in rule.body.iter().enumerate() {
         let inside: Vec<_> = walk::body_mentions(std::slice::from_ref(literal))
@@ -49,11 +49,14 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
                 return Err(Against::new(
                     "one-atom",
                     m.place,
-                    format!("`{}` may have changed before what crosses arrives", s.name(m.rel)),
+                    format!(
+                        "`{}` may change while the fact that crosses the split is in flight",
+                        s.name(m.rel)
+                    ),
                 )
                 .here(what)
                 .label(rule.place, "in this rule")
-                .help("read it in the half that has it, and let an event with its value cross"));
+                .help("read it in the part that owns it, and send its value across the split in an event"));
             }
             found = Some((n, m.place));
         }
@@ -65,7 +68,7 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     }
     match found {
         Some(_) => Ok(()),
-        None => Err(Against::new("one-atom", rule.place, "this rule reads nothing that crosses")),
+        None => Err(Against::new("one-atom", rule.place, "this rule reads nothing that crosses the split")),
     }
 }
 
@@ -76,19 +79,19 @@ pub fn pure(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
         for hole in walk::holes(expr) {
             let (what, place) = match hole {
                 Hole::Aggregate(a) => ("aggregates over the facts of one tick", a.place),
-                Hole::Unique => ("draws `unique()`", expr.place),
-                Hole::Random => ("draws `random()`", expr.place),
+                Hole::Unique => ("calls `unique()`", expr.place),
+                Hole::Random => ("calls `random()`", expr.place),
                 Hole::NowMs => ("reads `now_ms()`", expr.place),
                 Hole::Lookup { .. } => continue,
             };
             return Err(Against::new(
                 "pure",
                 place,
-                format!("this {what}, and what crosses arrives in other ticks than it came from"),
+                format!("this {what}, but facts that cross the split are regrouped into different ticks"),
             )
             .here("here")
             .label(rule.place, "in this rule")
-            .help("compute it where the fact comes from, into an event, and let that cross"));
+            .help("compute it into an event in the part that sends the fact, and send that event across the split"));
         }
     }
     Ok(())

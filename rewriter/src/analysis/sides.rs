@@ -141,7 +141,7 @@ impl<'p> Sides<'p> {
         if sides.rules.values().all(|s| *s == Side::Moves) {
             let place = p.role(role).place;
             return Err(Against::new("cut", place, format!("no rule of `{}` would stay", cut.role))
-                .help("a part is less than the whole"));
+                .help("leave at least one rule in the original role"));
         }
         let is_copied =
             |id: RuleId| sides.rule(id).head.relation().is_some_and(|rel| sides.statics.contains(&rel));
@@ -149,7 +149,7 @@ impl<'p> Sides<'p> {
             return Err(Against::new(
                 "cut",
                 p.role(role).place,
-                "nothing moves: what never changes is copied to whoever reads it",
+                "nothing moves: constant relations are copied to every part that reads them",
             )
             .help("name the heads of rules that read it"));
         }
@@ -375,12 +375,12 @@ fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Against> {
         .help("split a role first, then partition its parts"));
     }
     if p.role(role).held {
-        let message = format!("`{}` is held: what it sends waits for its stream", cut.role);
+        let message = format!("`{}` is held: its output waits for its stream", cut.role);
         return Err(Against::new("cut", p.role(role).place, message)
-            .help("split off what may be split off before the asymmetric step"));
+            .help("do all other splits before the asymmetric step"));
     }
     if p.role(role).sequencer {
-        let message = format!("`{}` is a sequencer: its steps are one order", cut.role);
+        let message = format!("`{}` is a sequencer: its steps form a single order", cut.role);
         return Err(Against::new("cut", p.role(role).place, message)
             .help("split a role first, then partition its parts"));
     }

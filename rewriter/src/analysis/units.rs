@@ -11,9 +11,11 @@ use std::collections::BTreeSet;
 pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Against> {
     match s.crossings.iter().find(|c| c.way == Way::Level) {
         None => Ok(()),
-        Some(c) => Err(Against::new("level", c.place, format!("`{}` crosses as state", s.name(c.rel)))
-            .here("read here")
-            .help(help)),
+        Some(c) => {
+            Err(Against::new("level", c.place, format!("`{}` crosses the split as state", s.name(c.rel)))
+                .here("read here")
+                .help(help))
+        }
     }
 }
 

@@ -73,8 +73,10 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     whole(uses)?;
     let role = uses.p.role(uses.role);
     if uses.assume.crashes && role.shares_fate {
-        let message =
-            format!("`{}` shares fate with other parts, so its partitions cannot restart apart", role.name);
+        let message = format!(
+            "`{}` shares fate with other parts, so its partitions cannot restart independently",
+            role.name
+        );
         return Err(refuse("divided", role.place, message)
             .help("partition the role before it is split, or do not assume `crashes`"));
     }
@@ -134,7 +136,7 @@ pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justifica
     let leaves = |r: &&Relation| r.is_alarm() || acts_outside(r);
     if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
         return Err(refuse("same", told.place, format!("`{}` may get a row in every partition", told.name))
-            .here("it rests on what is absent, and a row of one partition is absent in all others")
+            .here("it depends on a negation, and a row of one partition is absent from all others")
             .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
     }
     Ok(justify(uses, routings, grounds))
@@ -159,14 +161,14 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
         });
         let Some(absent) = reads.iter().find(|read| adds(read)) else { continue };
         let help =
-            "what follows may panic, or not end: before it, read a row with the key, and compare the keys";
+            "what follows may panic or not terminate: first read a row with the key, and compare the keys";
         if reads.iter().all(adds) {
             let message = format!(
-                "`{}` would be asked for in partitions that do not hold it",
+                "`{}` would be read in partitions that do not hold it",
                 uses.p.relation(absent.rel).name
             );
             return Err(refuse("same", absent.place, message)
-                .here("nothing says yet which partition runs this")
+                .here("no earlier atom determines which partition runs this")
                 .help(help));
         }
         agree(uses.p, guard, &reads, routings, &mut Grounds::default()).map_err(|mut refusal| {
@@ -195,7 +197,7 @@ fn strays(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refus
                     uses.p.relation(rel).name
                 );
                 return Err(refuse("same", copy.place, message)
-                    .here("this goes on changing there, while the rule rests on what is absent")
+                    .here("this keeps changing there, while the rule depends on a negation")
                     .help("let the rule read a row with the key"));
             }
             copies.insert(rel);
@@ -237,18 +239,18 @@ fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
         return Err(refuse(
             "divided",
             role.place,
-            format!("`{}` is a sequencer, which is one for all partitions", role.name),
+            format!("`{}` is a sequencer, which all partitions share", role.name),
         )
-        .help("partition the role whose part it is"));
+        .help("partition the role that it is a part of"));
     }
     if let Some(machine) = p.machines.iter().find(|m| m.role == uses.role) {
         return Err(refuse(
             "machine",
             machine.place,
-            format!("`{}` runs the machine `{}`", role.name, machine.name),
+            format!("`{}` runs the state machine `{}`", role.name, machine.name),
         )
         .here("each partition would see only some of its slots")
-        .help("split the rules that feed the machine off, and partition the rest"));
+        .help("split off the rules that feed the state machine, and partition the rest"));
     }
     for scope in &uses.scopes {
         for read in &scope.closure.reads {
@@ -281,7 +283,7 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                 relation.place,
                 format!("`{}` would have to be routed {here}", relation.name),
             )
-            .here(format!("it comes to the node of `{cause}`, which is routed {there}"))
+            .here(format!("it arrives at the node of `{cause}`, which is routed {there}"))
             .help(format!("let the rules that read it use the key of `{cause}`")));
         }
     }
@@ -301,14 +303,14 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                         format!("`{}` cannot be routed by `{}`", relation.name, plain(e)),
                     )
                     .here(format!(
-                        "`{v}` is a value under the key, or merges: two partitions might each hold one"
+                        "`{v}` is a value column or a lattice column: two partitions might each hold a value"
                     ))
                     .help("route by columns of the key"));
                 }
                 if is_written(relation) && needs_request(e) {
                     let message = format!("`{}` cannot be routed by {}", relation.name, in_words(e));
                     return Err(refuse("value", relation.place, message)
-                        .here("who routes it does not have the request")
+                        .here("its sender does not have the request")
                         .help("give it the key as a column"));
                 }
             }
@@ -322,9 +324,9 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             return Err(refuse(
                 "ordered",
                 relation.place,
-                format!("`{}` comes in parts that are put together", relation.name),
+                format!("`{}` arrives in parts that are then combined", relation.name),
             )
-            .help("partition before the sender's answers are sealed, or keep what reads it whole"));
+            .help("partition before the sender's responses are sealed, or do not partition its reader"));
         }
     }
     Ok(())
@@ -362,13 +364,13 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
     let refusing = refuse(
         "total",
         guarded.unwrap_or(relation.place),
-        format!("`{fails}` may have no value, and every `{name}` would be routed by it"),
+        format!("`{fails}` may fail with an arithmetic error, and every `{name}` would be routed by it"),
     );
     let refusing = match guarded {
-        Some(_) => refusing.here("this rule may skip it").note(relation.place, "senders know of none"),
+        Some(_) => refusing.here("this rule may skip it").note(relation.place, "senders have no such guard"),
         None => refusing,
     };
-    Err(refusing.help("write what has a value for every row: `checked_div`, `saturating_sub`, or a divisor that is no column"))
+    Err(refusing.help("use an expression that cannot fail: `checked_div`, `saturating_sub`, or a divisor that is not a column"))
 }
 
 /// Whether a rule holds for each row of an input.
@@ -395,7 +397,7 @@ fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
             let name = &uses.p.relation(rel).name;
             return Err(refuse("all", read.place, format!("`{name}` would reach every partition"))
                 .here("each would act on it, at different times")
-                .help("only `forget` rules that draw nothing may read such a message; partial partitioning puts a sequencer before it"));
+                .help("only `forget` rules that generate no values may read such a message; partial partitioning sends it through a sequencer"));
         }
     }
     Ok(())
@@ -435,8 +437,8 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     }
     let routable = routable(relation);
     let message = match routable.is_empty() {
-        true => format!("all keys share `{name}`, so no one partition can hold it"),
-        false => format!("nothing says which partition holds `{name}`"),
+        true => format!("all keys share `{name}`, so no single partition can hold it"),
+        false => format!("nothing determines which partition holds `{name}`"),
     };
     let mut refusing = refuse("needs", need.place, message)
         .here(format!("`{name}` {}", need.why))
@@ -454,13 +456,13 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
         }
     }
     Err(refusing.help(if routable.is_empty() {
-        "give it the key as a column; what all keys must share needs partitioning with a sequencer"
+        "add the key as a column; state that all keys must share needs partitioning with a sequencer"
     } else if relation.key.is_some_and(|key| key < relation.columns.len())
         && relation.columns.iter().all(|c| c.lattice.is_none())
     {
-        "put the key into it, before `=>`, and into every atom that meets it"
+        "add the key to it, before `=>`, and to every atom that is joined with it"
     } else {
-        "put the key into it, and into every atom that meets it"
+        "add the key to it, and to every atom that is joined with it"
     }))
 }
 
@@ -487,7 +489,7 @@ fn scope(
     let mut numbers = aggregates.filter(|a| matches!(a.function, AggregateFn::Index | AggregateFn::IndexBy));
     if let Some(numbers) = numbers.next().filter(|_| !placed) {
         return Err(refuse("same", numbers.place, "this would number rows of other partitions, too".into())
-            .here("it rests on what is absent, and a row of one partition is absent in all others")
+            .here("it depends on a negation, and a row of one partition is absent from all others")
             .help("let the rule read a row with the key"));
     }
     // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
@@ -519,11 +521,11 @@ fn agree(
             return Err(refuse(
                 "group",
                 read.place,
-                format!("rows of `{name}` that become new as one lie in several partitions"),
+                format!("rows of `{name}` that trigger one `new` are in several partitions"),
             )
-            .here("each partition would have an edge of its own")
+            .here("`new` would fire separately in each partition")
             .note(p.relation(read.rel).place, found.text.clone())
-            .help("name the key in it, so that each edge belongs to one partition"));
+            .help("include the key, so that each firing belongs to one partition"));
         }
         match (found, &meeting) {
             (Some(found), None) => meeting = Some(found),
@@ -590,9 +592,9 @@ fn at(
 fn two_keys(one: &Meeting, other: &Meeting) -> Option<(String, String)> {
     let (one, other) = (one.key.as_deref()?, other.key.as_deref()?);
     let message =
-        format!("this rule touches two keys, `{one}` and `{other}`, which may lie in two partitions");
+        format!("this rule touches two keys, `{one}` and `{other}`, which may be in different partitions");
     let help = format!(
-        "let it do what concerns `{one}` and send the rest in a message, which another rule takes under `{other}`; the module `transactions` hides the moment between"
+        "handle `{one}` here, and send the rest in a message that another rule handles under `{other}`; the module `transactions` hides the intermediate state"
     );
     (one != other).then_some((message, help))
 }
@@ -609,11 +611,11 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: 
     let (message, help) = two_keys(first, found).unwrap_or_else(|| {
         if leaves_open {
             let message = format!(
-                "this atom of `{name}` leaves open what it is routed by, so its rows may lie in any partition"
+                "this atom of `{name}` does not bind its partition key, so its rows may be in any partition"
             );
             return (message, "name the key in it and in the other atoms, in place of `_` or `..`".into());
         }
-        let message = format!("`{name}` {how} rows that may lie in another partition");
+        let message = format!("`{name}` {how} rows that may be in another partition");
         (
             message,
             "let both carry the key and join on it, or split these rules off and partition the rest".into(),
@@ -636,11 +638,11 @@ fn group(
         return Err(refuse(
             "group",
             scope.place,
-            "nothing shows that what is aggregated here lies in one partition".into(),
+            "the rows that are aggregated here may be in several partitions".into(),
         )
         .here("each partition would aggregate its own rows")
         .note(meeting.place, meeting.text.clone())
-        .help("if a result for each key will do, let the head carry the key; for an answer, aggregate into an event that has the request and the key, or, over all keys, the request alone"));
+        .help("if one result per key is enough, add the key to the head; for a response, aggregate into an event that has the request and the key, or only the request to aggregate over all keys"));
     }
     if let Some((id, _)) = scope.rule {
         grounds.rules.entry("group").or_default().insert(id);
@@ -696,7 +698,7 @@ fn head(
                 scope.place,
                 format!("this deletes rows of `{name}` from several partitions"),
             )
-            .here(format!("`_` stands for its key `{v}`"))
+            .here(format!("`_` is in the place of its key `{v}`"))
             .help("bind the key in the body and delete by it"));
         }
     }
@@ -716,7 +718,7 @@ fn head(
             format!("this may write rows of `{name}` that belong to another partition"),
         )
         .here(found.text)
-        .note(read, "what is read here may lie in any partition")
+        .note(read, "the rows that are read here may be in any partition")
         .help("route what is read by the same key"));
     };
     if !scope.closure.equal(found.at, meeting.at) {
@@ -728,8 +730,9 @@ fn head(
             (message, "let the head carry the key that the body is routed by".into())
         });
         if p.relation(rel).call.is_some() {
-            let message =
-                format!("the answer to `{name}` comes to this partition, and its key may belong to another");
+            let message = format!(
+                "the response to `{name}` arrives at this partition, but its key may belong to another"
+            );
             return Err(refuse("calls", scope.place, message).here(found.text).help(help));
         }
         return Err(refuse(if timer { "timer" } else { "head" }, scope.place, message)
@@ -756,7 +759,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     let established = vec![
         Evidence {
             item: item("agree"),
-            because: format!("all atoms of a rule that must meet are routed alike{because}"),
+            because: format!("all joined atoms of a rule are routed to the same partition{because}"),
             rules: rules("agree"),
         },
         Evidence {
@@ -766,7 +769,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
         },
         Evidence {
             item: item("group"),
-            because: "groups of aggregates determine the key".into(),
+            because: "the grouping columns of each aggregate determine the key".into(),
             rules: rules("group"),
         },
         Evidence {
@@ -774,7 +777,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
             because: format!("senders route by columns that they send: {}", inputs.join(", ")),
             rules: Vec::new(),
         },
-        Evidence { item: item("machine"), because: "there is no machine".into(), rules: Vec::new() },
+        Evidence { item: item("machine"), because: "there is no state machine".into(), rules: Vec::new() },
         Evidence {
             item: item("ordered"),
             because: "streams keep their order for every key".into(),
@@ -808,7 +811,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     for told in p.relations.iter().filter(|r| r.role == Some(uses.role) && r.is_event() && r.durable) {
         let told = &told.name;
         assumptions.insert(Assumption::Other(format!(
-            "each partition tells the application beside it of its own `{told}`, in no order with those of others"
+            "each partition delivers its own `{told}` events to its local application, unordered relative to other partitions"
         )));
     }
     Justification {
@@ -832,13 +835,16 @@ pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
 fn fate(uses: &Uses<'_>) -> String {
     match lost(uses) {
         Some(what) if uses.assume.crashes => {
-            format!("{what}; partitions restart apart all the same, since the plan says so")
+            format!("{what}; partitions still restart independently, because the plan assumes `crashes`")
         }
         Some(what) => format!("{what}, so the partitions of an instance share fate"),
         None if uses.p.role(uses.role).shares_fate => {
-            "the role shares fate already, and so do its partitions".into()
+            "the role already shares fate, so its partitions do too".into()
         }
-        None => "nothing that a crash takes is remembered elsewhere: partitions may restart apart".into(),
+        None => {
+            "no other partition depends on state that a crash loses, so partitions may restart independently"
+                .into()
+        }
     }
 }
 

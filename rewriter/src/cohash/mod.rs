@@ -94,16 +94,16 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
         let parsed = Key::parse(p, uses.role, key);
         if syn::parse_str(&parsed.expression).is_ok_and(|e| crate::keys::takes_its_type(&e)) {
             let message = format!(
-                "the type of `{}` depends on where it stands, so senders might get another value than rules",
+                "the type of `{}` is inferred from its context, so senders might compute a different value than the rules",
                 parsed.expression
             );
             return Err(check::refuse("key", role.place, message)
-                .help("say it, here and in the rules: `parse::<u64>()`, `u64::from(x)`, `1u64`"));
+                .help("write the type, here and in the rules: `parse::<u64>()`, `u64::from(x)`, `1u64`"));
         }
         Start::of(p, uses, &parsed).ok_or_else(|| {
             let message = format!("no relation of `{}` can be routed by `{key}`", role.name);
             check::refuse("key", role.place, message).help(
-                "a key is a column, `relation.column` or `relation by expression`; columns behind `=>` and those that merge are none; further keys, behind a comma, are plain columns",
+                "a key is a column, `relation.column` or `relation by expression`; columns after `=>` and lattice columns cannot be keys; further keys, after a comma, are plain columns",
             )
         })
     };

@@ -106,7 +106,7 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             return Err(refuse(
                 "ordered",
                 rule.place,
-                format!("the order of `{name}` would not be passed on"),
+                format!("the order of `{name}` would not be preserved"),
             )
             .here("each partition would send this at its own time")
             .help("partition a role at the end of the streams, or before it is split by them"));
@@ -120,18 +120,22 @@ fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             let (place, sees) = match own(rule) {
                 Some(own) => (
                     own.place,
-                    format!("`{}` reaches them beside it, and could see one and not the other", own.name),
+                    format!(
+                        "`{}` also reaches the partitions, and could observe one fact of the unit without the other",
+                        own.name
+                    ),
                 ),
-                None if sender.partitioned => {
-                    (sender.place, "the units of its partitions could come in another order at each".into())
-                }
+                None if sender.partitioned => (
+                    sender.place,
+                    "the units from its partitions could arrive in a different order at each receiver".into(),
+                ),
                 None => continue,
             };
-            return Err(refuse("ordered", rule.place, format!("a unit of `{name}` would come apart"))
+            return Err(refuse("ordered", rule.place, format!("a unit of `{name}` would be split across partitions"))
                 .here("its facts go to several partitions, each at its own time")
                 .note(place, sees)
                 .help(
-                    "partition the sender by the same key first; beside other inputs it must be `held`, too, without calls or durable events, and stream to this role alone, at once on an input",
+                    "first partition the sender by the same key; if this role has other inputs, the sender must also be `held`, have no calls or durable events, and stream only to this role, in the tick of an input",
                 ));
         }
     }
@@ -144,26 +148,32 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
         let receiver = p.role(to);
         let (place, sees) = match (beside(p, to, uses.role), lasting(p, to)) {
             _ if prompt && !receiver.partitioned => continue,
-            _ if !held && !receiver.partitioned => (receiver.place, "it takes them all".into()),
+            _ if !held && !receiver.partitioned => {
+                (receiver.place, "it receives all of these streams".into())
+            }
             (Some(own), _) if !prompt => {
-                (own.place, format!("`{}` could see a later one without an earlier one", own.name))
+                (own.place, format!("`{}` could observe a later unit without an earlier one", own.name))
             }
-            (_, Some(lasts)) if !prompt => {
-                (lasts.place, "a crash could keep this of a later one, and lose an earlier one".into())
-            }
+            (_, Some(lasts)) if !prompt => (
+                lasts.place,
+                "a crash could keep this effect of a later unit, and lose an earlier unit".into(),
+            ),
             _ if receiver.partitioned
                 && let Some(ties) = tying(p, uses.role, routings) =>
             {
-                (ties.place, "this shows which keys were in one tick, whose units have an order".into())
+                (
+                    ties.place,
+                    "this reveals which keys shared a tick, and the units of ticks are ordered".into(),
+                )
             }
             _ if !by_key(p, uses.role, to, routings) => {
-                (receiver.place, "its rules may see in which order keys come".into())
+                (receiver.place, "its rules may observe the order in which keys arrive".into())
             }
             _ => continue,
         };
         let (place, sees) = match unheld(p, uses.role).filter(|_| p.role(uses.role).held) {
             Some(shows) => {
-                (shows.place, format!("`{}` is not held, and shows which tick came first", shows.name))
+                (shows.place, format!("`{}` is not held, and reveals which tick came first", shows.name))
             }
             None => (place, sees),
         };
@@ -173,11 +183,11 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             rule.place,
             format!("the stream of `{name}` would come from several partitions"),
         )
-        .here("nothing orders their streams among each other")
+        .here("their streams are not ordered relative to each other")
         .note(place, sees)
         .help(match held {
             true => {
-                "stream to one receiver, at once on an input; if that is partitioned, then by the same key"
+                "stream to one receiver, in the tick of an input; if the receiver is partitioned, use the same key"
             }
             false => {
                 "partition the receiver by the same key first, or split with acknowledgements (`asymmetric`)"
@@ -228,19 +238,21 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let deeds = Deeds::of(p);
     let other = sending.iter().find(|(_, rule)| rule.role != first.role);
     let other = other.map(|(_, rule)| {
-        (rule.place, "two partitions may take the units of two senders in different orders")
+        (rule.place, "two partitions may receive the units of two senders in different orders")
     });
     // Also a rule that a timer drives may tell the tick of a unit, by what is not old yet.
     let whole = p.rules_of(uses.role).map(|(id, _)| id).find(|id| deeds[id.index()].is_of_tick(p));
-    let whole =
-        whole.map(|id| (p.rules[id.index()].place, "this draws, numbers or sends `once` for the whole unit"));
-    let lasts = lasting(p, uses.role)
-        .map(|rule| (rule.place, "this lasts, and one partition may crash before it has done its share"));
+    let whole = whole.map(|id| {
+        (p.rules[id.index()].place, "this generates a value, numbers rows or sends `once` for the whole unit")
+    });
+    let lasts = lasting(p, uses.role).map(|rule| {
+        (rule.place, "this survives crashes, and one partition may crash before it has done its share")
+    });
     let Some((place, why)) = apart.and(other).or(lasts).or(whole) else { return Ok(()) };
-    Err(refuse("ordered", place, format!("a unit of `{}` would come apart", p.relation(stream).name))
+    Err(refuse("ordered", place, format!("a unit of `{}` would be split across partitions", p.relation(stream).name))
         .here(why)
         .note(p.relation(stream).place, "the stream")
-        .help("partition the sender by the same key first; for what lasts it must be `held`, too"))
+        .help("first partition the sender by the same key; for effects that survive crashes, the sender must also be `held`"))
 }
 
 /// Whether a sender that is partitioned already sends facts of one key from rules of that key.

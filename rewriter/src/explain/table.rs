@@ -27,8 +27,8 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
             (0, 0) => String::new(),
             (0, _) | (1, 0) => format!("see {first}"),
             (_, 0) => format!("see {first} to {}", reasons.len()),
-            (1, _) => format!("see {first}; or, for another way, {}", reasons.len()),
-            _ => format!("see {first} to {}; or, for another way, {}", reasons.len() - 1, reasons.len()),
+            (1, _) => format!("see {first}; for an alternative, see {}", reasons.len()),
+            _ => format!("see {first} to {}; for an alternative, see {}", reasons.len() - 1, reasons.len()),
         };
         let mut name = role.role.clone();
         let mut row = |what: String, moves: String| rows.push([std::mem::take(&mut name), what, moves]);
@@ -44,14 +44,17 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
                     );
                 }
                 for column in &role.spread {
-                    row(String::new(), format!("but ids drawn for the same `{column}` lie together"));
+                    row(
+                        String::new(),
+                        format!("but ids generated for the same `{column}` go to one partition"),
+                    );
                 }
                 if let Some(key) = nearly.as_ref().or(role.tried.as_ref()).filter(|_| !why.is_empty()) {
                     row(format!("after a change: by `{key}`, without a sequencer"), why);
                 }
             }
             (None, Some(key)) => row(format!("almost: partition by `{key}`"), why),
-            (None, None) if role.partitioned => row("is partitioned".into(), String::new()),
+            (None, None) if role.partitioned => row("already partitioned".into(), String::new()),
             (None, None) if role.obstacles.is_empty() => {
                 row("nothing".into(), "no rule to split off, no column to partition by".into())
             }
@@ -74,7 +77,7 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         if can.is_empty() && role.nearly.is_none() && role.ways.iter().any(|way| way.verdict.is_ok()) {
             row(
                 "splits that gain nothing".into(),
-                "a request would cost it as much as now; see the details".into(),
+                "the role's cost per request would not fall; see the details".into(),
             );
         }
     }
@@ -86,7 +89,7 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let _ = writeln!(out, "{}", line.trim_end());
     }
     if !reasons.is_empty() {
-        out += "\nIn the way, and what to change:\n";
+        out += "\nObstacles, and what to change:\n";
     }
     for (n, reason) in reasons.iter().enumerate() {
         let _ = write!(out, "\n{:>3}  {reason}", n + 1);
@@ -126,7 +129,7 @@ fn what(way: &Way) -> String {
 
 fn gain(way: &Way) -> String {
     let unasked = way.verdict.as_ref().is_ok_and(auto::accepts);
-    let trust = if unasked { "" } else { "; only if what the details take on trust is so" };
+    let trust = if unasked { "" } else { "; only under the assumptions in the details" };
     way.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))
 }
 

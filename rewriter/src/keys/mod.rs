@@ -261,7 +261,7 @@ impl<'p> Closure<'p> {
         if mode == Mode::Positive && asked {
             for (column, term) in relation.columns.iter().zip(&read.columns).skip(1) {
                 let argument = self.node(&format!("field {ARGUMENT}{}", column.name), &read.columns[..1]);
-                self.merge(argument, *term, "a `Req` tells its arguments");
+                self.merge(argument, *term, "a `Req` determines its arguments");
             }
         }
         // Within a tick a key has one value. Lattice columns may be read before they are final.

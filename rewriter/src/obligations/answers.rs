@@ -64,19 +64,21 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                     "`{name}` may be answered by two partitions, in either order: its `Req` travels in messages"
                 );
                 return Err(Against::new("answers", rule.place, message)
-                    .here("one answer")
+                    .here("one response")
                     .label(rival.place, "the other")
-                    .help("keep the `Req` in a table where the request was taken, and send an id from `unique()` in its place"));
+                    .help("keep the `Req` in a table at the node that received the request, and send an id from `unique()` in its place"));
             }
             return Err(Against::new(
                 "answers",
                 rule.place,
-                format!("`{name}` is answered by two rules, and the one that moves may lose its turn"),
+                format!(
+                    "`{name}` is answered by two rules, and the response of the moved rule may be overtaken"
+                ),
             )
             .here("answers later than in the original, or from another node")
-            .label(rival.place, "this answer may then be the first")
+            .label(rival.place, "this response may then arrive first")
             .help(
-                "let what remembers the request be gone once it is answered, or leave both rules on one node",
+                "delete the row that holds the request when it is answered, or keep both rules on one node",
             ));
         }
         if ordered(c, (id, run), (id, run))
@@ -91,23 +93,23 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             return Err(Against::new(
                 "answers",
                 rule.place,
-                format!("`{name}` may be repeated, and the answer to the repetition may come first"),
+                format!("`{name}` may be retried, and the response to the retry may arrive first"),
             )
-            .here("this need not say the same each time")
-            .help("answer from a record by `Req` (the machine `Sessions`), or leave this rule where the request is taken"));
+            .here("this may give a different response each time")
+            .help("answer from a record keyed by `Req` (the state machine `Sessions`), or keep this rule at the node that receives the request"));
         }
         let text = anabranch_dsl::print::rule_text(p, rule);
         out.push(Assumption::Answers { rule: text });
     }
     let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(c, &p.rules[id.index()]);
     if c.runs.keys().any(|id| elsewhere(id) && is_local(c, *id)) {
-        out.push(Assumption::Other("functions that rules call make up no `Req`".into()));
+        out.push(Assumption::Other("functions called by rules do not construct a `Req`".into()));
         let asked = p
             .relations
             .iter()
             .filter(|r| r.role == Some(c.role) && matches!(r.kind, RelationKind::Request(_)));
         if asked.flat_map(|r| &r.columns[1..]).any(|column| holds(p, column.ty.0.clone()) == Holds::Unknown) {
-            out.push(Assumption::Other("the program's own types bring no `Req` along in requests".into()));
+            out.push(Assumption::Other("the program's own types carry no `Req` inside requests".into()));
         }
     }
     Ok(out)

@@ -141,7 +141,7 @@ pub(crate) fn answers(
         _ => true,
     };
     let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
-    let because = format!("what every cut owes ({})", all.join(", "));
+    let because = format!("the obligations common to all splits and partitionings hold ({})", all.join(", "));
     Ok((Evidence { item: Item { rewrite, name: "owed" }, because, rules: Vec::new() }, assumed))
 }
 
@@ -270,7 +270,7 @@ fn heads(c: &Cutting<'_>) -> Result<(), Against> {
     let head = |d: &Deeds<'_>| d.writes.filter(|rel| !c.unread.contains(rel)).map(bundled);
     let Some((rel, (one, run), (other, _))) = c.apart(head) else { return Ok(()) };
     let (moved, stays) = if run.node == Node::Stays { (other, one) } else { (one, other) };
-    Err(Against::new("heads", c.place(moved), format!("the rules of `{}` cannot be parted", c.name(rel)))
+    Err(Against::new("heads", c.place(moved), format!("the rules of `{}` cannot be separated", c.name(rel)))
         .here("this rule moves")
         .label(c.place(stays), "this one stays")
         .help(format!(
@@ -290,7 +290,7 @@ fn stream(c: &Cutting<'_>) -> Result<(), Against> {
             c.place(other),
             format!("the ordered messages to `{}` cannot be sent by two parts", c.p.role(to).name),
         )
-        .here("sent by one half")
+        .here("sent by one part")
         .label(c.place(one), "sent by the other")
         .help("a unit of the stream is what one tick sends: move all its heads, or none"));
     }
@@ -302,11 +302,14 @@ fn stream(c: &Cutting<'_>) -> Result<(), Against> {
         return Err(Against::new(
             "stream",
             moves.place,
-            format!("`{}` and `{}` may come in one unit, which one half has to take", moves.name, stays.name),
+            format!(
+                "`{}` and `{}` may arrive in one unit, which a single part must receive",
+                moves.name, stays.name
+            ),
         )
-        .here("taken by the half that moves")
-        .label(stays.place, "taken by the half that stays")
-        .help("let one half take all ordered messages, and pass on what the other needs"));
+        .here("received by the part that moves")
+        .label(stays.place, "received by the part that stays")
+        .help("receive all ordered messages in one part, and forward what the other needs"));
     }
     Ok(())
 }
@@ -322,16 +325,17 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
         let (name, word) = (c.name(rel), word(rel).unwrap_or_default());
         // A stream has its own item, for what it asks besides.
         let item = if word == "ordered" { "ordered" } else { "once" };
-        let message = format!("`{name}` is {word}: what one tick sends of it must not leave in two");
+        let message =
+            format!("`{name}` is {word}: the messages of one tick must not be spread over two ticks");
         Against::new(item, place, message)
     };
     let without = |rel| match word(rel) {
-        Some("once") => "; or leave out `once` if its receiver does not mind repeats",
+        Some("once") => "; or remove `once` if its receiver tolerates duplicates",
         _ => "",
     };
     if let Some((rel, (one, _), (other, _))) = c.apart(sent) {
         return Err(twice(rel, c.place(other))
-            .here("sent by one half")
+            .here("sent by one part")
             .label(c.place(one), "sent by the other")
             .help(format!("move all rules that send it, or none{}", without(rel))));
     }
@@ -340,7 +344,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
             return Err(twice(rel, c.place(id))
                 .here(match run.ticks {
                     Ticks::Steps => "sent by each partition",
-                    _ => "sent in other ticks than before",
+                    _ => "sent in different ticks than in the original",
                 })
                 .help(format!("leave this rule where it is{}", without(rel))));
         }
@@ -362,7 +366,7 @@ fn event_driven(c: &Cutting<'_>) -> Result<(), Against> {
             _ => true,
         };
         if acts && !deeds.reads.iter().any(|m| m.drives(c.p)) {
-            let message = "this rule does something without an event";
+            let message = "this rule has an effect without a triggering event";
             return Err(
                 Against::new("event-driven", c.place(id), message).help("give it an event, or a timer")
             );
@@ -382,7 +386,7 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
         None => Ok(()),
         Some(w) => Err(Against::new("ends", Place(w.primary.0), w.message)
             .here("in the original this stops all rules of the role")
-            .help("let a timer carry it on")),
+            .help("drive it with a timer")),
     }
 }
 
@@ -399,20 +403,19 @@ fn start(c: &Cutting<'_>) -> Result<(), Against> {
     let Some((place, of_loss)) = c.rules().find_map(tells) else { return first_step(c) };
     if of_loss {
         let why =
-            "this happens when the role starts without its disk, and each of its nodes will start by itself";
+            "this runs when the role starts without its disk, and each of its nodes will start separately";
         return Err(Against::new("start", place, why).here("read here").help(
-            "only note the loss, by `lost(unique()) <= replaced()` into a durable table that is read without `old` and `new`, and let that rule stay, or go to a sequencer",
+            "only record the loss, with `lost(unique()) <= replaced()` into a durable table that is read without `old` and `new`; keep that rule in place, or at a sequencer",
         ));
     }
     Err(Against::new(
         "start",
         place,
-        "this also happens whenever the role starts, and each of its nodes will start by itself",
+        "this also runs whenever the role starts, and each of its nodes will start separately",
     )
     .here("read here")
     .help(
-        "what rules without an event derive from durable or constant rows is `new` at each start. Make it a view if it holds for ever; else give \
-         the rule that derives it an event: `start(_)`, a timer or a message",
+        "rows that event-free rules derive from durable or constant rows are `new` at each start. Use a view if they hold forever; otherwise give the deriving rule an event: `start(_)`, a timer or a message",
     ))
 }
 
@@ -443,22 +446,22 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
             format!("`start` leads to a change of `{name}`, which survives crashes: a crash could keep that change on one node and lose it on another")
         });
         let (message, there) = if let Some(lasting) = &lasting {
-            (lasting.as_str(), "this lasts")
+            (lasting.as_str(), "this survives crashes")
         } else if deeds.clock.is_some() && c.runs[&id].node != Node::Partition {
             (
                 "another node of the role may have answered before this one starts",
-                "this tells when it started",
+                "this reveals when it started",
             )
         } else if deeds.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
             (
                 "a start is one tick for all keys, and would be one in each partition",
-                "this draws, numbers or sends `once` for the whole tick",
+                "this generates a value, numbers rows or sends `once` for the whole tick",
             )
         } else if deeds.reads.iter().any(number) && c.runs[&id].node == Node::Partition {
-            ("each partition numbers its starts by itself", "this needs one number for all keys")
+            ("each partition numbers its starts separately", "this needs one number for all keys")
         } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
             (
-                "what a start sets off would be done later, or elsewhere, and requests could come before it",
+                "the effects of a start would happen later or on another node, and requests could overtake them",
                 "this follows from it",
             )
         } else {
@@ -466,7 +469,7 @@ fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
         };
         let or = match lasting.is_some() && c.runs[&id].node == Node::Partition && !c.sequenced {
             true => {
-                "; if each key may crash and start by itself, say `assume = [\"crashes\"]` in the plan's `cohash`"
+                "; if each key may crash and restart independently, set `assume = [\"crashes\"]` in the plan's `cohash`"
             }
             false => "",
         };
@@ -485,12 +488,17 @@ fn gone(c: &Cutting<'_>) -> Result<(), Against> {
             let elsewhere =
                 [request, gone].iter().any(|rel| c.taken.get(rel).is_some_and(|node| *node != run.node));
             if elsewhere || c.sequenced || run.ticks != Ticks::Own {
-                let message =
-                    format!("`{}` would be heard on another node than its request, or later", c.name(gone));
+                let message = format!(
+                    "`{}` would be delivered later, or on a different node than its request",
+                    c.name(gone)
+                );
                 return Err(Against::new("gone", c.place(id), message)
                     .here("read here")
-                    .label(c.p.relation(request).place, "only the node that takes this hears of its client")
-                    .help("keep this rule with those that take the request"));
+                    .label(
+                        c.p.relation(request).place,
+                        "only the node that receives this request learns that its client is gone",
+                    )
+                    .help("keep this rule with the rules that receive the request"));
             }
         }
     }
@@ -507,17 +515,19 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
         if c.sequenced || run.node == Node::Moves || run.ticks != Ticks::Own {
             // It stays, and what it sends is held back.
             if run.node == Node::Stays && run.ticks == Ticks::Held {
-                let message =
-                    format!("what this half sends waits for the other, and `{}` cannot", c.name(rel));
+                let message = format!(
+                    "the output of this part waits for the other part, but `{}` cannot wait",
+                    c.name(rel)
+                );
                 return Err(Against::new("calls", c.place(id), message)
-                    .here("calls a function outside, or takes its answer")
-                    .help("split off what calls nothing by another rewrite"));
+                    .here("calls an external function, or receives its response")
+                    .help("use another rewrite to split off the rules that make no calls"));
             }
             let message = format!("`{}` would be called, or answered, on another node or later", c.name(rel));
             return Err(Against::new("calls", c.place(id), message)
                 .here("this rule would move")
-                .label(c.p.relation(rel).place, "answers come to the node that called")
-                .help("leave the rules that call, and those that take the answers, where they are; such a role can be partitioned by a key of its calls, without a sequencer"));
+                .label(c.p.relation(rel).place, "responses go to the node that made the call")
+                .help("do not move the rules that make calls or receive their responses; such a role can be partitioned by a key of its calls, without a sequencer"));
         }
     }
     Ok(())
@@ -531,8 +541,10 @@ fn place(c: &Cutting<'_>) -> Result<(), Against> {
             walk::mentions(d.rule).into_iter().find(|m| c.p.relation(m.rel).replicated)
         });
         let Some(read) = read else { return Ok(()) };
-        let message =
-            format!("`{}` is replicated, and would be read at another time than before", c.name(read.rel));
+        let message = format!(
+            "`{}` is replicated, and would be read at a different time than in the original",
+            c.name(read.rel)
+        );
         return Err(Against::new("place", read.place, message)
             .here("read here")
             .help("leave this rule where it is"));
@@ -542,10 +554,10 @@ fn place(c: &Cutting<'_>) -> Result<(), Against> {
         Some((what, place)) => Err(Against::new(
             "place",
             place,
-            format!("`{what}` has another value once `{}` is partitioned", c.p.role(c.role).name),
+            format!("`{what}` has a different value once `{}` is partitioned", c.p.role(c.role).name),
         )
         .here("read here")
-        .help("a protocol that counts partitions is partitioned by hand: say `partitioned`, and where messages go")),
+        .help("partition a protocol that counts partitions by hand: declare the role `partitioned`, and route its messages")),
     }
 }
 
@@ -556,32 +568,34 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
         let mut or = "";
         let (message, place) = match run {
             Run { node: Node::Partition, .. } if !c.assume.clocks => {
-                or = "; if times are compared within one key only, say `assume = [\"clocks\"]` in the plan's `cohash`";
+                or = "; if times are compared within one key only, set `assume = [\"clocks\"]` in the plan's `cohash`";
                 ("each partition has a clock of its own", c.place(*id))
             }
             Run { ticks: Ticks::Units, .. } => {
-                ("the part takes a unit later than the tick that it comes from", *place)
+                ("the part receives a unit later than the tick that sent it", *place)
             }
             Run { ticks: Ticks::Sealed, .. } => {
                 ("this rule would run later, when all partitions have reported", *place)
             }
-            Run { ticks: Ticks::Held, .. } => ("this tick counts as later than it was", *place),
+            Run { ticks: Ticks::Held, .. } => {
+                ("this tick would get a later time than in the original", *place)
+            }
             _ => continue,
         };
         return Err(Against::new("clock", place, message).here("reads the clock").help(format!(
-            "let the sender tell the time in a column, or wait by a timer (`after delay while ..`, which begins anew after a crash){or}"
+            "send the time in a column, or wait with a timer (`after delay while ..`, which restarts after a crash){or}"
         )));
     }
     let Some((first, run, place)) = found.first() else { return Ok(()) };
     if let Some(&(id, timer)) = acts(c.p, &c.shifted()).first() {
         let message = format!(
-            "`{}` may fire too soon by `now_ms()`, since a part hears late of what happened",
+            "`{}` may fire too early relative to `now_ms()`, because a part learns of events late",
             c.name(timer)
         );
         return Err(Against::new("clock", c.place(id), message)
-            .here("does something when it fires")
-            .label(*place, "the time is told here")
-            .help("keep the timer where the time is read, or read the time nowhere"));
+            .here("has an effect when it fires")
+            .label(*place, "the time is read here")
+            .help("keep the timer in the part that reads the time, or do not read the time"));
     }
     match found.iter().find(|(_, other, _)| other.node != run.node) {
         None => Ok(()),
@@ -648,12 +662,12 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
         };
         let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
         let tells = match deeds.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input()) {
-            true => "feeds a durable machine in the order of ticks",
-            false => "tells the application in the order of ticks",
+            true => "feeds a durable state machine in tick order",
+            false => "notifies the application in tick order",
         };
         let chooses = deeds.lots.first().map(|(_, place)| *place).filter(|_| deeds.reads.iter().any(derived));
         let what = [
-            ("draws a value", deeds.draws),
+            ("generates a value", deeds.draws),
             ("reads the clock", deeds.clock),
             ("numbers the facts of one tick", deeds.numbers),
             ("chooses by the seed of its tick", chooses),
@@ -663,11 +677,11 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
             return Err(Against::new(
                 "pure",
                 place,
-                format!("this {what}, and what crosses arrives in other ticks than it came from"),
+                format!("this {what}, but facts that cross the split are regrouped into different ticks"),
             )
             .here("here")
             .label(c.place(id), "in this rule")
-            .help("compute it where the fact comes from, into an event, and let that cross"));
+            .help("compute it into an event in the part that sends the fact, and send that event across the split"));
         }
     }
     Ok(())
@@ -678,22 +692,22 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
         return Err(Against::new(
             "draws",
             c.place(other),
-            "the rules of this `on` block share a drawn value",
+            "the rules of this `on` block share a generated value",
         )
-        .here("this rule and the other would draw apart")
+        .here("this rule and the other would generate different values")
         .label(c.place(one), "on the other side, or earlier")
-        .help("name what the rule sends (`naming`): what was drawn is then in an event, which both read"));
+        .help("name what the rule sends (`naming`): the generated value is then in an event that both rules read"));
     }
     for (id, deeds, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Steps) {
         if let Some(place) = deeds.draws.or(deeds.lots.first().map(|(_, place)| *place)) {
             return Err(Against::new(
                 "draws",
                 place,
-                "each partition would draw, choose or number by itself",
+                "each partition would generate, choose or number separately",
             )
             .here("here")
             .label(c.place(id), "this runs in all partitions")
-            .help("do it in an event that no partition has a part in, and read that"));
+            .help("do it in an event that does not involve the partitions, and read that event"));
         }
     }
     // An id is routed by the first column of its event, and a timer leaves its durations behind.
@@ -706,9 +720,9 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
             return Err(Against::new(
                 "draws",
                 place,
-                "an id that is drawn here would be routed by another value",
+                "an id that is generated here would be routed by a different value",
             )
-            .here("drawn here")
+            .here("generated here")
             .label(timer.place, "this timer has no column but its duration")
             .help("give the timer a column"));
         }
@@ -727,7 +741,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
                 return Err(Against::new(
                     "draws",
                     *place,
-                    "two rules that choose in one tick may choose alike",
+                    "two rules that choose in one tick may make the same choice",
                 )
                 .here("on one side")
                 .label(c.place(other), "on the other side")
@@ -741,11 +755,11 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
 fn block(c: &Cutting<'_>) -> Result<(), Against> {
     let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.whole) else { return Ok(()) };
     let message =
-        "the rules of this `on` block do all or nothing, and each half would go by its own arithmetic";
+        "the rules of this `on` block fire all or nothing, but an arithmetic error would stop only one part";
     Err(Against::new("block", c.place(other), message)
-        .here("this rule and the other would part")
-        .label(c.place(one), "the other; some rule of their block calculates what may have no value")
-        .help("calculate it before the brace, `on .., let next = n + 1 {`: then it is a condition of both halves"))
+        .here("this rule and the other would be separated")
+        .label(c.place(one), "the other rule; a calculation in their block may fail")
+        .help("calculate it before the brace, `on .., let next = n + 1 {`: then it is a condition of both parts"))
 }
 
 /// A literal in the prefix of a block has the type that any of its rules gives it. So such a block must stay whole.

@@ -113,7 +113,7 @@ impl<'d> Builder<'d> {
     fn new(p: &'d Protocol, role: RoleId, d: &'d Division, sequencer: &str) -> Result<Builder<'d>, String> {
         let mut free = fresh::Names::of(p);
         if !free.is_free(sequencer) {
-            return Err(format!("`{sequencer}` is no free name for a role"));
+            return Err(format!("`{sequencer}` is not available as a role name"));
         }
         let steps = free.stem(sequencer);
         free.take(sequencer);

@@ -93,12 +93,12 @@ fn durable(p: &Protocol, led: &BTreeSet<RuleId>) -> Result<(), Box<Refusal>> {
                 "durable",
                 rule.place,
                 format!(
-                    "a step would be durable at the sequencer, and what it does to `{}` not yet",
+                    "a step would be durable at the sequencer before its effect on `{}` is",
                     p.relation(head).name
                 ),
                 "a crash between the two keeps one without the other",
                 &[],
-                "if it only cleans up, say `forget`; else let the partition do it on an event of its own",
+                "if it only cleans up, use `forget`; otherwise trigger it with one of the partition's own events",
             ));
         }
     }
@@ -123,7 +123,7 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             "partial",
             "held",
             r.place,
-            format!("`{}` is held: what it sends waits for its stream", r.name),
+            format!("`{}` is held: its output waits for its stream", r.name),
             "",
             &[],
             "partition it by co-hashing",
@@ -134,10 +134,10 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             "partial",
             "machine",
             machine.place,
-            format!("`{}` runs the machine `{}`", r.name, machine.name),
+            format!("`{}` runs the state machine `{}`", r.name, machine.name),
             "",
             &[],
-            "split the rules that feed the machine off, and partition the rest",
+            "split off the rules that feed the state machine, and partition the rest",
         ));
     }
     for (_, rule) in p.rules_of(role) {
@@ -149,8 +149,8 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
                     "partial",
                     "ordered",
                     m.place,
-                    format!("`{}` comes in a stream, in parts, or logged", relation.name),
-                    "its units would come apart",
+                    format!("`{}` arrives in a stream, in parts, or logged", relation.name),
+                    "its units would be split across partitions",
                     &[],
                     "partition before the sender is split by streams",
                 ));
@@ -185,9 +185,9 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             "independent",
             place,
             format!("nothing of `{}` is left for partitions", r.name),
-            "what has no key depends on what has it",
+            "state without the key depends on state with the key",
             &[],
-            "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key",
+            "rules that read rows with the key must not write state without it: write that state on a separate request or message that has no key",
         ));
     }
     Ok(())
@@ -215,7 +215,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 "static",
                 read.place,
                 format!("`{}` would be needed at the sequencer", p.relation(read.rel).name),
-                "it lies at the partitions",
+                "it is stored in the partitions",
                 &[],
                 "let the sequencer's rules read inputs, parameters and the role's instances alone",
             ));
@@ -236,9 +236,9 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                     format!(
                         "`{head}` has no key, and depends on `{name}`, which the sequencer does not have"
                     ),
-                    "what the sequencer keeps may not come of aggregates, or of a timer's rows",
+                    "the sequencer's state must not be derived from aggregates or from a timer's rows",
                     &[(read.place, "read here".into())],
-                    "derive it from each row by itself; let a timer send a message to `me`, and act on that",
+                    "derive it from each row separately; let a timer send a message to `me`, and act on that message",
                 ));
             }
             return Err(refuse(
@@ -246,12 +246,12 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 "independent",
                 scope.place,
                 format!(
-                    "`{head}`, which this key does not spread, depends on `{}`, which lies in partitions",
+                    "`{head}` is not partitioned by this key, but depends on `{}`, which is",
                     p.relation(read.rel).name
                 ),
                 "the sequencer would need rows of all partitions",
-                &[(read.place, "lies in partitions".into())],
-                "rules that read rows with the key may only read state without it: write that state on a request or message of its own, which has no key, and not by an aggregate",
+                &[(read.place, "stored in the partitions".into())],
+                "rules that read rows with the key must not write state without it: write that state on a separate request or message that has no key, and not with an aggregate",
             ));
         }
     }
@@ -290,7 +290,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                         format!("`{name}` carries the key, and writes state that all keys share"),
                         "each one would freeze all partitions",
                         &[(rule.place, format!("here `{name}` works for its key"))],
-                        "let it compare only, and write by a message of its own",
+                        "only compare here, and write on a separate message",
                     ));
                 }
             }
@@ -309,7 +309,7 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
                 "deferred",
                 rule.place,
                 "a step of the sequencer would take two ticks",
-                "partitions apply a step as one",
+                "partitions apply a step atomically",
                 &[],
                 "let keyless state only grow: `<=`, lattice columns, no deletion",
             ));
@@ -387,10 +387,10 @@ fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Ref
                 "view",
                 scope.place,
                 format!(
-                    "this holds as long as `{}` does, which is copied anew after a crash",
+                    "this holds as long as `{}` does, which is copied again after a crash",
                     p.relation(read.rel).name
                 ),
-                "it would become new then, though it had been so before",
+                "it would then trigger `new` a second time",
                 &[(read.place, "state of the sequencer".into())],
                 "compare with it in rules that have an event",
             ));
@@ -425,10 +425,10 @@ fn applied(
                     "partial",
                     "outputs",
                     rule.place,
-                    "every partition would aggregate the same rows, so they would be taken as often",
+                    "every partition would aggregate the same rows, so they would be counted once per partition",
                     "all that this reads is known to all partitions",
                     &[],
-                    "aggregate something that has the key, or let the rule take each row by itself",
+                    "aggregate something that has the key, or handle each row separately",
                 ));
             }
             if let Some(read) = keyed.first().filter(|_| !lies) {
@@ -441,7 +441,7 @@ fn applied(
                         p.relation(read.rel).name
                     ),
                     "all partitions see the event",
-                    &[(read.place, "its rows lie in one of them".into())],
+                    &[(read.place, "its rows are in only one of them".into())],
                     "let an event with the key ask for it, or aggregate over the keys and seal the sum",
                 ));
             }
@@ -461,9 +461,9 @@ fn applied(
                 "view",
                 e.place,
                 "this may panic, and would be evaluated where an atom to its right has no rows",
-                "only what stands to the left guards it",
+                "only the atoms to its left guard it",
                 &[],
-                "write it behind all atoms of the rule, and not in the prefix of an `on` block",
+                "write it after all atoms of the rule, and not in the prefix of an `on` block",
             ));
         }
         // Whichever half comes last makes it new: a step does, or the partition's own tick.
@@ -480,12 +480,12 @@ fn applied(
                 "view",
                 rule.place,
                 format!(
-                    "this becomes new with `{}`, which the sequencer has, and with more",
+                    "this `new` depends both on `{}`, which the sequencer holds, and on other state",
                     p.relation(read.rel).name
                 ),
-                "a step would not tell of all, and a copy is brought anew after a crash",
+                "a step would not report every change, and the copy is sent again after a crash",
                 &[(read.place, "state of the sequencer".into())],
-                "write a rule for each: one with `new` of what has the key, which compares with the rest, and one the other way round",
+                "write two rules: one with `new` of the keyed state, which compares it with the rest, and one the other way round",
             ));
         }
         if d.kinds[&id] != Kind::Applied {
@@ -501,7 +501,7 @@ fn applied(
                 "negated",
                 read.place,
                 format!("`{}` happens at the sequencer", p.relation(read.rel).name),
-                "that it does not is known there only",
+                "only the sequencer knows that it did not happen",
                 &[],
                 "negate it where it is derived",
             ));
@@ -530,10 +530,13 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                         "sealing",
                         "keyless",
                         rule.place,
-                        format!("`{}` lies in partitions, and the sum does not", p.relation(read.rel).name),
+                        format!(
+                            "`{}` is stored in the partitions, but the sum is not",
+                            p.relation(read.rel).name
+                        ),
                         "this reads both",
                         &[(read.place, "by the key".into())],
-                        "send what has the key by itself",
+                        "send the keyed data separately",
                     ));
                 }
                 if !sends {
@@ -566,7 +569,7 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                             "lookup",
                             read.place,
                             format!(
-                                "`{}` is looked up when the parts are together, and may have changed",
+                                "`{}` is looked up when the partial results are combined, and may have changed by then",
                                 p.relation(read.rel).name
                             ),
                             "",
@@ -601,7 +604,7 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
             {
                 (
                     a.place,
-                    "asked at the decision, when its variables have no value yet",
+                    "evaluated at the decision, when its variables are not bound yet",
                     "negate only with variables that atoms of the sequencer before it bind",
                 )
             }
@@ -609,20 +612,26 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
             Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)
                 if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random)) =>
             {
-                (e.place, "it would be drawn for other bindings", "draw it in an event, and read that here")
+                (
+                    e.place,
+                    "it would be generated for other bindings",
+                    "generate it in an event, and read that event here",
+                )
             }
             Literal::NewJoin(_, place) => {
                 (*place, "new at the decision alone", "derive an event from it, and read that here")
             }
             _ => continue,
         };
-        let message = "this cannot be kept until the parts are together";
+        let message = "this cannot be kept until the partial results are combined";
         return Err(refuse("sealing", "lookup", place, message, here, &[], help));
     }
     let head = anabranch_dsl::strata::head_exprs(&rule.head);
     if let Some(e) = head.into_iter().find(|e| walk::holes(e).contains(&&Hole::Unique)) {
-        let (message, here) =
-            ("this cannot be kept until the parts are together", "the id would be routed by another value");
+        let (message, here) = (
+            "this cannot be kept until the partial results are combined",
+            "the id would be routed by another value",
+        );
         return Err(refuse(
             "sealing",
             "lookup",
@@ -630,7 +639,7 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
             message,
             here,
             &[],
-            "draw it in an event, and read that here",
+            "generate it in an event, and read that event here",
         ));
     }
     if let Head::Send { rel, .. } = &rule.head
@@ -644,9 +653,9 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
                 "`{}` is logged, and would be sent later than the rest of its tick",
                 p.relation(*rel).name
             ),
-            "a crash before the parts are together keeps one without the other",
+            "a crash before the partial results are combined keeps one without the other",
             &[],
-            "leave out `logged`, and let whoever needs it ask again",
+            "remove `logged`, and let the receiver ask again",
         ));
     }
     Ok(())
@@ -672,7 +681,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
             "sealing",
             "aggregate",
             aggregate.place,
-            "the parts of this aggregate do not make up the whole",
+            "this aggregate cannot be computed from partial results",
             here,
             &[],
             help,
@@ -695,7 +704,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
         .all(|var| is_column(&var))
     {
         return apart(
-            "two groups may have the same columns, and would be taken for one",
+            "two groups may have the same columns, and would be merged",
             "bind what it groups by with `let`, and write that variable into the head",
         );
     }
@@ -706,18 +715,21 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
             let counted =
                 (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
             if !tells_partition(&masked, d, &mut closure, counted.as_deref(), &[]) {
-                return apart("two partitions may count the same", "count something that tells the key");
+                return apart(
+                    "two partitions may count the same value",
+                    "count something that determines the key",
+                );
             }
         }
         AggregateFn::MinBy | AggregateFn::MaxBy => {
             return apart(
-                "each partition would tell the value, and not what it was chosen by",
-                "take the least or greatest of pairs: `max((b, v))` for `max(b => v)`",
+                "each partition would report the value, but not the column that it was chosen by",
+                "take the minimum or maximum of pairs: `max((b, v))` for `max(b => v)`",
             );
         }
         _ => {
             return apart(
-                "only counts, sums, least and greatest can be put together",
+                "only counts, sums, minima and maxima can be combined",
                 "use `count`, `sum`, `min` or `max`",
             );
         }
@@ -773,7 +785,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         Evidence {
             item: item("partial", "independent"),
             because: format!(
-                "the sequencer has {}, and reads nothing that lies in partitions",
+                "the sequencer holds {}, and reads nothing that is stored in partitions",
                 names(&mut d.shared.iter())
             ),
             rules: rules(Kind::Sequencer),
@@ -781,7 +793,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         Evidence {
             item: item("partial", "replicated"),
             because: format!(
-                "partitions read {}, which only grows, and change nothing of it",
+                "partitions read {}, which only grows, and never change it",
                 names(&mut d.copied.iter())
             ),
             rules: rules(Kind::Partition),
@@ -789,15 +801,16 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         Evidence {
             item: item("partial", "outputs"),
             because: format!(
-                "on {} each partition does what belongs to its rows; nothing of it is durable but forgetting",
+                "on {} each partition updates its own rows; only `forget` affects durable state",
                 names(&mut d.seen.iter())
             ),
             rules: rules(Kind::Applied),
         },
         Evidence {
             item: item("partial", "fate"),
-            because: "what waits, is frozen or copied is volatile: sequencer and partitions share fate"
-                .into(),
+            because:
+                "queued, frozen and copied state is volatile, so the sequencer and the partitions share fate"
+                    .into(),
             rules: Vec::new(),
         },
     ];
@@ -811,7 +824,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         established.push(Evidence {
             item: item("sealing", "aggregate"),
             because: format!(
-                "{} put together from the parts of all partitions before anything is sent",
+                "{} combined from the partial results of all partitions before anything is sent",
                 names(&mut d.parts.iter())
             ),
             rules: rules(Kind::Part).into_iter().chain(rules(Kind::Sealed)).collect(),
@@ -825,7 +838,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         let rule = &p.rules[id.index()];
         if aggregates_of(&rule.head).iter().any(|a| a.function == AggregateFn::Sum) {
             let text = anabranch_dsl::print::rule_text(p, rule);
-            assumptions.push(Assumption::Other(format!("`{text}` has a value in each partition")));
+            assumptions.push(Assumption::Other(format!("`{text}` does not overflow in any partition")));
         }
     }
     assumptions.sort();

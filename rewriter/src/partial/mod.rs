@@ -111,7 +111,8 @@ fn crossing_ghost(p: &Protocol, ghost: RelId) -> Box<Refusal> {
 
 fn failed(p: &Protocol, role: RoleId, error: String) -> Box<Refusal> {
     let place = p.role(role).place;
-    let diagnostic = Diagnostic::error("partial", place.0, format!("the result is no protocol: {error}"))
-        .help("this may be a fault of the rewriter: please report it with the protocol");
+    let diagnostic =
+        Diagnostic::error("partial", place.0, format!("the result is not a valid protocol: {error}"))
+            .help("this may be a bug in the rewriter: please report it with the protocol");
     Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
 }

@@ -20,16 +20,18 @@ pub struct Derivation {
     pub protocol: Protocol,
 }
 
-/// What was done, what it rests on, and the roles that come of it.
+/// Each step with its assumptions, then the resulting roles. `{:#}` also lists the preconditions that were checked.
 impl fmt::Display for Derivation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (n, step) in self.steps.iter().enumerate() {
             writeln!(f, "{}. {}", n + 1, step.justification.title)?;
-            for evidence in &step.justification.established {
-                writeln!(f, "   {:<12} {}", evidence.item.name, evidence.because)?;
+            if f.alternate() {
+                for evidence in &step.justification.established {
+                    writeln!(f, "   {:<12} {}", evidence.item.name, evidence.because)?;
+                }
             }
             for assumption in &step.justification.assumptions {
-                writeln!(f, "   {:<12} {assumption}", "on trust")?;
+                writeln!(f, "   {:<12} {assumption}", "assumes")?;
             }
         }
         let p = &self.protocol;
@@ -151,7 +153,7 @@ fn find(p: &Protocol, name: &str, rewrite: &'static str) -> Result<RoleId, Box<R
     found.map(|i| RoleId(i as u32)).ok_or_else(|| {
         let names: Vec<String> = p.roles.iter().map(|r| format!("`{}`", r.name)).collect();
         let diagnostic = Diagnostic::error("role", p.place.0, format!("there is no role `{name}`"))
-            .help(format!("there is {}", names.join(", ")));
+            .help(format!("the roles are {}", names.join(", ")));
         Box::new(Refusal { item: crate::Item { rewrite, name: "role" }, diagnostic })
     })
 }

@@ -21,7 +21,7 @@ pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
         derivation.protocol.name, derivation.base
     ));
     line("");
-    line("Derivation:");
+    line("Steps, each with the preconditions that were checked:");
     for (n, step) in derivation.steps.iter().enumerate() {
         line("");
         for text in wrapped(&format!("{}. {}", n + 1, step.justification.title), 3) {
@@ -37,7 +37,7 @@ pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
         derivation.steps.iter().flat_map(|step| &step.justification.assumptions).collect();
     if !trusted.is_empty() {
         line("");
-        line("Taken on trust:");
+        line("Assumptions (not checked from the rules):");
         line("");
         for assumption in trusted {
             for text in wrapped(&format!("- {assumption}"), 2) {

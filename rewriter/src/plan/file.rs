@@ -129,7 +129,7 @@ pub fn parse(text: &str) -> Result<Plan, PlanError> {
     let raw: RawPlan =
         toml::from_str(text).map_err(|e| PlanError { message: e.message().to_owned(), place: e.span() })?;
     if !anabranch_dsl::fresh::is_name(raw.name.get_ref()) {
-        let message = format!("`{}` is no name for a protocol", raw.name.get_ref());
+        let message = format!("`{}` is not a valid name for a protocol", raw.name.get_ref());
         return Err(PlanError::at(raw.name.span(), message));
     }
     let mut roles = BTreeMap::new();

@@ -629,7 +629,7 @@ fn who_waits_asked_here() {
     let p = parse(&node(globals, "reply ask(r, k) <~ tell(k), open(r);"));
     let done = cohash_by(&p, role(&p, "node"), "k").unwrap_or_else(|r| panic!("{}", r.diagnostic));
     let assumed = done.justification.assumptions;
-    assert!(assumed.iter().any(|a| a.to_string().contains("answers a request once")), "{assumed:#?}");
+    assert!(assumed.iter().any(|a| a.to_string().contains("answers a request only once")), "{assumed:#?}");
 }
 
 /// What is absent in one partition is absent in all others, so a timer over an absence would fire in each.
@@ -682,7 +682,8 @@ fn a_key_has_a_type_of_its_own() {
         let refusal = cohash_by(&p, role(&p, "s"), &format!("put by {key}")).err();
         assert_eq!(refusal.is_none(), typed, "{key}");
         assert_eq!(
-            refusal.is_some_and(|refusal| refusal.diagnostic.message.contains("depends on where it stands")),
+            refusal
+                .is_some_and(|refusal| refusal.diagnostic.message.contains("is inferred from its context")),
             !typed,
             "{key}"
         );

@@ -55,7 +55,7 @@ fn a_round() {
     assert_eq!(
         assumed(&out),
         [
-            "`begin` has one row for each (n), ever: what the part does for it begins once, at any instance and in any incarnation"
+            "`begin` has at most one row for each (n) over all time: the part starts its work for a key only once, across all instances and incarnations"
         ]
     );
     // Without the echo it is what the monotone rewrite refuses.
@@ -150,5 +150,5 @@ fn proxy_leaders_of_multi_paxos() {
     }
     assert!(block(&out, "proposer").contains("propose_to_proxy("));
     assert_eq!(assumed(&out).len(), 1);
-    assert!(assumed(&out)[0].starts_with("`propose` has one row for each (b, slot), ever"));
+    assert!(assumed(&out)[0].starts_with("`propose` has at most one row for each (b, slot) over all time"));
 }

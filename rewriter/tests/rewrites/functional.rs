@@ -183,7 +183,7 @@ fn answers() {
     let later = "event said(r, v) <= late(r), kv(_, v); reply get(r, v) <~ said(r, v);";
     assert_eq!(
         assumed(&check(&format!("{rest} {later}"), &["get"])),
-        ["`reply get(r, v) <~ said(r, v)` answers a request once, or always alike"]
+        ["`reply get(r, v) <~ said(r, v)` answers a request only once, or always with the same response"]
     );
     // What remembers the request is gone once it is answered: that is seen.
     let gone = format!("{later} held(r) <- said(r, _);")

@@ -328,7 +328,10 @@ asked(r, t) <- new answer(r, t);"
     let program =
         answered.replace("reply ask(r, true)", "told(7) @ sink.at(0) <~ ask(_, _); reply ask(r, true)");
     let out = check(&program, &heads);
-    assert_eq!(assumed(&out), ["`asked` has one row for each (t), ever: `answer` answers once for each"]);
+    assert_eq!(
+        assumed(&out),
+        ["`asked` has at most one row for each (t) over all time: `answer` answers once for each"]
+    );
     // Without the tombstone, or with a key that is not joined.
     against(&program.replace(", !done(t);", ";"), &heads, "forgets", "answer(r, t) <=");
     against(&program.replace("done(t: u64)", "done(t: Max<u64>)"), &heads, "forgets", "!done(t)");

@@ -35,8 +35,8 @@ fn ids_that_do_not_spread_are_named() {
         );
         table("p", "p.rs", &[first(&text)])
     };
-    assert!(told("mode, req").contains("ids drawn for the same `paired(mode)` lie together"));
-    assert!(!told("req, mode").contains("lie together"));
+    assert!(told("mode, req").contains("ids generated for the same `paired(mode)` go to one partition"));
+    assert!(!told("req, mode").contains("go to one partition"));
 }
 
 #[test]
@@ -76,8 +76,8 @@ at bank {
     assert!(bank.ways.iter().any(|way| way.partitions() && way.verdict.is_ok()), "{bank:#?}");
     let page = table("accounts", "accounts.rs", &[bank]);
     assert!(page.contains("bank  partition by `account`"), "{page}");
-    assert!(page.contains("all 6 rules, each partition for its own keys"), "{page}");
-    assert!(!page.contains("In the way"), "{page}");
+    assert!(page.contains("all 6 rules are sharded by key"), "{page}");
+    assert!(!page.contains("Obstacles"), "{page}");
 }
 
 #[test]

@@ -389,7 +389,10 @@ fn sealed_sums_are_taken_on_trust() {
         ));
         let p = parse(&text);
         let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|r| panic!("{}", r.diagnostic));
-        done.justification.assumptions.iter().any(|a| a.to_string().contains("has a value in each partition"))
+        done.justification
+            .assumptions
+            .iter()
+            .any(|a| a.to_string().contains("does not overflow in any partition"))
     };
     assert!(assumed("sum(v)"));
     assert!(!assumed("count(k)") && !assumed("max(v)"));

@@ -59,13 +59,16 @@ fn mistakes_have_places() {
     assert!(wrong("key =", "assume = [\"luck\"]\nkey =").starts_with("20:11: `luck` cannot be assumed"));
     assert_eq!(
         wrong("\"add#1\"", "\"add#one\""),
-        "15:17: `add#one` names no head: write a relation's name, or `name#1` for its second rule"
+        "15:17: `add#one` is not a rule head: write a relation's name, or `name#1` for its second rule"
     );
     assert_eq!(
         wrong("partitions = 3", "partitions = 0"),
         "24:14: the `partitions` of `follower` cannot be 0"
     );
-    assert_eq!(wrong("counter_scaled", "counter scaled"), "2:8: `counter scaled` is no name for a protocol");
+    assert_eq!(
+        wrong("counter_scaled", "counter scaled"),
+        "2:8: `counter scaled` is not a valid name for a protocol"
+    );
     assert!(wrong("rules", "rule").starts_with("8:1: unknown field `rule`"), "{}", wrong("rules", "rule"));
 }
 

@@ -26,7 +26,7 @@ fn clients_cannot_tell() {
         [matched, undone, open] = [matched + came.matched, undone + came.undone, open + came.open];
     }
     println!("{matched} histories matched, in {undone} a node went back; {open} not decided");
-    assert!(undone > 0, "no node ever had to go back");
+    assert!(undone > 0, "no node ever had to roll back");
     assert!(open * 10 < matched, "too many searches came to no end");
 }
 
@@ -34,5 +34,5 @@ fn clients_cannot_tell() {
 fn clients_can_tell_if_nodes_forget_what_they_rest_on() {
     let runtime = Runtime { breach: Some(Breach::Forgets), ..Runtime::default() };
     let wrong = compared(runtime, 300).find_map(|(_, came)| came.wrong).expect("it got away");
-    assert!(wrong.contains("under group commit nobody is told"), "{wrong}");
+    assert!(wrong.contains("under group commit no client sees this history"), "{wrong}");
 }

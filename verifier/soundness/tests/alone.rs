@@ -171,7 +171,7 @@ fn who_never_answers_is_not_one_who_may() {
     let base = "role n; request ping() -> () at n; request ask() -> () at n;
         at n { timer beat after 1s; table up(x: u64); up(1) <= beat(); reply ping(r) <~ ping(r); reply ask(r) <~ ask(r), up(1); }";
     let checked = checked(base, &base.replace("up(1) <=", "up(2) <="));
-    assert!(checked.to_string().starts_with("DIFFERENT: the base answers `ask`,"), "{checked}");
+    assert!(checked.to_string().starts_with("DIFFERENT: the original answers `ask`,"), "{checked}");
 }
 
 /// An answer may be lost in a crash also if the client's next request would have held a part of it: it is then asked without.

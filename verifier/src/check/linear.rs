@@ -130,17 +130,18 @@ fn explain<M: Model>(
         "no order{of_key} explains {culprit}, which must take effect by event {}",
         stuck.event
     ));
-    because.push("these answers cannot all be right, whatever became of other operations:".into());
+    because.push("these responses cannot all be correct, whatever the outcome of other operations:".into());
     let kept: Vec<&Operation> = small.iter().filter(|op| op.outcome.is_ok()).collect();
-    because.extend(kept.iter().map(|op| format!("  {op}, over by event {}", op.completed.unwrap_or(0))));
+    because.extend(kept.iter().map(|op| format!("  {op}, completed by event {}", op.completed.unwrap_or(0))));
     let open = small.iter().filter(|op| {
         !op.outcome.is_ok() && part.iter().any(|o| o.invoked == op.invoked && !o.outcome.is_ok())
     });
-    because.extend(open.map(|op| format!("  {op}: it may have happened or not, which does not help")));
-    because.push("what can be explained before it leads to:".into());
+    because
+        .extend(open.map(|op| format!("  {op}: outcome unknown, and neither outcome explains the history")));
+    because.push("the linearizable orders before it lead to:".into());
     for (state, order) in stuck.states.iter().take(4) {
         let would = match model.apply(state, &culprit.f, &culprit.args) {
-            Some((_, reply)) => format!("it would answer {reply:?}"),
+            Some((_, reply)) => format!("it would return {reply:?}"),
             None => "it cannot happen".into(),
         };
         let tail: Vec<String> =

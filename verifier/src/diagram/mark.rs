@@ -19,7 +19,7 @@ pub(super) fn cuts(trace: &Trace, layout: &Layout, out: &mut String) {
         let end = healed.get(cut).copied().unwrap_or(layout.height - 14.0);
         let width = layout.width - 82.0;
         let names = |peers: &[Peer]| peers.iter().map(|&p| layout.short(p)).collect::<Vec<_>>().join(" ");
-        let words = if *both_ways { "cut off from" } else { "cannot reach" };
+        let words = if *both_ways { "partitioned from" } else { "cannot reach" };
         let text = format!("{} {words} {}", names(from), names(to));
         let _ = write!(
             out,
@@ -98,7 +98,7 @@ pub(super) fn dependencies(trace: &Trace, layout: &Layout, out: &mut String) {
             let Some(from) = appended(trace, layout, at, other.node, other.record) else { continue };
             let name = |node: usize| trace.name(Peer::Node(node));
             let title = format!(
-                "record {record} of {} rests on record {} of {}",
+                "record {record} of {} depends on record {} of {}",
                 name(*node),
                 other.record,
                 name(other.node)
@@ -184,14 +184,14 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
             let (x, name) = node(*n);
             let changes: Vec<String> =
                 changes.iter().map(|c| format!("{}{}", if c.added { "+" } else { "-" }, c.fact)).collect();
-            let title = format!("{name} writes log record {record} at {when}{}", list(&changes));
+            let title = format!("{name} writes WAL record {record} at {when}{}", list(&changes));
             group(out, "append", &title, &format!(r#"<path d="M{:.1} {y:.1}h7"/>"#, x - 18.0));
         }
         What::Undo { node: n, record } => {
             let (x, name) = node(*n);
             let from = appended(trace, layout, at, *n, record + 1).unwrap_or(y - 8.0);
             let title = format!(
-                "{name} goes back to log record {record} at {when}: another node has lost what came later"
+                "{name} rolls back to WAL record {record} at {when}: another node lost records that the later ones depend on"
             );
             group(
                 out,
@@ -212,8 +212,8 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
             let (x, name) = node(*n);
             let (end, done) = flush_end(trace, layout, at, *n, *upto);
             let title = format!(
-                "{name} flushes its log up to record {upto} from {when}{}",
-                if done { "" } else { ", and never ends" }
+                "{name} fsyncs its WAL up to record {upto} from {when}{}",
+                if done { "" } else { ", and never finishes" }
             );
             let cap = if done {
                 format!(r#"<path class="stable" d="M{:.1} {end:.1}h9"/>"#, x - 19.0)
@@ -240,7 +240,7 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
                     ("told no", format!("failed: {error}"), format!("is told that it failed: {error}"))
                 }
                 Answer::Unknown { error } => {
-                    ("told no", "unknown".into(), format!("gives up, the outcome is unknown: {error}"))
+                    ("told no", "unknown".into(), format!("times out, the outcome is unknown: {error}"))
                 }
             };
             let title = format!("client.{client} {whole}, at {when}");
@@ -260,7 +260,7 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
         }
         What::Cut { from, to, both_ways, .. } => {
             let names = |peers: &[Peer]| peers.iter().map(|&p| layout.short(p)).collect::<Vec<_>>().join(" ");
-            let words = if *both_ways { "cut off from" } else { "cannot reach" };
+            let words = if *both_ways { "partitioned from" } else { "cannot reach" };
             banner(layout, "cut", y - 3.0, &format!("{} {words} {}", names(from), names(to)), out);
         }
         What::Heal { .. } => banner(layout, "cut", y - 3.0, "healed", out),

@@ -82,10 +82,10 @@ impl Flight<'_> {
         let _ = match self.end {
             Some((_, us, None)) => write!(title, ", arrived at {}", text::time(us)),
             Some((_, us, Some(why))) => write!(title, ", lost at {} ({why})", text::time(us)),
-            None => write!(title, ", still on its way"),
+            None => write!(title, ", still in flight"),
         };
         if self.copy {
-            title += "\na copy: the network delivers it once more";
+            title += "\na duplicate: the network delivers the message again";
         }
         text::escape(&title)
     }

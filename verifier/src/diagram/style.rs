@@ -85,7 +85,7 @@ pub(super) fn legend(y: f64, out: &mut String) {
         (84.0, "restart", r#"<g class="restart"><path d="M14-6l7 12h-14z"/></g>"#),
         (
             150.0,
-            "log: write, flush, stable",
+            "WAL: write, fsync, durable",
             r#"<g class="append"><path d="M4-5h7"/></g><g class="flush"><path class="bar" d="M20-7V6"/><path class="stable" d="M15.500 6h9"/></g>"#,
         ),
         (
@@ -95,7 +95,7 @@ pub(super) fn legend(y: f64, out: &mut String) {
         ),
         (
             110.0,
-            "network cut",
+            "network partition",
             r#"<g class="cut"><rect class="area" x="2" y="-8" width="24" height="16"/><path d="M2-8h24M2 8h24"/></g>"#,
         ),
     ];

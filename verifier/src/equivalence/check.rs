@@ -275,7 +275,7 @@ impl Checked {
             (self.clients < clients, format!("{clients} clients")),
             (
                 self.taken < asks,
-                format!("more than {} of the {asks} requests, since a client waits for ever", self.taken),
+                format!("more than {} of the {asks} requests, because a client waits forever", self.taken),
             ),
         ];
         all.into_iter().filter_map(|(lacks, what)| lacks.then_some(what)).collect()
@@ -321,36 +321,42 @@ impl Checked {
 
     /// What was covered, in a line or two, without the verdict.
     pub fn covered(&self) -> String {
+        self.coverage().join("; ")
+    }
+
+    /// What was covered, as one short phrase per aspect.
+    fn coverage(&self) -> Vec<String> {
         let (all, some) = self.scripts;
-        let mut out = format!(
-            "{} histories of {} chosen lists of up to {} requests",
+        let mut out = vec![format!(
+            "{} histories from {} selected sequences of up to {} requests",
             self.histories.0,
             all + some,
             self.longest
-        );
-        out += match (all, some) {
-            (_, 0) => " in all orders of events",
-            (0, _) => " in some orders of events",
-            _ => "",
+        )];
+        let orders = match (all, some) {
+            (_, 0) => "all interleavings".to_string(),
+            (0, _) => "some interleavings".to_string(),
+            _ => format!("all interleavings of {all} sequences, some of the other {some}"),
         };
-        if all > 0 && some > 0 {
-            out += &format!(" ({all} of them in all orders of events)");
+        out.push(format!("{orders}, {} crashes", if self.crashes { "with" } else { "without" }));
+        if self.limited {
+            out.push("each timer fired at most a few times".to_string());
         }
-        out += if self.crashes { ", with crashes" } else { ", without crashes" };
-        out += if self.limited { ", each timer firing a few times at most" } else { "" };
         if self.long + self.lockstep > 0 {
-            out += &format!(", and {} long runs", self.long + self.lockstep);
-            out += if self.limited { " in which timers fire freely" } else { "" };
+            let timers = if self.limited { ", in which timers fire freely" } else { "" };
+            out.push(format!("{} additional long runs{timers}", self.long + self.lockstep));
         }
         if self.undecided > 0 {
-            out += &format!(
-                "; of the random runs {} stayed undecided, as all do in which a crash makes the client give up",
+            out.push(format!(
+                "{} random runs were undecided, as is every run in which a crash makes the client time out",
                 self.undecided
-            );
+            ));
         }
         if let Some(why) = self.stops() {
-            out += &format!("; runs in which the base itself stops are compared up to there ({why})");
-            out += if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
+            let unless = if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
+            out.push(format!(
+                "runs in which the original halts are compared up to that point ({why}){unless}"
+            ));
         }
         out
     }
@@ -546,77 +552,91 @@ impl Checked {
 impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.judgement() {
-            Judgement::Matched => writeln!(f, "matched: no difference in {}", self.covered())?,
+            Judgement::Matched => {
+                writeln!(f, "matched: no difference found in a bounded scope")?;
+                self.coverage().iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+            }
             Judgement::Different => match &self.different {
                 Some(found) => {
                     let base = match self.evidence {
                         Evidence::Sample(runs) => format!(
-                            "showed in none of {runs} runs with the same pauses of the client, in which timers fire, and the same faults"
+                            "in any of {runs} runs with the same client pauses (in which timers fire) and the same faults"
                         ),
                         Evidence::AtRest => {
-                            "never shows, if all messages arrive before the client asks again".into()
+                            "in any run in which all messages arrive before the client's next request".into()
                         }
-                        Evidence::AllOrders => "never shows".into(),
+                        Evidence::AllOrders => "in any run of this scope".into(),
                     };
-                    writeln!(f, "DIFFERENT: what clients see here, the base {base}")?;
+                    writeln!(
+                        f,
+                        "DIFFERENT: clients can distinguish this protocol from the original\n  the original did not produce the following history {base}"
+                    )?;
                     write!(f, "{}", found.talk)?;
                     if !self.params.is_empty() {
                         let each =
                             self.params.iter().map(|(name, value)| format!(" --param {name}={value:?}"));
-                        writeln!(f, "  in both, large params were made small:{}", each.collect::<String>())?;
+                        writeln!(
+                            f,
+                            "  large params were reduced in both protocols:{}",
+                            each.collect::<String>()
+                        )?;
                     }
-                    writeln!(f, "how it came about:\n{}", found.story)?;
+                    writeln!(f, "steps that lead to it:\n{}", found.story)?;
                 }
                 None if let Some(why) = self.stops_alone() => {
                     writeln!(
                         f,
-                        "DIFFERENT: a node stops in some run, and none of the base was seen to: {why}\n  `verify` of each shows how, and whether the base has that fault, too"
+                        "DIFFERENT: a node halts in some run, but no node of the original did\n  cause: {why}\n  help: run `verify` on each protocol to see how, and whether the original has the same bug"
                     )?;
                 }
                 None if !self.new_panics.is_empty() => {
                     let panics = self.new_panics.join("`, `");
-                    writeln!(f, "DIFFERENT: `{panics}` panics in some run, and did in no run of the base")?;
+                    writeln!(
+                        f,
+                        "DIFFERENT: an expression panics in some run, but in no run of the original\n  expression: `{panics}`"
+                    )?;
                 }
                 None => {
                     let requests = self.withheld().join("`, `");
-                    writeln!(f, "DIFFERENT: the base answers `{requests}`, and this protocol did in no run")?;
+                    writeln!(f, "DIFFERENT: the original answers `{requests}`, but this protocol never did")?;
                 }
             },
             Judgement::Incomplete if self.is_too_large() => writeln!(
                 f,
-                "INCOMPLETE: a request sets off too much to be compared: let a param say how much, and make it small"
+                "INCOMPLETE: a request causes too much work to compare\n  help: bound the work with a param, and give that param a small value"
             )?,
             Judgement::Incomplete => writeln!(
                 f,
-                "INCOMPLETE: these requests have too many orders of events, so only a few were compared: raise `--max-states`, or bound timers by `--firings`"
+                "INCOMPLETE: these requests have too many interleavings, so only some were compared\n  help: raise `--max-states`, or bound timers with `--firings`"
             )?,
             Judgement::Vacuous if self.endless() => {
-                writeln!(f, "VACUOUS: {} of the base, so what comes after it was not compared", endless())?;
+                writeln!(
+                    f,
+                    "VACUOUS: in the original, {}\n  nothing after that point was compared",
+                    endless()
+                )?;
             }
             Judgement::Vacuous if self.unused => {
-                writeln!(
-                    f,
-                    "VACUOUS: no rule that the rewrite has made or partitioned gave anything, so it was not compared"
-                )?;
+                writeln!(f, "VACUOUS: no rule that the rewrite added or partitioned ever fired")?;
             }
             Judgement::Vacuous if !self.missed.is_empty() && !self.served.is_empty() => {
-                writeln!(f, "VACUOUS: no run that was compared had {}", self.missed.join(", or "))?;
+                writeln!(f, "VACUOUS: no compared run had {}", self.missed.join(", or "))?;
             }
             Judgement::Vacuous if !self.refused().is_empty() => {
-                writeln!(f, "VACUOUS: all answers were refusals; `--ask` names requests that get further")?;
-            }
-            Judgement::Vacuous => {
                 writeln!(
                     f,
-                    "VACUOUS: no request was answered in a run that came to its end, so nothing was compared"
+                    "VACUOUS: all responses were refusals\n  help: use `--ask` to give requests that succeed"
                 )?;
+            }
+            Judgement::Vacuous => {
+                writeln!(f, "VACUOUS: no request was answered in a complete run, so nothing was compared")?;
             }
         }
         if self.different.is_none() {
             let (base, derived) = self.states;
             writeln!(
                 f,
-                "  looked at: {}; {base} states of the base, {derived} of the derived protocol; {} complete histories",
+                "  instances: {}\n  explored: {base} states of the original, {derived} of the scaled protocol; {} complete histories",
                 self.instances(),
                 self.histories.1
             )?;
@@ -628,25 +648,25 @@ impl fmt::Display for Checked {
             self.left_out.iter().try_for_each(|what| writeln!(f, "  left out: {what}"))?;
             if !self.too_large.is_empty() {
                 let requests = Vec::from_iter(self.too_large.iter().cloned()).join(", ");
-                writeln!(f, "  runs were cut off at {} rows or messages, after: {requests}", long::ROWS)?;
+                writeln!(f, "  runs were truncated at {} rows or messages, after: {requests}", long::ROWS)?;
             }
             if !self.unmet.is_empty() {
                 let some = Vec::from_iter(self.unmet.iter().take(8).map(|(a, b)| format!("{a} with {b}")));
                 let more = self.unmet.len() - some.len();
                 let more = if more > 0 { format!(", and {more} more") } else { String::new() };
-                writeln!(f, "  never from two clients at once: {}{more}", some.join(", "))?;
+                writeln!(f, "  never sent concurrently by two clients: {}{more}", some.join(", "))?;
             }
             self.params_text().iter().try_for_each(|text| writeln!(f, "  params: {text}"))?;
             if !self.unmodelled.is_empty() {
-                writeln!(f, "  left to random runs of `verify`: {}", self.unmodelled.join("; "))?;
+                writeln!(f, "  covered only by simulation (`verify`): {}", self.unmodelled.join("; "))?;
             }
             if self.pause > 0 {
-                writeln!(f, "  `now_ms()` went on between requests only, by up to {} ms", self.pause)?;
+                writeln!(f, "  `now_ms()` advanced only between requests, by up to {} ms", self.pause)?;
             }
             if !self.events.is_empty() {
                 writeln!(
                     f,
-                    "  not compared, since no client sees durable events or calls: {}",
+                    "  not compared, because clients do not see durable events or calls: {}",
                     self.events.join(", ")
                 )?;
             }
@@ -658,12 +678,12 @@ impl fmt::Display for Checked {
             writeln!(f, "  only refused: {}", self.refused().join(", "))?;
         }
         if self.different.is_none() && !self.unanswered().is_empty() {
-            let ended = if self.histories.1 == 0 { " in a run that came to its end" } else { "" };
+            let ended = if self.histories.1 == 0 { " in a complete run" } else { "" };
             writeln!(f, "  never answered{ended}: {}", self.unanswered().join(", "))?;
         }
         if self.different.is_none() && !self.silent.is_empty() {
-            let which = if self.compiled { " (those with `<=` are not watched)" } else { "" };
-            writeln!(f, "  rules that never gave anything{which}: {}", self.silent.len())?;
+            let which = if self.compiled { " (`<=` rules are not tracked)" } else { "" };
+            writeln!(f, "  rules that never fired{which}: {}", self.silent.len())?;
             for rule in self.silent.iter().take(8) {
                 writeln!(f, "    {rule}")?;
             }
@@ -674,26 +694,26 @@ impl fmt::Display for Checked {
         if self.judgement() == Judgement::Matched && !self.unsent.is_empty() && !self.named {
             writeln!(
                 f,
-                "  what never happened was not compared: name requests that reach it by `verify --against --ask`"
+                "  help: behaviour that never occurred was not compared; reach it with `verify --against --ask`"
             )?;
         }
         if !self.symbols.is_empty() {
-            writeln!(f, "  taken for any function of their arguments: {}", self.symbols.join(", "))?;
+            writeln!(f, "  treated as uninterpreted functions: {}", self.symbols.join(", "))?;
         }
         for expression in &self.panics {
-            writeln!(f, "  would panic in some runs, which is taken on trust not to happen: {expression}")?;
+            writeln!(f, "  assumed not to panic, although it would in some runs: {expression}")?;
         }
         if let Some(why) = self.stops() {
             let unless = if self.symbols.is_empty() { "" } else { ", unless your functions rule it out" };
             writeln!(
                 f,
-                "  warning: the base itself stops in some runs ({why}). Its parts stop apart, so mend that first{unless}"
+                "  warning: the original itself halts in some runs ({why}). Its parts would halt separately, so fix that first{unless}"
             )?;
         }
         if let Some(request) = &self.contradicts {
             writeln!(
                 f,
-                "  the base may answer a request, such as `{request}`, twice and differently (with `resend`: a repeat), and which answer comes first is taken on trust"
+                "  the original may give two different responses to a request such as `{request}` (with `resend`: to its retry)\n  assumed: it does not matter which response arrives first"
             )?;
             self.answering.iter().try_for_each(|rule| writeln!(f, "    {rule}"))?;
         }
@@ -722,7 +742,7 @@ pub fn check(
     if let Some(name) = ours.keys().find(|name| theirs.get(*name).is_some_and(|value| *value != ours[*name]))
     {
         return Err(format!(
-            "the param `{name}` has different defaults in `{}` and `{}`: rewrite again, or give both one value by `--param`",
+            "the param `{name}` has different defaults in `{}` and `{}`: rewrite again, or set it for both with `--param`",
             base.name, derived.name
         ));
     }
@@ -903,7 +923,7 @@ pub fn of_files(
     });
     if let Some((name, _)) = ours.iter().find(|request| !theirs.contains(request)) {
         return Err(format!(
-            "`{}` has no request `{name}` with the types that it has in the base",
+            "`{}` has no request `{name}` with the same types as in the original protocol",
             derived.name
         ));
     }

@@ -87,8 +87,8 @@ pub struct Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.complete { "complete history" } else { "history" };
-        writeln!(f, "this {kind} is none of the base's:\n{}", self.talk)?;
-        write!(f, "it came about so:\n{}", self.story)
+        writeln!(f, "the original cannot produce this {kind}:\n{}", self.talk)?;
+        write!(f, "steps that lead to it:\n{}", self.story)
     }
 }
 
@@ -162,7 +162,7 @@ impl fmt::Display for Compared {
         let (finite, complete) = self.histories;
         write!(
             f,
-            "{base} states of the base, {derived} of the derived protocol; {finite} histories, {complete} complete ones"
+            "{base} states of the original, {derived} of the scaled protocol; {finite} histories, {complete} complete ones"
         )
     }
 }
@@ -264,7 +264,7 @@ fn surely(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Com
     if let (Verdict::Counterexample(found), true) =
         (&mut first.verdict, again.open[0] && worlds.base.seeded())
     {
-        found.talk += "  only some of what `choose` and `index()` may give was tried: if another choice explains this, it is no difference\n";
+        found.talk += "  only some results of `choose` and `index()` were tried: if another choice explains this history, it is not a real difference\n";
     }
     Compared { looked, ..if again.open[0] { first } else { again } }
 }
@@ -415,8 +415,8 @@ impl Permitted {
 fn breaks(derived: &mut World, message: &str, moves: &[Move]) -> Difference {
     Difference {
         complete: false,
-        history: format!("  a rule breaks: {message}"),
-        talk: format!("  `{}` breaks a rule: {message}\n", derived.system.protocol.name),
+        history: format!("  a rule fails: {message}"),
+        talk: format!("  a rule of `{}` fails: {message}\n", derived.system.protocol.name),
         moves: moves.to_vec(),
         story: derived.story(moves),
     }
@@ -546,7 +546,7 @@ fn compare(permitted: &Shows, base: &World, derived: &mut World, states: usize) 
             return compared;
         }
     }
-    if let (Verdict::Matched, Some(why)) = (&compared.verdict, unfinished(&ours, "derived protocol")) {
+    if let (Verdict::Matched, Some(why)) = (&compared.verdict, unfinished(&ours, "scaled protocol")) {
         compared.verdict = Verdict::NotMatched { why };
     }
     compared

@@ -191,7 +191,7 @@ pub fn some_orders(worlds: &mut Worlds, runs: Runs, budget: Budget) -> Compared 
                 compared.undecided += 1;
                 let kind = if complete { "complete history" } else { "history" };
                 let why = format!(
-                    "run {seed} has no match among {states} states of the base; its {kind}:\n{}",
+                    "run {seed} has no match among {states} states of the original; its {kind}:\n{}",
                     shown.tell(derived)
                 );
                 compared.verdict = Verdict::NotMatched { why };

@@ -97,12 +97,12 @@ pub fn each_role(
     let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
     if let Some(require) = base.forbids(&all).or_else(|| derived.forbids(&all)) {
         return Err(format!(
-            "`require {require}` does not hold with the defaults of the params and any numbers of instances that were tried"
+            "`require {require}` does not hold with the default params and any numbers of instances that were tried"
         ));
     }
     match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !wanted.instances.contains_key(*role)) {
         Some((role, n)) => Err(format!(
-            "`require` takes {n} instances of `{role}`, and at most {MOST_INSTANCES} can be compared"
+            "`require` needs {n} instances of `{role}`, but at most {MOST_INSTANCES} can be compared"
         )),
         None => Ok(all),
     }

@@ -97,8 +97,8 @@ impl Shown {
                 let seen = &self.0[number];
                 let args: Vec<String> = call.args.iter().map(|v| format!("{v:?}")).collect();
                 let told = match &seen.told {
-                    None if seen.taken => "no answer".to_string(),
-                    None => "not taken".to_string(),
+                    None if seen.taken => "no response".to_string(),
+                    None => "not received".to_string(),
                     Some((refused, values)) => {
                         let values: Vec<String> = values.iter().map(|v| format!("{v:?}")).collect();
                         format!("{}({})", if *refused { "refused " } else { "" }, values.join(", "))

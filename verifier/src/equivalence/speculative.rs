@@ -68,8 +68,10 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
             }
             Matched::NotFound => came.open += 1,
             Matched::Never => {
-                came.wrong =
-                    Some(format!("seed {seed}: under group commit nobody is told\n{}", shown.tell(&world)));
+                came.wrong = Some(format!(
+                    "seed {seed}: under group commit no client sees this history:\n{}",
+                    shown.tell(&world)
+                ));
                 break;
             }
         }

@@ -67,10 +67,10 @@ pub fn tell(
         Some(_) => {}
         None if complete && silent => {
             let _ = writeln!(out, "  nothing more happens");
-            let _ = writeln!(out, "      `{base}` never ends so");
+            let _ = writeln!(out, "      `{base}` never ends in this state");
         }
         None => {
-            let _ = writeln!(out, "      `{base}` never gives these answers together");
+            let _ = writeln!(out, "      `{base}` never gives this combination of responses");
         }
     }
     out
@@ -178,7 +178,7 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
             let request = format!("{}({})", world.system.protocol.relation(fact.rel).name, args.join(", "));
             out.push(Line::Else(match state.clients[client].op as usize == op {
                 true => format!("client.{client} asks {request}"),
-                false => format!("{request}, which client.{client} has given up, arrives"),
+                false => format!("{request} arrives after client.{client} has timed out"),
             }));
         }
         for (number, (was, is)) in before.0.iter().zip(&after.0).enumerate() {
@@ -192,16 +192,18 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
             if !was.unknown && is.unknown && was.told.is_none() {
                 let request = &world.scope.clients[client][number - world.offsets[client]].request;
                 out.push(Line::Else(match is.taken {
-                    true => format!("client.{client} gives up: it does not know the outcome"),
+                    true => format!("client.{client} times out: the outcome is unknown"),
                     false => {
-                        format!("client.{client} asks `{request}`, and gives up before any node has taken it")
+                        format!(
+                            "client.{client} asks `{request}`, and times out before any node has received it"
+                        )
                     }
                 }));
             }
         }
         match chosen {
             Move::Crash { node, lost } => {
-                let lost = if *lost == 0 { "" } else { "; answers that were on the way are lost" };
+                let lost = if *lost == 0 { "" } else { "; responses in flight are lost" };
                 out.push(Line::Else(format!("{} crashes and restarts{lost}", world.system.node_name(*node))));
             }
             Move::Tick { node, crash: Some(_), .. } => {

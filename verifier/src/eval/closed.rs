@@ -122,7 +122,7 @@ impl Closed {
             format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; {whose}`--rust FILE` names another file")
         }));
         all.extend(closed.unsupported.clone());
-        all.extend(p.machines.iter().map(|machine| format!("the machine `{}`", machine.name)));
+        all.extend(p.machines.iter().map(|machine| format!("the state machine `{}`", machine.name)));
         let is_guessed = |r: &&Relation| {
             matches!(r.kind, RelationKind::Var(None))
                 && r.columns.iter().any(|c| Ty::parse(&c.ty, p).default().is_none())
@@ -131,10 +131,10 @@ impl Closed {
             p.relations
                 .iter()
                 .filter(is_guessed)
-                .map(|r| format!("the first value of `{}`: write it down", r.name)),
+                .map(|r| format!("the initial value of `{}`: write it explicitly", r.name)),
         );
         let open = p.params.iter().filter(|param| !closed.exact.contains(&param.name));
-        all.extend(open.map(|param| format!("the param `{0}`: give it by `--param {0}=VALUE`", param.name)));
+        all.extend(open.map(|param| format!("the param `{0}`: set it with `--param {0}=VALUE`", param.name)));
         can_run(all)
     }
 
@@ -174,7 +174,8 @@ pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result
 }
 
 fn can_run(obstacles: Vec<String>) -> Result<(), String> {
-    let help = "in a crate of `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
+    let help =
+        "in a crate made by `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
     match obstacles.is_empty() {
         true => Ok(()),
         false => Err(format!(
@@ -268,7 +269,7 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
             Engine::Named(name)
         } else {
             if about.items.is_none() {
-                walk.error(format!("the machine `{name}`"), m.place);
+                walk.error(format!("the state machine `{name}`"), m.place);
             }
             let last = |rel| {
                 protocol.relation(rel).columns.last().map_or(Ty::Unknown, |c| Ty::parse(&c.ty, protocol))

@@ -111,7 +111,7 @@ impl Items {
                 syn::Item::Enum(syn::ItemEnum { ident, variants, .. }) => {
                     self.declare(ident, quote!(#variants));
                     if variants.iter().any(|variant| variant.discriminant.is_some()) {
-                        self.doubt(ident, "its variants have numbers");
+                        self.doubt(ident, "its variants have explicit discriminants");
                     }
                     let is_default = |v: &&syn::Variant| v.attrs.iter().any(|a| a.path().is_ident("default"));
                     if let Some(syn::Variant { ident: variant, .. }) = variants.iter().find(is_default) {
@@ -188,7 +188,7 @@ impl Items {
                 {
                     params.push((syn::parse_quote!(this), own.clone()))
                 }
-                _ => return self.doubt(name, "it changes its receiver"),
+                _ => return self.doubt(name, "it mutates its receiver"),
             }
         }
         let output = match &signature.output {
@@ -265,9 +265,9 @@ impl Items {
         for (name, shape) in self.mentioned.borrow().iter() {
             let why = match shape {
                 _ if !self.types.contains_key(name) => {
-                    "its declaration was not found; `--rust FILE` names a further file".into()
+                    "its declaration was not found; add its file with `--rust FILE`".into()
                 }
-                _ if !self.shapes(protocol).contains_key(name) => "it holds itself".into(),
+                _ if !self.shapes(protocol).contains_key(name) => "it is a recursive type".into(),
                 Fields::Enum(variants) => format!("`{}` does not fit its declaration", variants[0].0),
                 Fields::Struct(_) => "a field does not fit its declaration".into(),
             };

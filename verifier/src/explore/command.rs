@@ -94,7 +94,7 @@ pub struct Told {
 impl Told {
     pub(super) fn panic(what: &str) -> Told {
         let text = format!(
-            "VIOLATION: a rule or a property panics: {what}\nrandom runs of the compiled protocol show how it comes to that\n"
+            "VIOLATION: a rule or a property panics: {what}\n  help: simulate the compiled protocol to get a trace\n"
         );
         Told { text, json: serde_json::json!({ "verdict": "violation", "violations": ["panic"] }), code: 1 }
     }
@@ -198,21 +198,21 @@ impl Wanted {
                     .relations
                     .iter()
                     .any(|r| r.kind == RelationKind::Message && r.call.is_none() && r.key.is_some()),
-                "whether keys of messages hold (random runs do)",
+                "violations of message keys (simulation checks them)",
             ),
             (
                 self.repeats < 2 && resends(&system.protocol),
-                "a repeat that comes beside its request, or after the answer (--repeats 2)",
+                "a retry that arrives with its request, or after the response (--repeats 2)",
             ),
             (
                 roles.any(|role| !flow::minting(&system.protocol, role).is_empty())
                     && !flow::ids_are_opaque(&system.protocol),
-                "other orders and places of ids (random runs have them)",
+                "other orderings and placements of ids (simulation covers them)",
             ),
             (self.together < 2, "two inputs in one tick (--together 2)"),
             (
                 self.timers == 0 && !timers(&system.protocol).is_empty(),
-                "timers that fire while requests or messages are under way (--timers 1)",
+                "timers that fire while requests or messages are in flight (--timers 1)",
             ),
         ];
         let mut spared: Vec<String> =
@@ -230,16 +230,16 @@ impl Wanted {
         }
         let unmodelled = system.unmodelled();
         if code != 1 && !unmodelled.is_empty() {
-            text += &format!("left to random runs: {}\n", unmodelled.join("; "));
+            text += &format!("covered only by simulation: {}\n", unmodelled.join("; "));
         }
         let silent = texts_of(&system.protocol, silent([system].into_iter()));
         if code != 1 && !silent.is_empty() {
-            text += &format!("rules that never gave anything: {}, such as\n", silent.len());
+            text += &format!("rules that never fired: {}, such as\n", silent.len());
             text.extend(silent.iter().take(3).map(|rule| format!("  {rule}\n")));
         }
         if let Some(asked) = skipped {
             text += &format!(
-                "not tried: further lists (a greater --max-states, or --ask), of which the next is: {asked}\n"
+                "not tried: further request sequences (raise --max-states, or use --ask); the next is: {asked}\n"
             );
         }
         let mut json = wrong(code).unwrap_or(&all[0]).json(&report);
@@ -352,20 +352,20 @@ impl Wanted {
         let lists = self.texts(kinds, clients, system);
         let asks = lists.iter().enumerate().map(|(i, list)| format!("client.{i} asks {}", list.join(", ")));
         let waits =
-            (pause > 0).then(|| format!("`now_ms()` goes on by {pause} ms after each round of answers"));
+            (pause > 0).then(|| format!("`now_ms()` advances by {pause} ms after each round of responses"));
         let asked = asks.chain(waits).collect::<Vec<_>>().join("; ");
         let late = outlast_clients(system, &scope);
         scope.limits.extend(late.iter().map(|name| (name.clone(), 0)));
         let mut notes = String::from_iter(late.iter().map(|name| {
-            format!("`{name}` does not fire, since clients have stopped repeating by then; `--firings {name}=1` lets it\n")
+            format!("`{name}` does not fire, because clients have stopped retrying by then; `--firings {name}=1` lets it fire\n")
         }));
         if system.protocol.relations.iter().any(|r| r.call == Some(anabranch_dsl::ir::Call::Made)) {
-            notes += "each call fails, or gives one of two results, which differ in every column; no other results are tried\n";
+            notes += "each call fails or returns one of two results, which differ in every column; no other results are tried\n";
         }
         if (0..system.protocol.roles.len() as u32).any(|role| flow::seeded(&system.protocol, RoleId(role))) {
             scope.seeds = SEEDS;
             notes += &format!(
-                "`random()`, `choose` and `index()` are tried with {SEEDS} seeds in each tick; no others are\n"
+                "`random()`, `choose` and `index()` are tried with {SEEDS} seeds in each tick, and no others\n"
             );
         }
         let mut world = World::new(system.clone(), scope)?;
@@ -678,8 +678,10 @@ impl Searches {
         let mut text = String::from_iter(shown.iter().map(|searched| format!("{}\n", searched.asked)));
         if !others.is_empty() {
             let which = if self.skipped.is_some() { "some other choices" } else { "every other choice" };
-            text +=
-                &format!("and {} more lists, with other arguments and {which} of requests\n", others.len());
+            text += &format!(
+                "and {} more request sequences, with other arguments and {which} of requests\n",
+                others.len()
+            );
         }
         let report = self.all[1..].iter().fold(shown[0].report.clone(), |sum, one| sum.and(&one.report));
         text += &format!("{}{report}", shown[0].notes);
@@ -688,7 +690,7 @@ impl Searches {
             *answered.entry(request).or_default() |= was;
         }
         for ((_, request), _) in answered.iter().filter(|(_, was)| !**was && !report.is_empty()) {
-            text += &format!("in no run answered, unless by a refusal: {request}\n");
+            text += &format!("never answered, except by a refusal: {request}\n");
         }
         (text, report)
     }
@@ -776,12 +778,12 @@ pub fn asked(
         let at = match (instance, taker(p, name).map(|role| roles[role.index()])) {
             (None, _) => ANY,
             (Some(_), None) => {
-                return Err(format!("`{name}` goes to the instance of its key, so `at` cannot choose one"));
+                return Err(format!("`{name}` is routed by its key, so `at` cannot choose an instance"));
             }
             (Some(instance), Some(role)) => {
                 let number = || instance.strip_prefix(role)?.strip_prefix('.')?.parse::<u16>().ok();
                 number().map(u32::from).ok_or_else(|| {
-                    format!("`{instance}` is no instance that takes `{name}`: write `at {role}.0`")
+                    format!("`{instance}` is not an instance that receives `{name}`: write `at {role}.0`")
                 })?
             }
         };
@@ -795,11 +797,14 @@ pub fn asked(
             };
             let word = args[error.at..].split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
             let Some(number) = word.strip_prefix("id").and_then(|n| n.parse::<usize>().ok()) else {
-                return Err(format!("the arguments of `{text}` are no {}: {error}", schema.named(roles)));
+                return Err(format!(
+                    "the arguments of `{text}` do not match {}: {error}",
+                    schema.named(roles)
+                ));
             };
             if !(1..=place).contains(&number) || (number - 1) % clients != place % clients {
                 return Err(format!(
-                    "`{word}` in `{text}`: request {number} is no earlier one of this client"
+                    "`{word}` in `{text}`: request {number} is not an earlier request of this client"
                 ));
             }
             let word = error.at..error.at + word.len();

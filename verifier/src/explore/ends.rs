@@ -19,10 +19,10 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     // Those first that are ends also where timers fire freely.
     let cut_short = |set: &Vec<u32>| {
         if set.iter().any(|state| search.spent.contains(state)) {
-            return Some("a timer waits that this scope lets fire no more (`--firings`)");
+            return Some("a pending timer has used up its firings (`--firings`)");
         }
         let starves = set.iter().all(|state| search.starved[*state as usize]);
-        starves.then_some("a timer waits, and messages never rest (random runs let it fire)")
+        starves.then_some("a timer is pending, but messages are always in flight (simulation lets it fire)")
     };
     let mut sets = Vec::from_iter(sets.iter().map(|set| (cut_short(set), set)));
     sets.sort_by_key(|(why, _)| *why);
@@ -56,16 +56,16 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
         let clock = rests_on_clock(&search.world.system.protocol, &name)
-            .then_some("`now_ms()` stands still at the end");
+            .then_some("`now_ms()` no longer advances at the end");
         let why: Vec<&str> = cut_short.into_iter().chain(clock).collect();
         if !why.is_empty() {
             let message = format!(
-                "INCOMPLETE: `{name}` has not come about in this run, in which {}. It is told up to where it only goes round",
+                "INCOMPLETE: `{name}` did not become true in this run\n  {}\n  the trace ends where the run starts to loop",
                 why.join(", and ")
             );
             search.report.cut_short.push(Found { name, message, moves });
         } else {
-            let message = format!("`{name}` does not come about, however long this run goes on");
+            let message = format!("`{name}` never becomes true, however long this run continues");
             search.report.not_reached.push(Found { name, message, moves });
         }
     }

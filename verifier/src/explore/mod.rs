@@ -94,7 +94,7 @@ impl Default for Options {
 }
 
 /// What to try where a search does not end.
-pub const ENDLESS: &str = "Fewer nodes, requests, crashes or `--timers` make fewer states. If rules count the firings of a timer that no `--firings TIMER=N` bounds, there is no end of them.";
+pub const ENDLESS: &str = "Use fewer nodes, requests, crashes or `--timers` to reduce the state space. It is infinite if rules count the firings of a timer that no `--firings TIMER=N` bounds.";
 
 /// What ended a search before everything was seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -221,11 +221,15 @@ impl fmt::Display for Report {
         writeln!(f, "{} states, {} transitions, depth {}", self.states, self.transitions, self.depth)?;
         writeln!(
             f,
-            "{ticks} ticks, {timers} of them with timers, {crashes} crashes, {clients} times a client gave up or asked again"
+            "{ticks} ticks ({timers} with timers), {crashes} crashes, {clients} client timeouts or retries"
         )?;
-        writeln!(f, "{} macro-steps were run, {} states of nodes", self.effort.0, self.effort.1)?;
+        writeln!(f, "{} macro-steps executed, {} distinct node states", self.effort.0, self.effort.1)?;
         if self.divided > 0 {
-            writeln!(f, "in {} states one key's moves were followed alone", self.divided)?;
+            writeln!(
+                f,
+                "partial-order reduction: in {} states only one key's moves were explored",
+                self.divided
+            )?;
         }
         // What did not happen matters only if all else is well: other lists may have had it, and it leads away from what was found.
         let well = self.violations.is_empty() && self.not_reached.is_empty() && self.cut_short.is_empty();
@@ -233,43 +237,47 @@ impl fmt::Display for Report {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
             None if well && self.is_empty() => writeln!(
                 f,
-                "VACUOUS: no request is ever answered in this scope, unless by a refusal: name others by --ask"
+                "VACUOUS: no request is answered in this scope, except by a refusal\n  help: give other requests with --ask"
             )?,
             None if !self.cut_short.is_empty() => {
                 writeln!(f, "finished, but this scope is too small for a verdict")?
             }
-            None => writeln!(f, "finished: these requests have no other orders of events in this scope")?,
+            None => writeln!(f, "finished: explored all interleavings of these requests in this scope")?,
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
-            Some(Bound::States) => writeln!(f, "INCOMPLETE: stopped by {}. {ENDLESS}", Bound::States)?,
+            Some(Bound::States) => {
+                writeln!(f, "INCOMPLETE: stopped by {}\n  help: {ENDLESS}", Bound::States)?
+            }
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,
         }
         if self.waits && !self.is_empty() {
             writeln!(
                 f,
-                "in some runs a request is never answered, and what its client would ask next is not tried; to see such a run, say by an `eventually` that nothing waits"
+                "in some runs a request is never answered, so its client's later requests are not tried\n  help: to see such a run, add an `eventually` property that no request is pending"
             )?;
         }
         for name in self.never_held.iter().filter(|_| well && self.stopped.is_none()) {
             writeln!(
                 f,
-                "VACUOUS: `sometimes {name}` never held: it may take more --requests, --crashes or --timers, or other arguments (--ask)"
+                "VACUOUS: `sometimes {name}` never held\n  help: it may need more --requests, --crashes or --timers, or other arguments (--ask)"
             )?;
             if self.timed.contains(name) {
                 writeln!(
                     f,
-                    "  or time: it rests on `now_ms()`, which goes on only after an answer in a search"
+                    "  help: it depends on `now_ms()`, which in model checking advances only after a response"
                 )?;
             }
         }
         if self.is_sound() && !self.is_empty() {
             self.unasked
                 .iter()
-                .try_for_each(|atom| writeln!(f, "not tried: {atom}: no such row ever was"))?;
+                .try_for_each(|atom| writeln!(f, "not tried: {atom}: no such row ever existed"))?;
             match &self.untested[..] {
                 [] => writeln!(f, "no violation found")?,
-                names => {
-                    writeln!(f, "VACUOUS: `{}` met no row: name other requests by --ask", names.join("`, `"))?
-                }
+                names => writeln!(
+                    f,
+                    "VACUOUS: `{}` matched no row\n  help: give other requests with --ask",
+                    names.join("`, `")
+                )?,
             }
         }
         for found in self.violations.iter().chain(&self.not_reached).chain(&self.cut_short) {

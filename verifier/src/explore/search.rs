@@ -362,7 +362,7 @@ impl Search<'_> {
             let fires =
                 found.moves.iter().any(|one| matches!(one, Move::Tick { fired, .. } if !fired.is_empty()));
             if fires && ends::rests_on_clock(&self.world.system.protocol, &found.name) {
-                found.message += "\n  note: it rests on `now_ms()`, and in a search timers fire without time passing; random runs have real durations";
+                found.message += "\n  note: the property depends on `now_ms()`, and in model checking timers fire without time passing; simulation uses real durations";
             }
         }
         if self.report.stopped.is_none() {
@@ -374,7 +374,7 @@ impl Search<'_> {
                 let Some(name) = self.properties.needs_rows(i) else { continue };
                 let atoms = self.properties.unasked(i, *matched).into_iter();
                 self.report.untested.extend(self.properties.is_untested(i, *matched).then(|| name.clone()));
-                self.report.unasked.extend(atoms.map(|atom| format!("`{name}` asks about `{atom}`")));
+                self.report.unasked.extend(atoms.map(|atom| format!("`{name}` reads `{atom}`")));
             }
             if self.options.ends {
                 ends::conclude(&mut self);

@@ -49,7 +49,7 @@ impl Wanted {
                 p.rules.iter().map(|rule| format!("{file}:{}", rule.place.0.start().line)).collect();
         }
         let left = [
-            "whether it compiles, and arithmetic without a value in views and sums (a search of the compiled protocol does)",
+            "whether it compiles, and arithmetic errors in views and sums (model-check the compiled protocol for those)",
         ];
         let told = self.search_all(&system, &items.requests(&p), &left)?;
         let [guessed, panics] =

@@ -62,7 +62,7 @@ pub fn read(text: &str) -> Result<History, LineError> {
         let text = |key: &str| json[key].as_str();
         let index = match &json["index"] {
             Json::Null => events.len(),
-            index => index.as_u64().ok_or_else(|| wrong("`index` is no natural number".into()))? as usize,
+            index => index.as_u64().ok_or_else(|| wrong("`index` is not a natural number".into()))? as usize,
         };
         if index != events.len() {
             return Err(wrong(format!("`index` is {index}, but {} events precede", events.len())));
@@ -71,14 +71,14 @@ pub fn read(text: &str) -> Result<History, LineError> {
             index,
             time_us: json["time"].as_u64().unwrap_or(0) / 1000,
             process: Process(
-                json["process"].as_u64().ok_or_else(|| wrong("`process` is no natural number".into()))?,
+                json["process"].as_u64().ok_or_else(|| wrong("`process` is not a natural number".into()))?,
             ),
             kind: text("type")
                 .and_then(Kind::named)
-                .ok_or_else(|| wrong("`type` is none of invoke, ok, fail, info".into()))?,
-            f: text("f").ok_or_else(|| wrong("`f` is no text".into()))?.to_owned(),
+                .ok_or_else(|| wrong("`type` is not one of invoke, ok, fail, info".into()))?,
+            f: text("f").ok_or_else(|| wrong("`f` is not a string".into()))?.to_owned(),
             value: from_json(&json["value"])
-                .ok_or_else(|| wrong(format!("`value` {} stands for no value", json["value"])))?,
+                .ok_or_else(|| wrong(format!("`value` {} is not a valid value", json["value"])))?,
             error: text("error").map(str::to_owned),
         });
     }

@@ -251,7 +251,7 @@ mod tests {
         check(&[0, 6], "event 1: process 0 invokes while its last operation is open or unknown");
         check(&[1, 3, 1], "event 2: process 1 invokes while its last operation is open or unknown");
         check(&[2], "event 0: process 0 completes what it has not invoked");
-        assert_eq!(json::read("{}\n").unwrap_err().to_string(), "line 1: `process` is no natural number");
+        assert_eq!(json::read("{}\n").unwrap_err().to_string(), "line 1: `process` is not a natural number");
         assert!(json::read(lines[1]).unwrap_err().to_string().contains("but 0 events precede"));
     }
 }

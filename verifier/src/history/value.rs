@@ -124,7 +124,7 @@ pub mod as_json {
     /// Reads a value.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Value, D::Error> {
         let json = Json::deserialize(input)?;
-        from_json(&json).ok_or_else(|| D::Error::custom(format!("{json} stands for no value")))
+        from_json(&json).ok_or_else(|| D::Error::custom(format!("{json} is not a valid value")))
     }
 }
 

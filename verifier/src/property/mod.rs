@@ -238,7 +238,7 @@ impl Properties {
     pub fn violation(&self, property: usize, witness: Witness, states: &[NodeState<'_>]) -> Violation {
         let name = self.of(property).0.to_string();
         let args: Vec<String> = witness.args.iter().map(|v| self.show(v)).collect();
-        let mut message = format!("`{name}({})` holds, which must never be", args.join(", "));
+        let mut message = format!("`{name}({})` holds, but is declared `never`", args.join(", "));
         for held in &witness.rows {
             message += &format!("\n  {}", self.show_row(held));
             let writers: Vec<String> = self.writers(held).collect();

@@ -161,18 +161,18 @@ impl fmt::Display for Failure {
             write!(f, ", messages: {messages} (shrunk in {runs} runs, {work} events, {seconds:.1} s)")?;
         }
         if self.plan.vary.speculates && !plan.vary.speculates {
-            write!(f, "\nit happens without speculation, too: the shrunk run is under group commit")?;
+            write!(f, "\nthe violation also occurs without speculation: the shrunk run uses group commit")?;
         }
         let name = |place: &u32| place_name(self.roles, &plan.layout, *place);
         plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.tell(&name)))?;
         if self.shrunk.as_ref().is_some_and(|shrunk| shrunk.faults.0.contains_key(&Kind::Call)) {
             write!(
                 f,
-                "\ncalls fail in this run, as they do while any fault lasts: that may be all that its faults are needed for"
+                "\nnote: calls fail while any fault is active, so this run may need its faults only to make a call fail"
             )?;
         }
         if self.ghosts && plan.faults.iter().any(|fault| fault.kind() == Kind::Replace) {
-            write!(f, "\na node that is replaced loses its durable ghosts, too")?;
+            write!(f, "\nnote: a replaced node also loses its durable ghosts")?;
         }
         Ok(())
     }
@@ -296,27 +296,27 @@ impl fmt::Display for Report {
         let [ok, fail, unknown] = self.requests;
         writeln!(
             f,
-            "{} {} passed{}: {} messages with those of clients, {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
+            "{} {} passed{}\nsimulated: {} messages (including those of clients), {} ticks ({} compared with the interpreter), {:.0} s of virtual time",
             self.passed,
             if self.passed == 1 { "run" } else { "runs" },
-            if self.failure.is_some() { ", and one failed; in all runs that were begun" } else { "" },
+            if self.failure.is_some() { ", and one failed" } else { "" },
             self.messages,
             self.ticks,
             self.compared,
             self.span_us as f64 / 1e6
         )?;
         let (refused, undone) = (self.refused, fail.saturating_sub(self.refused));
-        writeln!(f, "requests: {ok} answered, {refused} refused, {undone} not done, {unknown} unknown")?;
+        writeln!(f, "requests: {ok} answered, {refused} refused, {undone} not executed, {unknown} unknown")?;
         writeln!(f, "faults: {}", self.faults)?;
         if self.undone + self.cut_off > 0 {
             writeln!(
                 f,
-                "speculation: nodes went back {} times, and were cut off {} times",
+                "speculation: nodes rolled back {} times, and were fenced {} times",
                 self.undone, self.cut_off
             )?;
         }
         writeln!(f, "in each run: {} requests answered; {} faults", self.answered, self.fault_counts)?;
-        write!(f, "{:.1} s, {:.0} messages a second", self.elapsed.as_secs_f64(), self.rate())
+        write!(f, "{:.1} s, {:.0} messages/s", self.elapsed.as_secs_f64(), self.rate())
     }
 }
 
@@ -470,7 +470,7 @@ pub fn must_pass(
             Counterexample::save(folder.as_ref(), &tester, failure).map_err(|error| error.to_string())
         });
         match saved {
-            Ok(path) => panic!("{failure}\nlook at it with: cargo anabranch replay {}", path.display()),
+            Ok(path) => panic!("{failure}\nreplay it with: cargo anabranch replay {}", path.display()),
             Err(error) => panic!("{failure}\n(it could not be saved: {error})"),
         }
     }
@@ -488,7 +488,7 @@ pub fn found_at_once(progress: &Progress<'_>) {
         // Not by `eprintln!`, which a test keeps to itself until it ends.
         let _ = writeln!(
             std::io::stderr(),
-            "seed {}: {}\nThis world is being made smaller.",
+            "seed {}: {}\nShrinking the counterexample.",
             failure.seed,
             failure.violation
         );
@@ -510,9 +510,9 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     report.untried = report.reach.missing(tester);
     report
         .untried
-        .extend(off.map(|(i, _)| format!("the rule at {}, which takes another `--param`", tester.place(i))));
+        .extend(off.map(|(i, _)| format!("the rule at {}, which needs another `--param`", tester.place(i))));
     if !tester.protocol.calls().is_empty() && !report.faults.0.contains_key(&Kind::Call) {
-        report.untried.insert(0, "no call failed: calls do only while some fault lasts".into());
+        report.untried.insert(0, "no call failed: calls fail only while a fault is active".into());
     }
     let [nothing, some] = report.reach.unasked(tester);
     report.vacuous.extend(nothing);
@@ -520,23 +520,29 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     if report.faults.0.contains_key(&Kind::Replace) {
         let ghosts = tester.ir().relations.iter().filter(|r| r.ghost && r.durable);
         let lost = ghosts.map(|r| {
-            format!("whether what the ghost `{}` noted survives `replace`: it is lost with the disk", r.name)
+            format!(
+                "whether the rows of the ghost `{}` survive `replace`: they are lost with the disk",
+                r.name
+            )
         });
         report.untried.splice(0..0, lost);
     }
     if options.shape.speculates && report.undone == 0 {
-        report.untried.insert(0, "no node ever had to go back".into());
+        report.untried.insert(0, "no node ever had to roll back".into());
     }
     if !report.left_out.is_empty() && options.shape.faults.kinds().next().is_none() {
-        report.vacuous.push("none of the faults that were asked for can happen here".into());
+        report.vacuous.push("none of the requested faults can occur in this protocol".into());
     }
     if options.shape.speculates {
-        report.left_out.push("under speculation: repeats, keys of messages, and the interpreter, which follows runs without it".into());
+        report.left_out.push(
+            "under speculation: duplicates, checks of message keys, and the comparison with the interpreter"
+                .into(),
+        );
     }
     for kind in options.shape.faults.kinds() {
         if !report.faults.0.contains_key(&kind) {
             let why = if kind == Kind::Reorder {
-                ": it takes messages between nodes; more `--requests`, or `--arg`, may bring them"
+                ": it needs messages between nodes; try more `--requests`, or `--arg`"
             } else {
                 ""
             };
@@ -549,14 +555,14 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     for i in (0..properties.len()).filter(|_| report.reach.never_certain > 0) {
         if let (name, PropertyKind::Eventually { .. }) = properties.of(i) {
             report.vacuous.push(format!(
-                "`eventually {name}` was not checked in {} runs, whose nodes never were all certain at once: check it without speculation",
+                "`eventually {name}` was not checked in {} runs, in which some node always had speculative state: check it without speculation",
                 report.reach.never_certain
             ));
         }
     }
     if let Some(seed) = report.meagre {
         report.vacuous.push(format!(
-            "fewer than {} faults, or fewer than {} answers, in some run (the first has seed {seed})",
+            "fewer than {} faults, or fewer than {} responses, in some run (the first has seed {seed})",
             options.least_faults, options.least_answered
         ));
     }

@@ -367,7 +367,7 @@ impl<'p> Checks<'p> {
                 return wrong(
                     "answered",
                     format!(
-                        "`{name}({args})`, which client.{} asked at {:.3} ms, got no answer, though no fault stood in its way for {} s (`--may-wait {name}` allows that)",
+                        "`{name}({args})`, which client.{} sent at {:.3} ms, got no response, although no fault blocked it for {} s (`--may-wait {name}` allows that)",
                         call.client,
                         call.invoked_us as f64 / 1e3,
                         plan.overdue_us(request.resend) as f64 / 1e6
@@ -381,7 +381,7 @@ impl<'p> Checks<'p> {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };
             let late = |since: &u64| since.saturating_sub(self.rest_us) > within_ms * 1000;
             if self.since_us.get(&i).is_none_or(late) {
-                let how = if always { "did not come to hold for good" } else { "did not hold" };
+                let how = if always { "did not start to hold permanently" } else { "did not hold" };
                 let text = format!("`{name}` {how} within {within_ms} ms after faults had stopped");
                 let instead = match self.since_us.get(&i) {
                     Some(since) => format!(", but only after {} ms", (since - self.rest_us) / 1000),
@@ -411,7 +411,7 @@ impl<'p> Checks<'p> {
     /// Rows that a property counts, or else some that it reads, as they are in the end.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
         if let Some(counted) = self.monitor.as_ref().and_then(|monitor| monitor.counted(property)) {
-            return format!("; in the end it counts {counted}");
+            return format!("; at the end it counts {counted}");
         }
         let (mut rows, mut all) = (Vec::new(), 0);
         for (number, seen) in self.seen.iter().enumerate() {
@@ -426,7 +426,7 @@ impl<'p> Checks<'p> {
         if all > rows.len() {
             rows.push(format!("and {} more rows", all - rows.len()));
         }
-        if rows.is_empty() { String::new() } else { format!("; in the end there is {}", rows.join(", ")) }
+        if rows.is_empty() { String::new() } else { format!("; at the end the rows are {}", rows.join(", ")) }
     }
 }
 

@@ -74,7 +74,7 @@ impl Check for AtomicCommit {
             outcomes.entry(end.args(call).remove(0)).or_insert((call.client, [0; 3])).1[outcome] += 1;
         }
         if let Some(payload) = self.applied.keys().find(|payload| !outcomes.contains_key(payload)) {
-            return Err(format!("{payload:?} was applied, and no client has asked for it"));
+            return Err(format!("{payload:?} was applied, but no client requested it"));
         }
         for (payload, (client, [committed, aborted, unknown])) in outcomes {
             let mut times = vec![0; nodes as usize];
@@ -95,7 +95,7 @@ impl Check for AtomicCommit {
                 (1, 0, 0, true) => told("committed"),
                 (0, 1, 0, _) => told("aborted"),
                 (0, 0, 1, true) => format!(
-                    "{payload:?} is applied by {by} of {nodes} nodes, though nothing was in their way any more"
+                    "{payload:?} is applied by {by} of {nodes} nodes, although all faults had stopped"
                 ),
                 _ => format!(
                     "{payload:?} was committed {committed} times and perhaps {unknown} more, but the nodes applied it {times:?} times"

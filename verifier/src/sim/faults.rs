@@ -87,22 +87,22 @@ impl Kind {
     /// What it does, in a line.
     pub fn about(self) -> &'static str {
         match self {
-            Kind::Crash => "nodes stop and restart; what they wrote is there",
+            Kind::Crash => "processes crash and restart; their writes survive",
             Kind::Power => {
-                "machines stop, also within a flush; unsynced writes are dropped, torn or reordered"
+                "hosts lose power, even during an fsync; unsynced writes are dropped, torn or reordered"
             }
-            Kind::Partition => "nothing passes between two groups for a while",
-            Kind::Oneway => "nothing passes from one group to another; the way back is open",
-            Kind::Break => "connections break and are made anew",
-            Kind::Slow => "nodes take long over their rounds for a while",
-            Kind::Delay => "messages from one place to another take long for a while",
-            Kind::Reorder => "messages of a connection are taken in another order",
+            Kind::Partition => "the network is partitioned into two groups for a while",
+            Kind::Oneway => "the network is partitioned in one direction only",
+            Kind::Break => "connections break and are reopened",
+            Kind::Slow => "nodes run slowly for a while",
+            Kind::Delay => "messages on one link are delayed for a while",
+            Kind::Reorder => "messages on a connection are reordered",
             Kind::Skew => "clocks are wrong, and run fast or slow",
-            Kind::Disk => "flushes take long",
-            Kind::Replace => "a node loses its disk and begins without",
-            Kind::Hold => "messages of one name wait while all others pass",
-            Kind::Repeat => "messages with several ways to be given are taken as often",
-            Kind::Call => "calls outside fail",
+            Kind::Disk => "fsyncs are slow",
+            Kind::Replace => "a node loses its disk and restarts with empty state",
+            Kind::Hold => "messages of one type are held back while all others are delivered",
+            Kind::Repeat => "a message with several derivations is delivered once per derivation",
+            Kind::Call => "external calls fail",
         }
     }
 }
@@ -197,7 +197,7 @@ impl Faults {
                 leave(kind, "no rule sends a message");
             }
             if speculates {
-                leave(kind, "what nodes take is noted in order where they speculate");
+                leave(kind, "speculating nodes record their inputs in order");
             }
         }
         if !durable {
@@ -222,7 +222,9 @@ impl Faults {
             };
             if let Some(preset) = preset {
                 if rate.is_some() {
-                    return Err(format!("`{name}` takes no number; kinds do: write {name},crash=2"));
+                    return Err(format!(
+                        "`{name}` takes no number; only a kind of fault does: write {name},crash=2"
+                    ));
                 }
                 faults.rates.extend(preset.rates);
                 continue;
@@ -230,17 +232,17 @@ impl Faults {
             let Some(kind) = Kind::ALL.into_iter().find(|k| k.name() == name) else {
                 let known: Vec<&str> = Kind::ALL.iter().map(|k| k.name()).collect();
                 return Err(format!(
-                    "there is no kind of fault `{name}`; there are none, delay, all, storm, {}",
+                    "there is no kind of fault `{name}`; the choices are none, delay, all, storm, {}",
                     known.join(", ")
                 ));
             };
             let rate = match rate {
                 None => Faults::usual(kind),
-                Some(rate) => rate
-                    .parse()
-                    .ok()
-                    .filter(|r: &f64| r.is_finite() && (0.0..=1000.0).contains(r))
-                    .ok_or(format!("`{rate}` is no number of faults a run: write {name}=0.5"))?,
+                Some(rate) => {
+                    rate.parse().ok().filter(|r: &f64| r.is_finite() && (0.0..=1000.0).contains(r)).ok_or(
+                        format!("`{rate}` is not a valid number of faults per run: write {name}=0.5"),
+                    )?
+                }
             };
             kinds.push((kind, rate));
         }
@@ -284,11 +286,11 @@ impl Point {
     fn when(self) -> &'static str {
         match self {
             Point::Now => "",
-            Point::Unwritten => " after its next round, before that is logged",
-            Point::Sent => " once it has next sent something",
-            Point::Flushing => " within its next flush",
-            Point::Flushed => " after its next flush, before anything leaves",
-            Point::Released => " once what waits for its next flush has left",
+            Point::Unwritten => " after its next round, before the WAL write",
+            Point::Sent => " right after its next send",
+            Point::Flushing => " during its next fsync",
+            Point::Flushed => " after its next fsync, before any output is sent",
+            Point::Released => " after it sends the output that waits for its next fsync",
         }
     }
 }
@@ -450,7 +452,7 @@ impl Fault {
             FaultKind::Crash { node, point, .. } => name(node) + point.when(),
             FaultKind::Partition { from, to, .. } => format!("{} | {}", all(from), all(to)),
             FaultKind::Hold { message, from, to, .. } => {
-                format!("`{message}` from {} to {} (some come sooner)", all(from), all(to))
+                format!("`{message}` from {} to {} (some arrive sooner)", all(from), all(to))
             }
             FaultKind::Break { a, b } => all(&[*a, *b]),
             FaultKind::Delay { from, to, by_us, .. } => {
@@ -460,7 +462,7 @@ impl Fault {
             | FaultKind::Reorder { node, by_us, .. }
             | FaultKind::Disk { node, by_us, .. } => format!("{} by {}", name(node), ms(by_us)),
             FaultKind::Skew { node, by_ms, rate } => {
-                format!("{} by {by_ms} ms, and its pace by {:+}%", name(node), f64::from(*rate) / 10.0)
+                format!("{} by {by_ms} ms, and its rate by {:+}%", name(node), f64::from(*rate) / 10.0)
             }
             FaultKind::Replace { node, .. } => name(node),
         };

@@ -173,7 +173,7 @@ impl Counterexample {
 
     /// Reads a file's text.
     pub fn parse(text: &str) -> Result<Counterexample, FileError> {
-        serde_json::from_str(text).map_err(|error| FileError(format!("no counterexample: {error}")))
+        serde_json::from_str(text).map_err(|error| FileError(format!("not a counterexample file: {error}")))
     }
 
     /// The file's text.
@@ -256,7 +256,7 @@ impl Counterexample {
                 .into_iter()
                 .any(|(place, client)| place >= if client { places } else { layout.nodes() })
             {
-                return wrong(format!("a fault at a place that there is not: {fault:?}"));
+                return wrong(format!("a fault at a node or client that does not exist: {fault:?}"));
             }
             if fault.ends_us() > u64::MAX / 4 {
                 return wrong(format!("a fault that never ends: {fault:?}"));
@@ -296,7 +296,7 @@ impl Counterexample {
         match tester.looks_for(&self.property) {
             true => Ok(()),
             false => Err(FileError(format!(
-                "this run violated `{}`, which nothing checks here: {}\n  help: a test gives a check in Rust to `stays_fixed_with`; a property that has another name now needs that in the file",
+                "this run violated `{}`, which is not checked here: {}\n  help: for a check written in Rust, pass it to `stays_fixed_with` in a test; for a renamed property, update its name in the file",
                 self.property,
                 self.says.lines().next().unwrap_or_default()
             ))),
@@ -339,7 +339,7 @@ pub fn stays_fixed_with(protocol: &'static dyn Protocol, checks: &[CheckMaker], 
     match rerun(protocol, checks, &text) {
         Err(error) => panic!("{shown}: {error}"),
         Ok(Outcome { violation: Some(violation), .. }) => {
-            panic!("{violation}\nlook at it with: cargo anabranch replay {shown}")
+            panic!("{violation}\nreplay it with: cargo anabranch replay {shown}")
         }
         Ok(_) => {}
     }

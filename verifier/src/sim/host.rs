@@ -249,7 +249,7 @@ impl Onlooker for Eye<'_, '_> {
         if let Some(shadow) = &mut world.shadow
             && let Some(difference) = shadow.tick(number, args, result, out, node)
         {
-            let help = "unless a key of a message was broken, or a function is not pure, this is a fault of Anabranch: please report it. `--compare 0` runs without the interpreter";
+            let help = "unless the key of a message was violated or a function is not pure, this is a bug in Anabranch: please report it. `--compare 0` runs without the interpreter";
             return world.violation(INTERPRETER, format!("{}: {difference}\n{help}", world.place(number)));
         }
         if result.is_err() {
@@ -344,7 +344,7 @@ impl World<'_> {
         let past = match rebuilt {
             Ok(past) => past,
             Err(error) => {
-                let text = format!("{} does not understand its log: {error}", self.place(node));
+                let text = format!("{} cannot read its WAL: {error}", self.place(node));
                 return self.violation("recovery", text);
             }
         };
@@ -466,7 +466,10 @@ impl World<'_> {
             claim(&mut home.disk, &identity, last, told).expect("an empty disk takes a file");
         }
         self.outcome.faults.count(Kind::Replace);
-        self.tell_note(format!("the disk of {} is lost: it begins without", self.place(node)));
+        self.tell_note(format!(
+            "the disk of {} is lost: the node restarts with empty state",
+            self.place(node)
+        ));
     }
 
     /// Strikes if a crash waits for this point; then there is nothing left to do.
@@ -521,7 +524,7 @@ impl World<'_> {
                     .violation("repeated", format!("{}: {}", self.place(node), Exit::<LogError>::Differs));
             }
             Err(exit @ Exit::CutOff { record }) => {
-                self.tell_note(format!("{} ends: {exit}", self.place(node)));
+                self.tell_note(format!("{} exits: {exit}", self.place(node)));
                 self.outcome.cut_off += 1;
                 self.checks.cut_off_us.push(self.now_us);
                 let shell = self.homes[node as usize].life.as_mut().map(|life| &mut life.outside);
@@ -535,15 +538,17 @@ impl World<'_> {
                 return self.crash(node, false, 1000);
             }
             Err(exit @ Exit::Superseded { .. }) => {
-                return self
-                    .violation("log", format!("{} has its own folder, but: {exit}", self.place(node)));
+                return self.violation(
+                    "log",
+                    format!("{} has its own data directory, but: {exit}", self.place(node)),
+                );
             }
             // Nodes that share fate crash together here.
             Err(exit @ Exit::Outlived { .. }) => {
-                return self.violation("fate", format!("{} ends: {exit}", self.place(node)));
+                return self.violation("fate", format!("{} exits: {exit}", self.place(node)));
             }
             Err(exit @ Exit::GivenUp { .. }) => {
-                self.tell_note(format!("{} ends: {exit}", self.place(node)));
+                self.tell_note(format!("{} exits: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }
         }
@@ -710,7 +715,7 @@ impl World<'_> {
             }
             Ok(false) => {}
             Err(error) => {
-                let text = format!("{} cannot read an answer: {error}", self.place(node));
+                let text = format!("{} cannot read a response: {error}", self.place(node));
                 return self.violation("wire", text);
             }
         }
@@ -742,7 +747,7 @@ impl World<'_> {
                     let bounds = functions.map(|functions| functions.bounds(call.name));
                     let within = bounds.map_or(30_000_000, |bounds| bounds.within.as_micros() as u64);
                     takes_us = within.min(calm - now);
-                    Err("no answer in time".to_string())
+                    Err("no response in time".to_string())
                 }
                 (_, Some(modelled)) => modelled,
                 (_, None) => {
@@ -787,7 +792,7 @@ impl World<'_> {
         taken.1.push(req.number);
         if !self.shapes.request(tag).resend && taken.1.len() > 1 {
             let text = format!(
-                "`{}` of client.{client} is taken by {} although it was taken before: it is not declared `resend`",
+                "`{}` of client.{client} is received again by {}, although it is not declared `resend`",
                 self.shapes.request(tag).name,
                 self.place(node)
             );

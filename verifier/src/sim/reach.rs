@@ -96,7 +96,7 @@ impl Reach {
             if !missing.is_empty() {
                 let all: Vec<String> = missing.iter().map(|r| format!("`{r}`")).collect();
                 out[usize::from(!properties.is_untested(i, matched))]
-                    .push(format!("`{name}` asks about {}: no such row ever was", all.join(" and ")));
+                    .push(format!("`{name}` reads {}: no such row ever existed", all.join(" and ")));
             }
         }
         out
@@ -107,10 +107,11 @@ impl Reach {
         let mut out = Vec::new();
         for request in tester.protocol.requests() {
             match self.requests.get(&request.tag) {
-                None => out.push(format!("`{}` was never asked", request.name)),
-                Some([0, n]) => {
-                    out.push(format!("`{}` was never answered: {n} refused, lost or left open", request.name))
-                }
+                None => out.push(format!("`{}` was never requested", request.name)),
+                Some([0, n]) => out.push(format!(
+                    "`{}` was never answered: {n} refused, lost or still pending",
+                    request.name
+                )),
                 Some(_) => {}
             }
         }
@@ -119,7 +120,7 @@ impl Reach {
             if let Some(role) = of_two_nodes(tester.ir(), &property.body).filter(is_alone) {
                 let (name, role) = (&property.name, &tester.ir().role(role).name);
                 out.push(format!(
-                    "`{name}` names two instances of `{role}`, and there is one: `--nodes {role}=3`"
+                    "`{name}` compares two instances of `{role}`, but there is only one (use `--nodes {role}=3`)"
                 ));
             }
         }
@@ -128,12 +129,12 @@ impl Reach {
             longest_timer(tester.ir(), &tester.params).filter(|(delay, _)| *delay > most)
         {
             out.push(format!(
-                "`{name}` takes {delay:?}, and a quicker timer limits what runs wait for to about {most:.0?}: shorten it for some seeds, by `--param`"
+                "`{name}` waits {delay:?}, but a faster timer limits waits in a run to about {most:.0?}: shorten it for some seeds with `--param`"
             ));
         }
         if self.uncertain > 0 && !tester.properties().is_empty() {
             out.push(format!(
-                "properties at the end of {} runs, where some node's state was not certain yet",
+                "properties at the end of {} runs, in which some node's state was still speculative",
                 self.uncertain
             ));
         }
@@ -141,7 +142,7 @@ impl Reach {
         for (i, rule) in self.silent(tester) {
             let text = anabranch_dsl::print::rule_text(tester.ir(), rule);
             let (place, runs) = (tester.place(i), self.watched);
-            out.push(format!("the rule at {place}, in the {runs} runs in which rules were watched: {text}"));
+            out.push(format!("the rule at {place}, in the {runs} runs with rule coverage: {text}"));
         }
         out
     }
@@ -194,12 +195,12 @@ impl Reach {
                 let alike =
                     ways.iter().all(|((from, to), met)| *met == (from.map(|p| p.1) == to.map(|p| p.1)));
                 let why = if alike && ways.len() > silent.len() + 1 {
-                    ". One key may choose both ends: give the two roles different numbers of instances (`--nodes`)"
+                    ". The same key may choose both sender and receiver: give the two roles different numbers of instances (`--nodes`)"
                 } else {
                     ""
                 };
                 out.push(format!(
-                    "nothing ever went from {some}{more}, though it did between other instances{why}"
+                    "no message went from {some}{more}, although other instances communicated{why}"
                 ));
             }
         }

@@ -157,8 +157,12 @@ impl Shadow {
         let expected = interp.tick(&Input { args: *args, arrived, fired });
         match (expected, result) {
             (Err(_), Err(_)) => None,
-            (Ok(_), Err(broken)) => Some(format!("the node broke, the interpreter did not: {broken}")),
-            (Err(broken), Ok(())) => Some(format!("the interpreter broke, the node did not: {broken}")),
+            (Ok(_), Err(broken)) => {
+                Some(format!("the compiled node failed, but the interpreter did not: {broken}"))
+            }
+            (Err(broken), Ok(())) => {
+                Some(format!("the interpreter failed, but the compiled node did not: {broken}"))
+            }
             (Ok(expected), Ok(())) => {
                 self.fired.extend(interp.fired());
                 let shapes = &self.roles[usize::from(half.role)];

@@ -107,7 +107,8 @@ impl Teller {
             columns.entry(key).or_insert_with(|| relation.columns.iter().map(schema).collect());
         }
         let told = nodes.iter().map(|_| Told::default()).collect();
-        let about = vec![format!("delays drawn from {}, a seed that shrinking may have changed", plan.seed)];
+        let about =
+            vec![format!("delays generated from seed {}, which shrinking may have changed", plan.seed)];
         let trace = Trace {
             protocol: protocol.name().to_string(),
             about,
@@ -258,7 +259,7 @@ impl World<'_> {
             let with = if inputs.is_empty() { "no input".into() } else { inputs.join(", ") };
             teller.step(What::Note {
                 at: Some(Peer::Node(node as usize)),
-                text: format!("a tick with {with} breaks"),
+                text: format!("a tick with {with} fails"),
             });
         }
     }
@@ -305,7 +306,7 @@ impl World<'_> {
             lost.push(format!("{first}{more}: the table is not durable"));
         }
         lost.extend(
-            (held > 0).then(|| format!("outputs of {} that waited for the log", count(held, "round"))),
+            (held > 0).then(|| format!("outputs of {} that waited for the WAL", count(held, "round"))),
         );
         teller.crashes.push((teller.time_us, node));
         for ((from, to), pending) in &mut teller.pending {

@@ -52,7 +52,7 @@ impl Workload {
             let schema = &request.args[place].1;
             let value = schema
                 .parse(text, protocol.roles())
-                .map_err(|e| format!("`{text}` is no {}: {e}", schema.named(protocol.roles())))?;
+                .map_err(|e| format!("`{text}` is not a valid {}: {e}", schema.named(protocol.roles())))?;
             self.given.entry((request.tag, place)).or_default().push(value);
             found = Ok(());
         }

@@ -363,7 +363,7 @@ impl<'a> World<'a> {
                 self.calm = true;
                 // Whoever waits for a point that did not come is spared.
                 self.homes.iter_mut().for_each(|host| host.doomed = None);
-                let but = if self.down > 0 { "; who is down will be back" } else { "" };
+                let but = if self.down > 0 { "; nodes that are down will restart" } else { "" };
                 self.tell_note(format!("faults have stopped{but}"));
             }
         }
@@ -430,7 +430,7 @@ impl<'a> World<'a> {
                 if host.life.is_some() {
                     self.outcome.faults.count(Kind::Skew);
                     let text = format!(
-                        "the clock of {} jumps by {by_ms} ms, and its pace changes by {:+}%",
+                        "the clock of {} jumps by {by_ms} ms, and its rate changes by {:+}%",
                         self.place(node),
                         f64::from(rate) / 10.0
                     );
@@ -482,7 +482,7 @@ impl<'a> World<'a> {
             for down in std::collections::BTreeSet::from_iter(violation.nodes.iter().copied().filter(is_down))
             {
                 violation.text += &format!(
-                    "\n  {} is down. Until it is back, properties see it as it was, like a node that stands still",
+                    "\n  {} is down. Until it restarts, properties see its last state, as if it had stalled",
                     self.place(down)
                 );
             }

@@ -50,7 +50,7 @@ impl Trace {
             return teller.out;
         }
         let left_out = format!(
-            "  … {} lines, without a request or a fault; `--verbose` has them\n",
+            "  … {} lines without a request or a fault; `--verbose` shows them\n",
             rest.len() - first - last
         );
         [&teller.out[..calm], &rest[..first].concat(), &left_out, &rest[rest.len() - last..].concat()]
@@ -114,14 +114,14 @@ impl<'a> Teller<'a> {
                     Answer::Ok { text, .. } if text.is_empty() => "is told that it is done".into(),
                     Answer::Ok { text, .. } => format!("is told {text}"),
                     Answer::Fail { error } => format!("is told that it failed: {error}"),
-                    Answer::Unknown { error } => format!("gives up, outcome unknown: {error}"),
+                    Answer::Unknown { error } => format!("times out, outcome unknown: {error}"),
                 };
                 self.line(time_us, Some(Peer::Client(*client)), &how);
             }
             What::Send { .. } => return self.sends(at),
             What::Deliver { message } => {
                 if let Some((from, to, fact)) = self.sent.get(message).copied() {
-                    let words = format!("takes [{message}] {fact} from {}", trace.name(from));
+                    let words = format!("receives [{message}] {fact} from {}", trace.name(from));
                     self.line(time_us, Some(to), &words);
                 }
             }
@@ -165,29 +165,31 @@ impl<'a> Teller<'a> {
                     .map(|c| format!("{}{}", if c.added { "+" } else { "-" }, c.fact))
                     .collect();
                 let colon = if changes.is_empty() { "" } else { ": " };
-                self.line(time_us, node(n), &format!("log record {record}{colon}{}", changes.join(", ")));
+                self.line(time_us, node(n), &format!("WAL record {record}{colon}{}", changes.join(", ")));
             }
             What::Rests { node: n, record, on } => {
                 let name =
                     |other: &LogRecord| format!("{} of {}", other.record, trace.name(Peer::Node(other.node)));
                 let names: Vec<String> = on.iter().map(name).collect();
-                let text = format!("log record {record} rests on records {}", names.join(", "));
+                let text = format!("WAL record {record} depends on records {}", names.join(", "));
                 self.line(time_us, node(n), &text);
             }
             What::Undo { node: n, record } => {
-                let text = format!("goes back to log record {record}: another node has lost what came later");
+                let text = format!(
+                    "rolls back to WAL record {record}: another node lost records that the later ones depend on"
+                );
                 self.line(time_us, node(n), &text);
             }
             What::Flush { node: n, upto } => {
-                self.line(time_us, node(n), &format!("flush of the log up to {upto} begins"));
+                self.line(time_us, node(n), &format!("fsync of the WAL up to {upto} begins"));
             }
             What::Stable { node: n, upto } => {
-                self.line(time_us, node(n), &format!("log is stable up to {upto}"));
+                self.line(time_us, node(n), &format!("WAL is durable up to {upto}"));
             }
             What::Cut { cut, from, to, both_ways } => {
                 let names =
                     |peers: &[Peer]| peers.iter().map(|&p| trace.name(p)).collect::<Vec<_>>().join(", ");
-                let words = if *both_ways { "cut off from" } else { "cannot reach" };
+                let words = if *both_ways { "partitioned from" } else { "cannot reach" };
                 let text = format!("{} {words} {}", names(from), names(to));
                 self.line(time_us, None, &format!("NETWORK: {text}"));
                 self.cuts.insert(*cut, text);
@@ -220,7 +222,9 @@ impl<'a> Teller<'a> {
             receivers.push(format!("{} [{message}]", trace.name(*to)));
         }
         let text = match [".done", ".failed"].iter().any(|end| fact.relation.ends_with(end)) {
-            true => format!("calls outside; the answer will be {fact}, to {}", receivers.join(", ")),
+            true => {
+                format!("makes an external call; the response will be {fact}, to {}", receivers.join(", "))
+            }
             false => format!("sends {fact} to {}", receivers.join(", ")),
         };
         self.line(first.time_us, Some(*from), &text);

@@ -78,7 +78,7 @@ impl Ask {
             None
         });
         if needs.iter().any(|earlier| *earlier as usize >= op) {
-            return Err(format!("`{}` holds a part of an answer that is yet to come", call.request));
+            return Err(format!("`{}` uses a part of a response that has not arrived yet", call.request));
         }
         // Also what needs answers must fit, so that nothing is wrong later.
         let asked = system.call(client, op, &plain, facts)?;

@@ -123,7 +123,7 @@ impl World {
     /// A world in which nothing has happened. An error says what of the program or the calls does not fit.
     pub fn new(system: System, scope: Scope) -> Result<World, String> {
         if let Some(what) = system.unsupported() {
-            return Err(format!("the explorer does not know {what} yet"));
+            return Err(format!("the model checker does not support {what}"));
         }
         crate::equivalence::scopes::have_timers(&[&system.protocol], &scope.limits)?;
         let layout = system.layout.clone();
@@ -167,7 +167,7 @@ impl World {
             calls.push(script.iter().enumerate().map(call).collect::<Result<Vec<_>, String>>()?);
         }
         if total > 64 {
-            return Err("more than 64 requests are no small scope".into());
+            return Err("the model checker supports at most 64 requests".into());
         }
         if (scope.crashes > 0, scope.seeds) != (self.scope.crashes > 0, self.scope.seeds) {
             self.locals.forget_steps();

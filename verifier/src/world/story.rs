@@ -69,7 +69,7 @@ impl World {
                     let what = if all.is_empty() {
                         "starts".to_string()
                     } else {
-                        format!("takes {}", all.join(", "))
+                        format!("receives {}", all.join(", "))
                     };
                     let _ = write!(out, "{name} {what}");
                     if let Some(k) = crash {
@@ -83,21 +83,21 @@ impl World {
                 }
                 Move::Crash { node, lost } => {
                     let name = self.system.node_name(*node);
-                    let lost = if *lost == 0 { "" } else { ", and answers on the way are lost" };
+                    let lost = if *lost == 0 { "" } else { ", and responses in flight are lost" };
                     let _ = writeln!(out, "{name} crashes and restarts{lost}");
                 }
                 Move::GiveUp { client } => {
-                    let _ = writeln!(out, "client.{client} gives up: the outcome is unknown");
+                    let _ = writeln!(out, "client.{client} times out: the outcome is unknown");
                 }
                 Move::Pause => {
                     let _ = writeln!(out, "{} ms pass", self.scope.pause);
                 }
                 Move::AskAgain { client, to } => {
-                    let _ = writeln!(out, "client.{client} asks {} again", self.system.node_name(*to));
+                    let _ = writeln!(out, "client.{client} retries at {}", self.system.node_name(*to));
                 }
             }
             let Some(moved) = self.make(&state, chosen) else {
-                let _ = writeln!(out, "     which is not possible there");
+                let _ = writeln!(out, "     which is not possible in that state");
                 return out;
             };
             if let Some(step) = &moved.step {
@@ -111,7 +111,9 @@ impl World {
                         let (fact, to) = (self.show_fact(message.fact), self.system.node_name(message.to));
                         let _ = match self.system.protocol.relation(self.facts.get(message.fact).rel).call {
                             Some(Call::Gone) => continue,
-                            Some(_) => writeln!(out, "       calls, and will hear {fact}"),
+                            Some(_) => {
+                                writeln!(out, "       makes an external call, which will return {fact}")
+                            }
                             None if flight.risk => writeln!(out, "       sends {fact} to {to} again"),
                             None => writeln!(out, "       sends {fact} to {to}"),
                         };
@@ -128,7 +130,7 @@ impl World {
                         );
                     }
                     for (client, _, to) in &tick.redirected {
-                        let _ = writeln!(out, "       sends client.{client} to instance {to}");
+                        let _ = writeln!(out, "       redirects client.{client} to instance {to}");
                     }
                 }
             }
@@ -142,7 +144,7 @@ impl World {
             match moved.state {
                 Ok(next) => state = next,
                 Err(message) => {
-                    let _ = writeln!(out, "       and breaks: {message}");
+                    let _ = writeln!(out, "       and fails: {message}");
                     return out;
                 }
             }

@@ -528,11 +528,11 @@ impl System {
             |rule: &Rule| matches!(rule.head, Head::Redirect { rel, .. } if !self.is_asked_once(rel));
         let all = [
             (p.rules.iter().any(forgets), "a `forget` that does not happen"),
-            (p.relations.iter().any(early), "a crash between an `early` answer and its write"),
+            (p.relations.iter().any(early), "a crash between an `early` response and its write"),
             (p.roles.iter().any(|role| role.replaced.is_some()), "lost disks"),
             (!self.repeated().is_empty(), "more than two copies of a message from one tick"),
             (self.attempts() > 1, "more than three redirects of a request without `resend`"),
-            (p.rules.iter().any(repeats), "a client with `resend` that redirects keep going round"),
+            (p.rules.iter().any(repeats), "a client with `resend` that is redirected in a loop"),
         ];
         all.into_iter().filter_map(|(has, what)| has.then_some(what)).collect()
     }
@@ -575,7 +575,7 @@ impl System {
         match self.receivers(rel, at, &row)[..] {
             [node] => Ok((node, facts.number(rel, &row))),
             _ => Err(format!(
-                "`{name}` is asked of instance {at}, and there are {size}, counted from 0\n  help: `--nodes ROLE=N` gives more"
+                "`{name}` is sent to instance {at}, but there are only {size}, numbered from 0\n  help: add instances with `--nodes ROLE=N`"
             )),
         }
     }

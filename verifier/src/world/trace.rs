@@ -42,7 +42,7 @@ impl World {
         });
         let trace = Trace {
             protocol: self.system.protocol.name.clone(),
-            about: vec!["explorer: one millisecond per move".into()],
+            about: vec!["model checker: one millisecond per move".into()],
             nodes: nodes.collect(),
             clients: self.calls.len(),
             steps: Vec::new(),
@@ -255,7 +255,7 @@ impl World {
         if let Move::Crash { lost, .. } = chosen
             && *lost != 0
         {
-            let text = "answers that were on the way are lost".into();
+            let text = "responses in flight are lost".into();
             writer.push(What::Note { at: Some(Peer::Node(node as usize)), text });
         }
     }

@@ -289,7 +289,7 @@ fn a_named_list_is_compared_at_rest_and_params_are_told() {
         check::of_sources(&program(text), &lossy, &Default::default(), &wanted).expect("two programs");
     assert_eq!(wrong.evidence, Evidence::AtRest, "{wrong}");
     let wrong = against_changed(text, "<= copy(k)", "<= copy(k), if most > 1", 50_000);
-    assert!(wrong.to_string().contains("made small: --param most=1\n"), "{wrong}");
+    assert!(wrong.to_string().contains("reduced in both protocols: --param most=1\n"), "{wrong}");
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn a_violation_names_binding_rows_and_rules() {
     let found = p.check(&states);
     assert_eq!(
         found[0].message,
-        "`both(3)` holds, which must never be\n  t(3, 4) at a.1, by the rule at 2:37\n  s(3) at b.0, by the rule at 3:29"
+        "`both(3)` holds, but is declared `never`\n  t(3, 4) at a.1, by the rule at 2:37\n  s(3) at b.0, by the rule at 3:29"
     );
     assert_eq!(found[0].witness.binding, [("x".to_string(), Value::Int(3))]);
 }

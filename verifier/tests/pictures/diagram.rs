@@ -90,7 +90,7 @@ fn run_with_faults() {
         "class=\"ring\"",
         "m copy",
         "m lost",
-        "never ends",
+        "never finishes",
     ] {
         assert!(svg.contains(sign), "no {sign}");
     }
@@ -127,6 +127,6 @@ fn what_rests_on_what_is_drawn() {
     let trace = Trace { nodes: vec![name(0), name(1)], steps, ..Trace::default() };
     assert_eq!(trace.problems(), [""; 0]);
     let svg = diagram::svg(&trace);
-    assert!(svg.contains("record 1 of node.1 rests on record 1 of node.0"));
-    assert!(svg.contains("node.1 goes back to log record 0"));
+    assert!(svg.contains("record 1 of node.1 depends on record 1 of node.0"));
+    assert!(svg.contains("node.1 rolls back to WAL record 0"));
 }

@@ -17,7 +17,7 @@ fn a_small_run_is_told() {
 seed 1
      0.500 ms  client.0       asks commit("pay 1")
      0.500 ms  client.0       sends commit(req 0.1, "pay 1") to coordinator.0 [1]
-     2.074 ms  coordinator.0  takes [1] commit(req 0.1, "pay 1") from client.0
+     2.074 ms  coordinator.0  receives [1] commit(req 0.1, "pay 1") from client.0
      2.074 ms  coordinator.0  tick 0
                               in    commit(req 0.1, "pay 1")
                               new   begin(#0.8f3a88d21111, req 0.1)   two_pc.rs:31: begin(unique(), req, payload) <= commit(req, payload)
@@ -25,7 +25,7 @@ seed 1
                               sends [2]
                               reply nothing yet to client.0
      2.074 ms  coordinator.0  sends prepare(coordinator.0, #0.8f3a88d21111, "pay 1") to participant.0 [2]"##;
-    assert_eq!(until(&told, "takes [2]"), expected);
+    assert_eq!(until(&told, "receives [2]"), expected);
 }
 
 #[test]
@@ -35,12 +35,12 @@ fn faults_are_told() {
         "participant.1  CRASHES, incarnation 1 ends",
         "participant.1  RESTARTS as incarnation 2, 1 row on disk",
         "participant.1  tick 0 of incarnation 2",
-        "NETWORK: participant.0 cut off from coordinator.0, participant.1",
-        "NETWORK healed: no longer participant.0 cut off from coordinator.0, participant.1",
+        "NETWORK: participant.0 partitioned from coordinator.0, participant.1",
+        "NETWORK healed: no longer participant.0 partitioned from coordinator.0, participant.1",
         "from coordinator.0 to participant.1: the receiver is down",
         "again, as [1000]",
         "VIOLATED: split: #0.8f3a88d21111 is applied at participant.0 and refused at coordinator.0",
-        "log is stable up to 1",
+        "WAL is durable up to 1",
     ] {
         assert!(told.contains(line), "`{line}` is missing in\n{told}");
     }

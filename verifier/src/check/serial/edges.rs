@@ -105,7 +105,7 @@ fn real_time(facts: &Facts, graph: &mut Graph<Edge>) {
         for &earlier in &latest {
             let over = facts.txns[earlier].op.completed.unwrap_or(0);
             let why =
-                format!("it was over by event {over}, and the other began at {}", facts.txns[t].op.invoked);
+                format!("it completed by event {over}, and the other began at {}", facts.txns[t].op.invoked);
             graph.add(earlier, t, edge(RT, why));
         }
         before.insert(t, latest.clone());

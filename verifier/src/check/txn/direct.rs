@@ -43,7 +43,7 @@ pub(super) fn facts(shape: Shape, all: Vec<Txn>) -> Result<Facts, Verdict> {
             let common = best.len().min(seen.len());
             if best[..common] != seen[..common] {
                 let because = vec![format!(
-                    "{key:?} cannot have been both {best:?} and {seen:?}: neither is a beginning of the other"
+                    "{key:?} cannot have been both {best:?} and {seen:?}: neither is a prefix of the other"
                 )];
                 return Err(found("incompatible orders", &all, &[*by, *t], because));
             }

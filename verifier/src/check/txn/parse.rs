@@ -8,8 +8,9 @@ use anabranch_core::value::Value;
 pub(super) fn parse(ops: Vec<Operation>) -> Result<(Shape, Vec<Txn>), Verdict> {
     let mut txns = Vec::new();
     let (mut lists, mut registers) = (false, false);
-    let strange =
-        |op: &Operation| Verdict::undecided(format!("{op} is no transaction of appends, writes and reads"));
+    let strange = |op: &Operation| {
+        Verdict::undecided(format!("{op} is not a transaction of appends, writes and reads"))
+    };
     for op in ops {
         let args = steps(&op.f, &op.args, None).ok_or_else(|| strange(&op))?;
         let steps = match &op.outcome {

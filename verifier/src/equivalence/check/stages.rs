@@ -49,10 +49,10 @@ fn bounds(scope: &Scope) -> String {
     match (each(&scope.limits), each(&scope.anew)) {
         (limits, _) if limits.is_empty() => String::new(),
         (limits, anew) if scope.crashes == 0 || anew.is_empty() => {
-            format!("  in both, timers fire at most so often (`--firings`): {limits}\n")
+            format!("  timer firings are limited in both protocols (`--firings`): {limits}\n")
         }
         (limits, anew) => format!(
-            "  in both, timers fire at most so often (`--firings`): {limits}; after a crash: {anew}\n"
+            "  timer firings are limited in both protocols (`--firings`): {limits}; after a crash: {anew}\n"
         ),
     }
 }
@@ -152,8 +152,10 @@ impl<'a> Stages<'a> {
         self.short_lists(checked, if free && !ends { wanted.budget / 3 } else { wanted.budget })?;
         if !free || wanted.requests.is_some() {
             checked.left_out = Some(match free {
-                true => "longer lists, which are tried without `--requests`",
-                false => "longer lists and long runs, which are tried without `--seeds` and `--clients`",
+                true => "longer request sequences (omit `--requests` to include them)",
+                false => {
+                    "longer request sequences and long runs (omit `--seeds` and `--clients` to include them)"
+                }
             });
             return Ok(());
         }
@@ -226,7 +228,7 @@ impl<'a> Stages<'a> {
         let sizes: Vec<usize> = (0..self.sizes.len()).filter(fits).collect();
         if sizes.is_empty() {
             return Err(
-                "a request names an instance that is not there\n  help: `--nodes ROLE=N` gives more".into()
+                "a request names an instance that does not exist\n  help: add instances with `--nodes ROLE=N`".into()
             );
         }
         let pauses = self.requests.pauses();
@@ -290,8 +292,7 @@ impl<'a> Stages<'a> {
         }
         // The list itself was gone through.
         if checked.open.take().is_some() || checked.different.is_none() && scopes.next().is_some() {
-            checked.left_out =
-                Some("some further times at which timers fire, for which `--max-states` is too low");
+            checked.left_out = Some("some timer schedules (raise `--max-states` to include them)");
         }
         Ok(())
     }
@@ -525,7 +526,7 @@ impl<'a> Stages<'a> {
             checked.add(&scope.clients, compared);
             checked.saw(pair);
         } else if checked.named {
-            checked.open.get_or_insert("the base has too many states".into());
+            checked.open.get_or_insert("the original has too many states".into());
         }
         Ok(fits)
     }
