@@ -464,7 +464,7 @@ mod tests {
         let [(_, clock), (_, waits)] = &troubles(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
         assert!(
             clock.contains("days behind")
-                && waits.ends_with("; answers that rest on its last changes wait for it"),
+                && waits.ends_with("; responses that depend on its last changes wait for it"),
             "{clock}; {waits}"
         );
     }

@@ -123,7 +123,7 @@ fn a_launcher_begins_no_second_data_folder() {
         // A node notices when it writes.
         run(&["call", &file, "commit", "x", "--timeout", "100ms"]);
         let line = lines.find(|line| line.contains("is gone") || line.contains("\"ready\"")).unwrap();
-        assert!(line.contains("its state is gone") && !dir.join("data").exists(), "{line}");
+        assert!(line.contains("the node's state is gone") && !dir.join("data").exists(), "{line}");
     }
     std::fs::rename(dir.join("away"), dir.join("data")).unwrap();
     let out = run(&["status", &file, "--wait", "2min"]);
@@ -318,7 +318,7 @@ fn nodes_are_replaced_one_after_the_other() {
     };
     assert!(refused("acceptor.0").contains("acceptor.0 is still running"));
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
-    assert!(refused("replica.1").contains("replica.0 does not answer"));
+    assert!(refused("replica.1").contains("replica.0 does not respond"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
     // Who does not vote may be replaced while all are stopped, if nothing is given up by that.
     drop(node);
@@ -340,7 +340,7 @@ fn the_only_one_of_a_role_is_not_given_up_together_with_another() {
     assert!(run(&["status", path, "--wait", "5min"]).status.success());
     drop(lost);
     std::fs::remove_dir_all(file.with_file_name("data").join("keeper.0")).unwrap();
-    assert!(text(&run(&["replace", path, "keeper.0"]).stderr).contains("server.0 does not answer either"));
+    assert!(text(&run(&["replace", path, "keeper.0"]).stderr).contains("server.0 does not respond either"));
     assert_eq!(run(&["replace", path, "server.0"]).status.code(), Some(3));
 }
 
@@ -354,9 +354,9 @@ fn a_node_that_speculates_is_replaced_while_the_others_run() {
                         [roles.participant]\ninstances = 1\naddresses = [\"127.84.9.2:7000\"]\n";
     std::fs::write(&file, text_of_file).unwrap();
     let replace = || run(&["replace", path, "coordinator.0"]);
-    assert!(text(&replace().stderr).contains("participant.0 does not answer"));
+    assert!(text(&replace().stderr).contains("participant.0 does not respond"));
     let _node = Running(Command::new(BIN).args(["node", path, "participant.0"]).spawn().unwrap());
-    while text(&replace().stderr).contains("participant.0 does not answer") {}
+    while text(&replace().stderr).contains("participant.0 does not respond") {}
 }
 
 #[test]
@@ -488,5 +488,5 @@ fn other_targets_get_files_from_the_same_deployment() {
     std::fs::write(path("plain.toml"), format!("protocol = \"two_pc\"\n{roles}")).unwrap();
     let said =
         text(&run(&["deploy", &path("plain.toml"), "--target", "compose", "--out", &path("plain")]).stderr);
-    assert!(said.contains("plain.toml: other machines reach"), "{said}");
+    assert!(said.contains("plain.toml: other machines can reach"), "{said}");
 }

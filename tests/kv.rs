@@ -115,7 +115,7 @@ fn nodes_are_killed_and_come_back() {
     assert!(String::from_utf8_lossy(&twice.stderr).contains("is already running the store in"));
     let status =
         || Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("the command starts");
-    assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("its state is gone")));
+    assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("the node's state is gone")));
     // The others may not have a leader yet.
     let replace =
         || Command::new(BIN).args(["kv", "replace"]).arg(&lost).output().expect("the command starts");

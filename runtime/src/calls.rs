@@ -372,7 +372,8 @@ impl Calling {
 
     /// What there is to say if it does not.
     pub fn warning(&self) -> Option<String> {
-        let why = "a function blocks the thread that all calls of this node share, so none goes on: it should use `spawn_blocking`";
+        let why = "a function blocks the thread that all calls of this node share, so all calls stall: it \
+             should use `spawn_blocking`";
         (self.missed >= BLOCKED).then(|| why.into())
     }
 
@@ -490,7 +491,7 @@ impl Shared {
             polled.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&*panic))))
         });
         let result = tokio::time::timeout(*within, caught).await;
-        let result = result.unwrap_or_else(|_| Err(format!("no answer within {within:?}")));
+        let result = result.unwrap_or_else(|_| Err(format!("no response within {within:?}")));
         if let Err(why) = &result {
             tracing::debug!(call = call.name, id = %CallId(id), "failed: {why}");
         }

@@ -204,7 +204,7 @@ impl<S: Sock> Core<S> {
     }
 
     fn unreachable(&self) -> ConnectError {
-        let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), "no answer".into()));
+        let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), "no response".into()));
         let address = self.address(node.0 as usize);
         ConnectError::Unreachable {
             node: format!("{} at {address}", self.deployment.node_name(node)),

@@ -35,7 +35,7 @@ impl fmt::Display for AskError {
             AskError::Connect(error) => write!(f, "{error}"),
             AskError::Declined(why) => f.write_str(why),
             AskError::Malformed(why) => {
-                write!(f, "malformed answer ({why}): see whether another program has its port")
+                write!(f, "malformed response ({why}): check whether another program has its port")
             }
         }
     }
@@ -45,7 +45,7 @@ impl std::error::Error for AskError {}
 impl From<io::Error> for AskError {
     fn from(error: io::Error) -> AskError {
         let late = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-        let late = late.then(|| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"));
+        let late = late.then(|| io::Error::new(io::ErrorKind::TimedOut, "no response in time"));
         AskError::Connect(ConnectError::Io(late.unwrap_or(error)))
     }
 }

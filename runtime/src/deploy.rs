@@ -191,8 +191,9 @@ impl Deployment {
     pub(crate) fn exposes(&self, address: SocketAddr) -> Option<String> {
         (self.tls.is_none() && !self.insecure && !address.ip().is_loopback()).then(|| {
             format!(
-                "other machines reach {address}, and nothing is encrypted\n  help: write `tls = \"tls\"` and run \
-                 `anabranch certify`; or `insecure = true`, if all who reach it may read and do everything"
+                "other machines can reach {address}, and nothing is encrypted\n  \
+                 help: write `tls = \"tls\"` and run `anabranch certify`; or `insecure = true`, if \
+                 everyone who can reach it may read and change everything"
             )
         })
     }

@@ -376,7 +376,7 @@ impl Driver {
                         .as_ref()
                         .is_some_and(|store| store.busy_for() > host::PATIENCE);
                     if hangs || matches!(exit, Exit::CutOff { .. }) {
-                        tracing::warn!(node = %self.name, "ends as soon as its disk lets it: {exit}");
+                        tracing::warn!(node = %self.name, "exiting as soon as pending disk writes finish: {exit}");
                     }
                     if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
                         store.supersede(by);
@@ -439,7 +439,7 @@ impl Driver {
         }
         for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
             if let Err(error) = self.host.answered(call, &answer) {
-                tracing::error!(node = %self.name, %error, "the answer to a call cannot be read, and is lost");
+                tracing::error!(node = %self.name, %error, "the response to a call cannot be decoded, and is lost");
             }
         }
         self.host.round(now, clock_ms, &mut ())?;

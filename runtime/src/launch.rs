@@ -249,7 +249,7 @@ impl Cluster {
             node: NodeIndex(node),
             name: slot.name,
             orderly: false,
-            how: "was killed, and is still there: look at its disk, which may hang".into(),
+            how: "was killed, but has not exited: check whether its disk hangs".into(),
         }));
         ended
     }

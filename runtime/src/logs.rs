@@ -116,7 +116,7 @@ fn write(entries: &Receiver<Entry>) {
         let lost = LOST.swap(0, Ordering::Relaxed);
         let mut out = std::io::stderr();
         if lost > 0 {
-            let _ = writeln!(out, "{lost} lines are lost: they were read too slowly");
+            let _ = writeln!(out, "{lost} log lines were dropped: the log output was read too slowly");
         }
         // Where lines cannot be written, nobody can be told.
         match entry {

@@ -42,15 +42,17 @@ impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ChangeError::Impossible(why) => f.write_str(why),
-            ChangeError::Unheard(error) => write!(f, "no node took the change: {error}"),
+            ChangeError::Unheard(error) => write!(f, "no node accepted the change: {error}"),
             ChangeError::Pending => f.write_str(
-                "no node knows of the change yet, which may still be made\n  help: keep the node running, mend what `status` says, and run \
-                 this again. A node that speculates may have to wait for its disk and the arbiter before it leaves",
+                "no node has confirmed the change yet, but it may still take effect\n  \
+                 help: keep the node running, fix the problems that `status` reports, and run this \
+                 command again. A speculative node may have to wait for its disk and the fencing \
+                 coordinator before it leaves",
             ),
             ChangeError::Otherwise(Some(address)) => {
-                write!(f, "somebody else has let it be at {address}, at the same time")
+                write!(f, "a concurrent membership change put the node at {address}")
             }
-            ChangeError::Otherwise(None) => f.write_str("somebody else has removed it, at the same time"),
+            ChangeError::Otherwise(None) => f.write_str("a concurrent membership change removed the node"),
         }
     }
 }
@@ -203,12 +205,12 @@ impl<'a> Survey<'a> {
             .find(|(.., writes)| !writes);
         let name = |node: &NodeIndex| self.deployment.node_name(*node);
         if let Some((sick, runs, _)) = sick {
-            let why = if runs { "cannot write to its disk" } else { "does not answer" };
+            let why = if runs { "cannot write to its disk" } else { "does not respond" };
             return Some(format!("{} {why}", name(&sick)));
         }
         let mut pairs = others.iter().flat_map(|one| others.iter().map(move |other| (one, other)));
         let (one, other) = pairs.find(|(one, other)| one != other && self.is_unheard(**one, **other))?;
-        Some(format!("{} does not hear {}", name(one), name(other)))
+        Some(format!("{} receives nothing from {}", name(one), name(other)))
     }
 
     /// Whether one node has not heard another during [`Survey::watch`].
@@ -231,7 +233,7 @@ impl<'a> Survey<'a> {
         };
         fellows.into_iter().filter(counts).find_map(|other| {
             let name = self.deployment.node_name(other);
-            let Some(stats) = self.stats(other) else { return Some(format!("{name} does not answer")) };
+            let Some(stats) = self.stats(other) else { return Some(format!("{name} does not respond")) };
             if let Some(alarm) = stats.alarms.first() {
                 return Some(format!("{name} raises an alarm: {alarm}"));
             }
@@ -248,7 +250,8 @@ impl<'a> Survey<'a> {
         let mut down = self.away(node).into_iter().filter(|other| !own.contains(other));
         let other = down.find(|&other| !self.is_stopped() && (is_only(node) || is_only(other)))?;
         Some(format!(
-            "{} does not answer either, and one of the two is the only one of its role: the rest may go on from an older state",
+            "{} does not respond either, and one of the two nodes is the only instance of its role: the \
+             other nodes may continue from an older state",
             self.deployment.node_name(other)
         ))
     }
@@ -312,7 +315,8 @@ impl<'a> Survey<'a> {
     fn alone(&self, node: NodeIndex) -> String {
         let name = self.deployment.node_name(node);
         format!(
-            "{name} stays: no other node of its role works and can be reached\n  help: mend what `status` says"
+            "{name} was not removed: no other node of its role is healthy and reachable\n  \
+             help: fix the problems that `status` reports"
         )
     }
 
@@ -366,8 +370,9 @@ impl<'a> Survey<'a> {
             return Ok(());
         }
         Err(ChangeError::Impossible(format!(
-            "{} cannot be told, and with {} at its old address that is a majority of the role\n  help: start them first; or see to it that the \
-             node never starts at its old address again, and say `--old-is-gone`",
+            "{} cannot be notified, and could form a majority of the role with {} at its old address\n  \
+             help: start the unreachable nodes first; or make sure that the moved node never starts at \
+             its old address again, and pass `--old-is-gone`",
             away.join(", "),
             self.deployment.node_name(node)
         )))
@@ -438,7 +443,7 @@ impl<'a> Survey<'a> {
             // Two commands about one role turn to the same node, which takes them one after the other.
             deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
         }
-        let mut told = Err(AskError::Declined("none that can decide it is within reach".into()));
+        let mut told = Err(AskError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
             // One whose disk hangs would make the change whenever that is over.
             if !self.writes(decider) {
@@ -490,12 +495,13 @@ impl<'a> Survey<'a> {
         match (change, directory.is_absent(node.0)) {
             (Change::Add(_), false) => {
                 return Err(format!(
-                    "{name} is there already, at another address\n  help: `member move` lets it go on elsewhere; for a further node its role \
-                     needs a `spare` instance in the deployment file"
+                    "{name} is already a member, at another address\n  \
+                     help: to change its address, use `member move`; to add another node, its role needs \
+                     a `spare` instance in the deployment file"
                 ));
             }
             (Change::Move(_), true) => {
-                return Err(format!("{name} is not there\n  help: `member add` lets it join"));
+                return Err(format!("{name} is not a member\n  help: add it with `member add`"));
             }
             (Change::Add(address) | Change::Move(address), _) => {
                 deployment.exposes(address).map_or(Ok(()), Err)?;
@@ -522,8 +528,9 @@ impl<'a> Survey<'a> {
             _ => return Ok(()),
         };
         Err(format!(
-            "without {name} there would be {rest} of {instances} instances, and the protocol needs {needs}\n  help: add another one first, or let \
-         this one go on elsewhere: `member move`"
+            "without {name} there would be {rest} of {instances} instances, and the protocol needs \
+             {needs}\n  \
+             help: add another instance first, or move this one with `member move`"
         ))
     }
 
@@ -540,14 +547,20 @@ impl<'a> Survey<'a> {
             }
             // That each part has a fellow is not enough: they may be of different instances.
             Change::Remove if !self.fellows(node).into_iter().any(is_whole) => Err(format!(
-                "{name} stays: no other instance of its role runs with all its parts\n  help: mend what `status` says"
+                "{name} was not removed: no other instance of its role is running with all its parts\n  \
+                 help: fix the problems that `status` reports"
             )),
             // Only the protocol knows who is needed.
             Change::Move(_) if self.runs(node) || heard => Err(format!(
-                "{name} runs\n  help: see by `status` that the others can do without it, stop it, and move it then"
+                "{name} is still running\n  \
+                 help: check with `status` that the other nodes can work without it, stop it, and then \
+                 move it"
             )),
             Change::Move(_) => self.survivor(node).map_or(Ok(()), |other| {
-                Err(format!("{other} runs, and shares the fate of {name}\n  help: stop it, move both, and start them together"))
+                Err(format!(
+                    "{other} is still running, and shares fate with {name}\n  \
+                     help: stop it, move both nodes, and start them together"
+                ))
             }),
             _ => Ok(()),
         }

@@ -136,18 +136,20 @@ impl PeerStats {
     pub fn missed(&self) -> &'static str {
         match self {
             PeerStats { arbiter: true, connected: true, silent_ms: ..SLOW_MS, .. } => {
-                "; it is the arbiter, and cuts nobody off meanwhile; answers that rest on its last changes wait for it"
+                "; it is the fencing coordinator, and fences no node in the meantime; responses that \
+                 depend on its last changes wait for it"
             }
             PeerStats { arbiter: true, .. } => {
-                "; it is the arbiter, so answers that rest on changes of nodes which speculate wait for it"
+                "; it is the fencing coordinator, so responses that depend on changes of speculative nodes wait for it"
             }
             PeerStats { cut_off: true, stuck: true, .. } => {
-                "; it was cut off since its disk hung, and the others go on without its last changes: look at the device under its data folder, or at the logs of its `storage`"
+                "; it was fenced because its disk hung, and the other nodes continue without its last \
+                 changes: check the device under its data directory, or the log service of its `storage`"
             }
             PeerStats { cut_off: true, .. } => {
-                "; it was cut off, and the others go on from what it had last reported"
+                "; it was fenced, and the other nodes continue from the position that it last reported"
             }
-            PeerStats { awaited: true, .. } => "; answers that rest on its last changes wait for it",
+            PeerStats { awaited: true, .. } => "; responses that depend on its last changes wait for it",
             _ => "",
         }
     }
@@ -161,7 +163,7 @@ impl NodeStats {
         // A sick node must not keep all that start after it from being ready.
         let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
         if !self.ready && !goes_without {
-            return Err(format!("it has not met all others yet: {}", away.join(", ")));
+            return Err(format!("it has not connected to all other nodes yet: {}", away.join(", ")));
         }
         if self.hangs() {
             return Err("its disk hangs".into());
@@ -179,7 +181,8 @@ impl NodeStats {
         let mut troubles = Vec::new();
         let mut say = |with: &str, text: String| troubles.push(Trouble { with: with.to_string(), text });
         if self.crowded {
-            let text = "it refuses new clients, since it has as many as its limit of open files allows: raise that, or see who holds them";
+            let text = "it refuses new clients, because it has reached its limit of open files: raise the \
+                 limit, or find out what holds the connections";
             say("its clients", text.into());
         }
         let disk = self.disk.clone().unwrap_or_default();
@@ -187,12 +190,14 @@ impl NodeStats {
             let (bytes, time) = (size(disk.waiting_bytes), time(disk.busy_ms));
             let text = match disk.in_log {
                 true => format!(
-                    "the log that is its `storage` has not finished a write for {time}, and {bytes} wait: see the `status` of that deployment, \
-                     whether this machine reaches it at the same addresses, and whether its stores have their last folders"
+                    "the log service of its `storage` has not finished a write for {time}, and {bytes} \
+                     wait: check the `status` of that deployment, that this machine reaches it at the \
+                     same addresses, and that its stores have their latest data directories"
                 ),
                 false => format!(
-                    "its disk has not finished a write for {time}, and {bytes} wait: look at the device under its data folder; \
-                     if that hangs, kill the node, and start it on a disk that works"
+                    "its disk has not finished a write for {time}, and {bytes} wait: check the device \
+                     under its data directory; if the device hangs, kill the node, and start it on a disk \
+                     that works"
                 ),
             };
             say(DISK, text);
@@ -209,13 +214,15 @@ impl NodeStats {
         self.alarms
             .iter()
             .chain(&self.warnings)
-            .for_each(|why| say(&format!("no more \"{why}\""), why.clone()));
+            .for_each(|why| say(&format!("cleared \"{why}\""), why.clone()));
         if self.in_doubt {
-            let text = "its program has broken its own rules in a state that may be void: it works on nothing until the nodes that it rests on say";
+            let text = "its program broke its own rules in a state that may be rolled back: the node stalls \
+                 until the nodes that it depends on confirm that state or roll it back";
             say("its program", text.into());
         }
         if let Some(name) = self.arbiter.as_ref().filter(|arbiter| self.absent.contains(arbiter)) {
-            let text = "the arbiter, has left, and answers that rest on changes of nodes which speculate wait for it: let it join again";
+            let text = "the fencing coordinator, has been removed, and responses that depend on changes of \
+                 speculative nodes wait for it: add it again";
             say(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
         }
         // Then no log counts, however well its disk works.
@@ -225,12 +232,13 @@ impl NodeStats {
             let name = &peer.node;
             if peer.given_up {
                 let text = format!(
-                    "{name} fell too far behind, or had left, and messages to it are dropped until it has started anew: if it runs, it ends by itself \
-                     when the two meet; or this node does, if that holds of most of a role"
+                    "{name} fell too far behind, or had been removed, and messages to it are dropped \
+                     until it restarts: if it is running, it exits when the two nodes reconnect; if this \
+                     applies to most nodes of a role, this node exits instead"
                 );
                 say(name, text);
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
-                let unknown = "see whether it runs, and whether the network lets the two meet";
+                let unknown = "check that it is running, and that the network connects the two nodes";
                 let (time, why) = (time(peer.silent_ms), peer.refusal.as_deref().unwrap_or(unknown));
                 say(name, format!("{name} has been out of reach for {time}: {why}{}", peer.missed()));
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
@@ -239,13 +247,15 @@ impl NodeStats {
                 say(
                     name,
                     format!(
-                        "answers have waited for {time} until {name} says that its log is safe: see there"
+                        "responses have waited for {time} for {name} to report its WAL durable: check that node"
                     ),
                 );
             } else if peer.connected && peer.queued_bytes >= FAR_BEHIND && !self.pressed && !self.full {
                 say(
                     name,
-                    format!("{name} is far behind, and not waited for: look at its link, disk and CPU"),
+                    format!(
+                        "{name} is far behind, and its backpressure is ignored: check its link, disk and CPU"
+                    ),
                 );
             }
         }
@@ -253,7 +263,8 @@ impl NodeStats {
         let queued = slowest.map_or(0, |peer| peer.queued_bytes);
         match (self.pressed, slowest, self.peers.iter().find(|peer| peer.pressed)) {
             _ if self.full => {
-                let text = "it takes no requests, since it keeps `queue_bytes` of what is not certain: see which node is away, or whose disk is slow";
+                let text = "it accepts no requests, because its speculative data has reached `queue_bytes`: \
+                     check which node is unreachable or has a slow disk";
                 say(REQUESTS, text.into());
             }
             (true, Some(peer), _) if queued > disk.waiting_bytes => {
@@ -267,18 +278,24 @@ impl NodeStats {
                         alike.join(", ")
                     ),
                 };
-                say(REQUESTS, format!("no requests are taken, since {why}"));
+                say(REQUESTS, format!("no requests are accepted (backpressure), since {why}"));
             }
             (true, ..) => {
                 let bytes = size(disk.waiting_bytes);
-                say(REQUESTS, format!("no requests are taken, since its disk is slow: {bytes} wait for it"));
+                say(
+                    REQUESTS,
+                    format!(
+                        "no requests are accepted (backpressure), since its disk is slow: {bytes} wait for it"
+                    ),
+                );
             }
             (false, _, Some(peer)) => {
                 let name = &peer.node;
                 say(
                     REQUESTS,
                     format!(
-                        "no requests are taken, since {name} waits for a slow node or disk: it names that, if it lasts"
+                        "no requests are accepted (backpressure), since {name} waits for a slow node or \
+                         disk: that node reports the cause if it persists"
                     ),
                 );
             }
@@ -426,21 +443,21 @@ mod tests {
             stats.peers[0] = PeerStats { silent_ms: 3 * 60_000, connected: false, ..peer("b.0") };
             stats.peers[1].given_up = true;
         };
-        check(&gone, &[("b.0", "out of reach for 3 min"), ("b.1", "until it has started anew")]);
+        check(&gone, &[("b.0", "out of reach for 3 min"), ("b.1", "until it restarts")]);
         let waits = |stats: &mut NodeStats| {
             stats.lag_ms = 5000;
             stats.peers[1].awaited = true;
         };
-        check(&waits, &[("b.1", "waited for 5 s until b.1")]);
+        check(&waits, &[("b.1", "waited for 5 s for b.1")]);
         let unvouched = |stats: &mut NodeStats| {
             waits(stats);
             stats.peers[0] = PeerStats { silent_ms: 5000, connected: false, arbiter: true, ..peer("b.0") };
         };
-        check(&unvouched, &[("b.0", "it is the arbiter")]);
+        check(&unvouched, &[("b.0", "it is the fencing coordinator")]);
         let left =
             |stats: &mut NodeStats| (stats.arbiter, stats.absent) = (Some("c.0".into()), vec!["c.0".into()]);
-        check(&left, &[("c.0", "the arbiter, has left")]);
-        check(&|stats| stats.alarms = vec!["no leader".into()], &[("no more \"no leader\"", "no leader")]);
+        check(&left, &[("c.0", "the fencing coordinator, has been removed")]);
+        check(&|stats| stats.alarms = vec!["no leader".into()], &[("cleared \"no leader\"", "no leader")]);
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Look {
             Look::Recovers | Look::Turns(_) => Ok(()),
             Look::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
-                Err(format!("the node has done nothing for {time}: kill it, and start it again"))
+                Err(format!("the node has stalled for {time}: kill it, and start it again"))
             }
         }
     }
@@ -91,7 +91,7 @@ impl Look {
         self.live()?;
         match self {
             Look::Turns(stats) => stats.serves(),
-            _ => Err("it recovers from its log".into()),
+            _ => Err("it is recovering from its WAL".into()),
         }
     }
 }
@@ -112,7 +112,7 @@ pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
                 let troubles = seen.look().troubles();
                 let (lasting, over) = told.look(&troubles);
                 lasting.iter().for_each(|trouble| tracing::warn!("{}", trouble.text));
-                over.iter().for_each(|with| tracing::info!("well again: {with}"));
+                over.iter().for_each(|with| tracing::info!("healthy again: {with}"));
             }
         })
     })?;

@@ -40,14 +40,17 @@ impl fmt::Display for ReplaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReplaceError::Nothing { node, folder } => {
-                write!(f, "{node} keeps nothing on its disk: start it, it needs no replacement")?;
-                let help = "if its folder is damaged or refused, remove that first, while the others go on";
+                write!(f, "{node} has no durable state, so it needs no replacement: just start it")?;
+                let help = "if its data directory is damaged or rejected, remove this directory first, while \
+                     the other nodes keep running";
                 folder.iter().try_for_each(|folder| write!(f, "\n  help: {help}: {}", folder.display()))
             }
             ReplaceError::InLog { node } => {
                 write!(
                     f,
-                    "the folder of {node} is in a log (`storage`), where any start finds it: it needs no replacement. If the logs are lost, and all is to begin anew, empty `data_dir` on all machines"
+                    "the state of {node} is in the log service (`storage`), where the node finds it on \
+                     any machine: it needs no replacement. If the log service's data is lost, and the \
+                     whole deployment is to restart with empty state, empty `data_dir` on all machines"
                 )
             }
             ReplaceError::Store(error) => write!(f, "{error}"),

@@ -95,18 +95,19 @@ impl fmt::Display for RescaleError {
             ),
             RescaleError::Disagree { table, instance } => write!(
                 f,
-                "the partitions of {instance} disagree about `{table}`\n  help: let the nodes come to rest before \
-                 they are stopped"
+                "the partitions of {instance} disagree about `{table}`\n  \
+                 help: let the nodes become idle before you stop them"
             ),
             RescaleError::UnderWay { message, node } => write!(
                 f,
-                "{node} has messages `{message}` that are still under way\n  help: start all nodes, let them come to rest without \
-                 clients, and stop them in good order"
+                "{node} has `{message}` messages that are still in flight\n  \
+                 help: start all nodes without clients, wait until they are idle, and stop them gracefully"
             ),
             RescaleError::Leftover(path) => write!(
                 f,
-                "{} is there: an earlier rescaling was interrupted\n  help: \
-                 `before-rescaling` holds what was before, `rescaling` what was to come; move them away",
+                "{} exists: an earlier rescaling was interrupted\n  \
+                 help: `before-rescaling` holds the original data directories, `rescaling` the new ones; \
+                 move both away",
                 path.display()
             ),
             RescaleError::Open(node, error) if matches!(&**error, StoreError::Open(why) if matches!(**why, anabranch_core::log::OpenError::Disk(_))) =>
@@ -171,8 +172,9 @@ pub fn rescale(
         };
         if let Some(folder) = folders.find(apart) {
             return Err(RescaleError::Impossible(vec![format!(
-                "{} is a link or a mount point, and cannot be exchanged for a new folder\n  help: copy it into the data folder, \
-                 rescale there, and move the new folders to their disks; nothing was changed",
+                "{} is a link or a mount point, and cannot be swapped for a new directory\n  \
+                 help: copy it into `data_dir`, rescale there, and move the new data directories to their \
+                 disks; nothing was changed",
                 folder.display()
             )]));
         }
@@ -317,12 +319,13 @@ fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> 
     let mut roles = with_rows.map(|seat| &deployment.roles[usize::from(seat.role)].name);
     let lacks = match (roles.find(|role| begun.partitions(role).is_none()), away.first()) {
         (Some(role), _) => format!("line about `{role}` in its file `nodes`"),
-        (_, Some(seat)) if !here.is_empty() => format!("folder of {}", deployment.seat_name(*seat)),
+        (_, Some(seat)) if !here.is_empty() => format!("data directory of {}", deployment.seat_name(*seat)),
         _ => return Ok(()),
     };
     Err(RescaleError::Impossible(vec![format!(
-        "{} has no {lacks}\n  help: bring the data folders of all machines together in one, with the lines of all their files `nodes`, \
-         and rescale there; nothing was changed",
+        "{} has no {lacks}\n  \
+         help: gather the data directories from all machines in one `data_dir`, with the lines of all \
+         their `nodes` files, and rescale there; nothing was changed",
         deployment.data_dir.display(),
     )]))
 }
@@ -346,7 +349,7 @@ fn reseat(
         if old.iter().any(|&node| known.is_absent(node) != absent) {
             let name = &in_file.name;
             return Err(impossible(format!(
-                "only some partitions of {name}.{instance} have a seat: run its `member add` or `remove` again"
+                "only some partitions of {name}.{instance} have a member slot: run its `member add` or `remove` again"
             )));
         }
         for partition in (0..has).filter(|_| version > 0) {
@@ -445,7 +448,8 @@ fn check(
     }
     if deployment.storage.is_some() {
         return impossible(
-            "its nodes keep their folders in logs, where rows cannot be moved yet".to_string(),
+            "its nodes keep their state in the log service (`storage`), where rows cannot be moved yet"
+                .to_string(),
         );
     }
     let number = number as u16;
@@ -453,7 +457,7 @@ fn check(
         .tables()
         .iter()
         .filter(|t| t.role == number && t.durable && t.name.ends_with(".next"))
-        .map(|t| format!("the state of machine `{}` cannot be divided", t.name.trim_end_matches(".next")))
+        .map(|t| format!("the state machine `{}` cannot be divided", t.name.trim_end_matches(".next")))
         .collect();
     if machines.is_empty() { Ok(number) } else { Err(RescaleError::Impossible(machines)) }
 }

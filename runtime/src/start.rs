@@ -183,7 +183,7 @@ pub(crate) fn driver(
             if folder.join("node").exists() {
                 tracing::warn!(
                     node = %name,
-                    "begins empty, since `durability` is off: what it has kept in {} is neither read nor changed", folder.display()
+                    "starts with empty state, because `durability` is off: its data in {} is neither read nor changed", folder.display()
                 );
             }
             None
@@ -264,7 +264,7 @@ pub(crate) fn driver(
     config.directory.merge(&untold);
     directory::move_to(&config.directory, &mut addresses);
     if config.directory.is_absent(layout.index(seat).0) {
-        tracing::info!(node = %name, "waits until it may join: `anabranch member add`");
+        tracing::info!(node = %name, "waiting to be added with `anabranch member add`");
     }
     let traces = match &deployment.traces {
         Some(options) => Some(Traces::new(protocol, &deployment.name, &name, &options.dir)?),

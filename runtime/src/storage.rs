@@ -437,7 +437,7 @@ impl Server {
 
     fn written(&mut self, written: Result<u64, DiskError>) {
         if let Err(error) = &written {
-            tracing::warn!("no snapshot, the log grows on: {error}");
+            tracing::warn!("the snapshot failed, so the WAL keeps growing: {error}");
         }
         self.tell(News::Snapshot(written));
     }
@@ -578,7 +578,8 @@ pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<
         op: "open",
         name: name.to_owned(),
         kind: DiskErrorKind::Other(
-            "this program cannot keep folders in logs: call `anabranch_log::disk::provide()` first in `main`"
+            "this program cannot use the log service as `storage`: call `anabranch_log::disk::provide()` \
+             first in `main`"
                 .into(),
         ),
     })?;

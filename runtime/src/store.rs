@@ -110,92 +110,130 @@ impl fmt::Display for StoreError {
             StoreError::Rebuild(error) => write!(f, "{error}"),
             StoreError::Gone { node, folder } => write!(
                 f,
-                "its state is gone: {} is empty, and the node has run before. To start empty may lose acknowledged writes: \
-                 mount or restore the folder (copy beside it, and rename), or, if it is lost, run `anabranch replace DEPLOYMENT {node}`",
+                "the node's state is gone: {} is empty, but the node has run before, and starting with \
+                 empty state may lose acknowledged writes\n  \
+                 help: if the volume is not mounted, mount it. If the data directory is lost, run \
+                 `anabranch replace DEPLOYMENT {node}`\n  \
+                 help: restore a copy only if it has the node's last write: an older copy is not always \
+                 detected. Copy it next to the data directory, then rename it into place",
                 folder.display()
             ),
             StoreError::Original(folder) => write!(
                 f,
-                "{} has state that is in no log: the node ran without `storage`, and a start with it would lose that\n  help: take `storage` out \
-                 of the deployment file again; only a new deployment can begin with it",
+                "{} has state that is not in the log service: the node ran without `storage`, and \
+                 starting with `storage` would lose that state\n  \
+                 help: remove `storage` from the deployment file; only a new deployment can start to use \
+                 it",
                 folder.display()
             ),
             StoreError::Copy(folder) => write!(
                 f,
-                "{} is a copy, which may be old: the node ran with `storage`, and its state is in a log\n  help: put `storage` back into the \
-                 deployment file. If the node last ran here, and this machine has not crashed since, remove {} to go on from the copy",
+                "{} is only a local copy, which may be out of date: the node ran with `storage`, and its \
+                 state is in the log service\n  \
+                 help: put `storage` back into the deployment file. Only if the node last ran here, and \
+                 this machine has not crashed since, you can remove {} to continue from the copy",
                 folder.display(),
                 copy_mark(folder).display()
             ),
             StoreError::Elsewhere(address) => write!(
                 f,
-                "the node has moved to {address}, and a start here would take its folder from it\n  help: stop whatever starts it here; if it is \
-                 to run here, `anabranch member move` it first (with `--old-is-gone` if no node runs), or `member add` it if it has left"
+                "the node has moved to {address}, and starting it here would take over its state in \
+                 `storage` from that process\n  \
+                 help: stop any supervisor that starts it here. To run it here, first run `anabranch \
+                 member move` (with `--old-is-gone` if no node is running), or `member add` if it was \
+                 removed"
             ),
             StoreError::NameTaken(name) => write!(
                 f,
-                "in its `storage`, `{name}` is a deployment of another protocol, whose node of this name is fenced now\n  help: start that one again; \
-                 give this deployment another `name`, and an empty `data_dir`"
+                "in this `storage`, the name `{name}` belongs to a deployment of another protocol, and \
+                 this start has fenced that deployment's node of the same name\n  \
+                 help: restart the fenced node; give this deployment another `name`, and an empty \
+                 `data_dir`"
             ),
             StoreError::Unsettled(arbiter) => write!(
                 f,
-                "it last ran with `cut_off`, and ended before {arbiter}, the arbiter, had vouched for its last changes: the others may have gone \
-                 on without them\n  help: start all nodes once more with `durability` and `cut_off` as this one last had them, stop them at once when \
-                 all are ready, and change the file then. The arbiter is of the first role that speculates, so the order of roles counts, too\n  help: if {arbiter} has never run with `cut_off`, since only this node was given it, \
-                 and there is no `storage`, remove the file `{ARBITER}` in this node's folder"
+                "the node last ran with `cut_off`, and exited before {arbiter}, the fencing coordinator, \
+                 had confirmed its last changes: the other nodes may have continued without them\n  \
+                 help: start all nodes once more with the `durability` and `cut_off` that this node last \
+                 had, stop them together when all are ready, and then change the file. The fencing \
+                 coordinator belongs to the first speculative role, so keep the order of roles too\n  \
+                 help: if {arbiter} has never run with `cut_off`, because only this node had that \
+                 setting, and there is no `storage`, remove the file `{ARBITER}` from this node's data \
+                 directory"
             ),
             StoreError::NoArbiter(arbiter) => write!(
                 f,
-                "with `cut_off` its answers would wait for {arbiter}, the arbiter, which has left the deployment\n  help: start all nodes \
-                 without `cut_off`, and let it join again (`anabranch replace`, `anabranch member add`); then stop all, and set `cut_off`"
+                "with `cut_off`, the node's responses would wait for {arbiter}, the fencing coordinator, \
+                 which has left the deployment\n  \
+                 help: start all nodes without `cut_off`, and add the coordinator again (`anabranch \
+                 replace`, `anabranch member add`); then stop all nodes, and set `cut_off`"
             ),
             StoreError::Rescaling(data) => write!(
                 f,
-                "`anabranch rescale` runs, or was interrupted, in {0}\n  help: if it does not run, put the folders in {0}/before-rescaling back into {0}, \
-                 remove {0}/{RESCALING}, and run it again",
+                "`anabranch rescale` is running, or was interrupted, in {0}\n  \
+                 help: if it is not running, move the data directories in {0}/before-rescaling back into \
+                 {0}, remove {0}/{RESCALING}, and run it again",
                 data.display()
             ),
             StoreError::Resized { role, before, now, list } => write!(
                 f,
-                "`{role}` ran as {before}, and the deployment has {now}: what is stored would be looked for elsewhere, and majorities would not \
-                 be the same\n  help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` then changes the partitions. Where \
-                 the protocol bears other instances, remove the lines of `{role}` from {}\n  help: if that was another protocol, such as the base of \
-                 this one, give each a `data_dir` of its own",
+                "`{role}` ran as {before}, and the deployment has {now}: stored rows would be looked up \
+                 on the wrong nodes, and majorities would change\n  \
+                 help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` \
+                 then changes the partitions. Only if the protocol tolerates a different number of \
+                 instances, remove the lines of `{role}` from {}\n  \
+                 help: if the data belongs to another protocol, such as the original of this scaled \
+                 protocol, give each protocol a `data_dir` of its own",
                 list.display()
             ),
             StoreError::Superseded { node, by, folder } if by == anabranch_core::host::DEPLOYMENT => write!(
                 f,
-                "{} may not be its last folder: the node was moved or removed by `anabranch member`. If it is to run here again, and has run \
-                 nowhere else since, remove the file `{SUPERSEDED}` in it; if it has, fetch that folder, or run `anabranch replace DEPLOYMENT {node}`",
+                "{} may not be the node's latest data directory: the node was moved or removed by \
+                 `anabranch member`\n  \
+                 help: to run the node here again, if it has run nowhere else since, remove the file \
+                 `{SUPERSEDED}` from this directory\n  \
+                 help: if it has run elsewhere, fetch the data directory from there, or run `anabranch \
+                 replace DEPLOYMENT {node}`",
                 folder.display()
             ),
             StoreError::Superseded { node, by, folder } => write!(
                 f,
-                "{} is not its last folder, or not all of it: {by} has seen the node with more than is in it, or knows that it was moved or removed since, so what it \
-                 promised may be missing. Bring the whole folder; if this is it, remove the file `{SUPERSEDED}` in it, and the others judge again; if it is lost, \
-                 or there never was one, run `anabranch replace DEPLOYMENT {node}`",
+                "{} is not the node's latest data directory, or is incomplete: {by} has seen writes of \
+                 the node that this directory lacks, or knows that the node was moved or removed since, \
+                 so acknowledged writes may be missing\n  \
+                 help: if the latest data directory is lost, or the node never had one, run `anabranch \
+                 replace DEPLOYMENT {node}`\n  \
+                 help: otherwise put the latest, complete data directory here. Only if this already is \
+                 that directory, remove the file `{SUPERSEDED}` from it; the other nodes then check it \
+                 again",
                 folder.display()
             ),
             StoreError::Rerouted { table, role, partitions } => write!(
                 f,
-                "`{table}` has rows here that belong to other partitions by the `routed by` of this version, so they would not be found\n  help: stop all \
-                 nodes, and have this version move them: `anabranch rescale DEPLOYMENT --partitions {role}={partitions}`. If that is refused, go back to the earlier version"
+                "`{table}` has rows here that belong to other partitions by the `routed by` of this \
+                 version, so they would not be found\n  \
+                 help: stop all nodes, and move the rows with this version: `anabranch rescale DEPLOYMENT \
+                 --partitions {role}={partitions}`. If that is refused, return to the earlier version"
             ),
             StoreError::Met(file) => write!(
                 f,
-                "{} is damaged, by which the node tells whether another one has lost its folder\n  help: see that all other nodes have their own \
-                 folders, with volumes mounted, and delete the file",
+                "{} is damaged; the node needs this file to detect that another node has lost its data \
+                 directory\n  \
+                 help: check that all other nodes have their own data directories, with volumes mounted, \
+                 and then delete the file",
                 file.display()
             ),
             StoreError::Foreign { node, folder } => write!(
                 f,
-                "{} is not the folder with which the node has run here: it last ran elsewhere, perhaps in a copy of this deployment or in another \
-                 one with the same name. Bring the right one, or run `anabranch replace DEPLOYMENT {node}`. Only if it has served in this very \
-                 deployment ever since (the node has moved away and back, say), remove the file `{ORIGIN}` in it",
+                "{} is not the data directory that the node has used here: this directory was last used \
+                 elsewhere, perhaps in a copy of this deployment or in another one with the same name\n  \
+                 help: put the right data directory here, or run `anabranch replace DEPLOYMENT {node}`\n  \
+                 help: only if this directory has served in this same deployment ever since (for example, \
+                 the node moved away and back), remove the file `{ORIGIN}` from it",
                 folder.display()
             ),
             StoreError::Data(folder, error) => {
-                write!(f, "the data folder {} cannot be used: {error}", folder.display())
+                write!(f, "the `data_dir` {} cannot be used: {error}", folder.display())
             }
         }
     }
@@ -673,10 +711,10 @@ impl Store {
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
         // All nodes of a machine share the list, so a full disk under it stops none.
         if !contested && let Err(error) = draw_origin(&mut folder, &deployment.data_dir, &identity.node) {
-            tracing::warn!(node = %identity.node, "this start is not listed: {error}");
+            tracing::warn!(node = %identity.node, "this start could not be recorded in the file `nodes`: {error}");
         }
         if let Some(cut) = &recovered.cut {
-            tracing::warn!(node = %identity.node, ?cut, "the log's torn end was cut off");
+            tracing::warn!(node = %identity.node, ?cut, "the WAL's torn tail was truncated");
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
         let may_lose = may_lose(protocol, deployment, seat);
@@ -768,7 +806,7 @@ impl Store {
         let marked = folder.create(SUPERSEDED).and_then(|()| folder.sync_dir());
         let noted = marked.and_then(|()| folder.write(SUPERSEDED, 0, by.as_bytes()));
         if let Err(error) = noted.and_then(|()| folder.sync(SUPERSEDED)) {
-            tracing::error!(node = %self.node, "its folder may not be marked as out of date: {error}");
+            tracing::error!(node = %self.node, "marking the data directory as out of date may have failed: {error}");
         }
         // Or the right folder would be taken for another deployment's, and its message says what to do then.
         if let (Ok(origins), Ok(begun)) = (origins(folder), Nodes::of(&self.data_dir)) {
@@ -801,7 +839,7 @@ impl Store {
         .map_err(StoreError::Rebuild)?;
         if !dropped.is_empty() {
             for what in dropped {
-                tracing::warn!("another version of the program wrote this folder: {what}");
+                tracing::warn!("another version of the program wrote this data directory: {what}");
             }
             // It replaces what the other version wrote.
             self.wal.want_snapshot();
@@ -852,7 +890,7 @@ impl Store {
 
     /// What there is to say if the last snapshot failed.
     pub fn warning(&self) -> Option<String> {
-        self.wal.no_snapshot().map(|error| format!("no snapshot, so its log grows on: {error}"))
+        self.wal.no_snapshot().map(|error| format!("the snapshot failed, so its WAL keeps growing: {error}"))
     }
 
     /// The file that is told its durable events.

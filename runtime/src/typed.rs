@@ -9,7 +9,7 @@ pub fn answer<T, E: Data>(
     outcome: Result<Bytes, CallError<Bytes>>,
     decode: impl FnOnce(&mut Reader<'_>) -> Result<T, WireError>,
 ) -> Result<T, CallError<E>> {
-    let malformed = |error: WireError| CallError::Unknown(format!("the answer is malformed: {error}"));
+    let malformed = |error: WireError| CallError::Unknown(format!("the response is malformed: {error}"));
     match outcome {
         Ok(bytes) => decode(&mut Reader::shared(&bytes)).map_err(malformed),
         Err(CallError::Refused(bytes)) => match E::decode(&mut Reader::shared(&bytes)) {

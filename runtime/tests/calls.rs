@@ -93,7 +93,7 @@ fn results_errors_panics_and_time_limits_are_answers() {
     let said = said(protocol.as_ref(), &cluster, 0..4);
     assert_eq!(
         said,
-        ["the function panicked: no job has number 0", "not today", "no answer within 50ms", "7"]
+        ["the function panicked: no job has number 0", "not today", "no response within 50ms", "7"]
     );
     assert!(cluster.stop().iter().all(|exit| matches!(exit, anabranch::Exit::Stopped)));
 }

@@ -169,7 +169,7 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     let cluster = start().expect("the first start makes the folders");
     let store = deployment.find_seat("store.0").expect("a node");
     let error = replace(protocol.as_ref(), &deployment, store).expect_err("it runs").to_string();
-    assert!(error.ends_with("uses this folder"), "{error}");
+    assert!(error.ends_with("uses this data directory"), "{error}");
     drop(cluster);
 
     for node in ["store.0", "front.0"] {
@@ -238,7 +238,7 @@ fn a_node_ends_whose_folder_is_removed_under_it() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let why = cluster.crash(store).expect("it ran").to_string();
-    assert!(why.contains("removed or replaced while the node ran"), "{why}");
+    assert!(why.contains("removed, replaced or truncated while the node was running"), "{why}");
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn a_replaced_node_stays_on_its_disk() {
     std::fs::write(folder.0.join("nodes"), [0xff, 0, 7]).expect("it is there");
     std::fs::remove_file(&link).expect("the disk is lost");
     let error = LocalCluster::start(protocol.clone(), deployment.clone()).err().expect("it does not start");
-    assert!(error.to_string().contains("its state is gone"), "{error}");
+    assert!(error.to_string().contains("the node's state is gone"), "{error}");
 }
 
 /// Two deployments have one name, and somebody restores a node of one from the other.
@@ -370,7 +370,7 @@ fn a_folder_of_a_namesake_is_refused() {
     let [foreign, own] = [0, 1].map(|i| deployment(i).node_dir(seat));
     std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(foreign, &own)).expect("they have run");
     let error = start(1).expect_err("it does not start").to_string();
-    assert!(error.contains("is not the folder with which the node has run here"), "{error}");
+    assert!(error.contains("is not the data directory that the node has used here"), "{error}");
     std::fs::remove_file(own.join("origin")).expect("as the message says");
     start(1).expect("somebody has decided so");
 }

@@ -215,7 +215,7 @@ fn outbox_stays() {
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder);
     let upgrade = || LocalCluster::start(Arc::new(later::crossing::protocol()), deployment.clone()).map(drop);
     let error = upgrade().expect_err("the work would be lost").to_string();
-    assert!(error.contains("`work_log_kept` has `logged` messages that have not arrived"), "{error}");
+    assert!(error.contains("`work_log_kept` has undelivered `logged` messages"), "{error}");
     let options = LaunchOptions::this_program(&["node"]).expect("this program");
     let cluster =
         Cluster::launch(protocol.clone(), deployment.clone(), options, &mut |_| {}).expect("launch");

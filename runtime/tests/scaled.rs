@@ -263,7 +263,7 @@ fn rows_move_when_the_number_of_partitions_changes() {
     });
     match rescale(works::protocol(), &before, "worker", 3) {
         Err(RescaleError::Open(_, error)) => {
-            assert!(error.to_string().contains("uses this folder"), "{error}")
+            assert!(error.to_string().contains("uses this data directory"), "{error}")
         }
         other => panic!("nodes run: {other:?}"),
     }
@@ -296,7 +296,10 @@ fn rows_move_when_the_number_of_partitions_changes() {
     std::fs::remove_file(&own).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
     for role in ["worker", "counter"] {
         let error = rescale(works::protocol(), &after, role, 3).expect_err("an old copy");
-        assert!(error.to_string().contains("worker.1.0 is not its last folder"), "{role}: {error}");
+        assert!(
+            error.to_string().contains("worker.1.0 is not the node's latest data directory"),
+            "{role}: {error}"
+        );
     }
     std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&volume, &own)).expect("as before");
     let done = rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
@@ -364,7 +367,7 @@ fn new_partitions_have_joined_or_left_with_their_instance() {
     let (own, elsewhere) = (folder.join("worker.1.0"), folder.join("elsewhere"));
     std::fs::rename(&own, &elsewhere).unwrap();
     let error = rescale(works::protocol(), &after, "worker", 3).expect_err("one is on another machine");
-    assert!(error.to_string().contains("has no folder of worker.1.0") && !own.exists(), "{error}");
+    assert!(error.to_string().contains("has no data directory of worker.1.0") && !own.exists(), "{error}");
     std::fs::rename(&elsewhere, &own).unwrap();
 
     rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
@@ -389,7 +392,7 @@ fn rows_move_only_if_none_can_have_been_cut_off() {
     cluster.crash(NodeIndex(cutting.layout().nodes() - 1));
     cluster.stop();
     let error = rescale(works::protocol(), &cutting, "worker", 3).expect_err("one has crashed");
-    assert!(error.to_string().contains("the arbiter"), "{error}");
+    assert!(error.to_string().contains("the fencing coordinator"), "{error}");
     let cluster = start(&cutting);
     runtime().block_on(async {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");
@@ -513,7 +516,7 @@ fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
 
     let rescaled = anabranch::rescale::rescale(works::protocol(), &with(2), "counter", 3);
     for error in [rescaled.expect_err("refused").to_string(), start(3).expect_err("refused").to_string()] {
-        assert!(error.contains("rest on what other nodes may have lost"), "{error}");
+        assert!(error.contains("depend on changes that other nodes may have lost"), "{error}");
     }
     start(2).expect("as before");
     let _ = std::fs::remove_dir_all(&folder);
@@ -574,7 +577,7 @@ fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
             assert!(!folder.join("worker.0.0/renumbering").exists());
         } else {
             let error = refused(protocol());
-            assert!(error.contains("rest on what other nodes may have lost"), "{error}");
+            assert!(error.contains("depend on changes that other nodes may have lost"), "{error}");
         }
     }
     let _ = std::fs::remove_dir_all(&folder);

@@ -39,7 +39,10 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 };
             }
             if strict == Strict::Machine {
-                error = error.help("a machine's results include what it is fed within the tick: read its position before with `old`, as in `old kv.next(n)`");
+                error = error.help(
+                    "a state machine's results include what it is fed within the tick: read its position \
+                     before with `old`, as in `old kv.next(n)`",
+                );
                 errors.push(error);
                 continue;
             }

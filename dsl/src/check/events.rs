@@ -45,7 +45,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                         relation.place.0,
                         format!("the rows of timer `{}` read nothing", relation.name),
                     )
-                    .help("`while` needs an atom; leave it away for a timer that always runs"),
+                    .help("`while` needs an atom; leave it out for a timer that always runs"),
                 );
             }
             state_body(p, &timer.rows, &format!("the rows of timer `{}`", relation.name), relation, errors);
@@ -114,7 +114,8 @@ fn joins(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
             {
                 let says = format!("`{word}` depends on the tick, and `new (..)` joins state");
                 errors.push(
-                    Diagnostic::error("misplaced", place, says).help("write it behind the parenthesis"),
+                    Diagnostic::error("misplaced", place, says)
+                        .help("write it after the closing parenthesis"),
                 );
             }
         }
@@ -155,8 +156,15 @@ fn versions(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
             _ if relation.kind.is_machine_input() => {
                 let base = name.split('.').next().unwrap_or(name);
                 errors.push(
-                    Diagnostic::error("misplaced", atom.place.0, format!("`{name}` is a machine's input: it stands only in heads"))
-                        .help(format!("a machine is read with `{base}.done(slot, output)`, `{base}.next(n)`, `{base}.answer(command, output)` and `{base}.saved(tag, n, image)`")),
+                    Diagnostic::error(
+                        "misplaced",
+                        atom.place.0,
+                        format!("`{name}` is a state machine's input: it stands only in heads"),
+                    )
+                    .help(format!(
+                        "a state machine is read with `{base}.done(slot, output)`, `{base}.next(n)`, \
+                             `{base}.answer(command, output)` and `{base}.saved(tag, n, image)`"
+                    )),
                 );
                 continue;
             }
@@ -176,7 +184,7 @@ fn versions(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
                 );
             } else if atom.version != Version::Now {
                 let help = if word == "new" {
-                    "an event is new by itself: leave `new` away"
+                    "an event is new by itself: remove `new`"
                 } else {
                     "an event lasts for one tick: keep it in a table to read it later"
                 };
@@ -317,10 +325,10 @@ fn needs_event(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         let prefix = &rule.body[..rule.on.map_or(0, |(_, n)| n)];
         let draws = |e: &&Expr| holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random));
         if let Some(e) = body_exprs(prefix).into_iter().find(draws).filter(|_| !has_event(p, prefix)) {
-            let says = "this draws once for all rules of the block, so the block needs an event";
+            let says = "this generates one value for all rules of the block, so the block needs an event";
             errors.push(
                 Diagnostic::error("needs-event", e.place.0, says)
-                    .help("put the event behind `on`, or let each rule draw by itself"),
+                    .help("put the event after `on`, or let each rule generate its own value"),
             );
         }
         return;

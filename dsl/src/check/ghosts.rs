@@ -20,7 +20,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 )
                 .label(by.0, by.1)
                 .label(relation.place.0, "declared here")
-                .help("say `ghost` of what reads it, too; or leave `ghost` away if the protocol needs it"),
+                .help("declare what reads it `ghost`, too; or remove `ghost` if the protocol needs it"),
             );
         }
     };

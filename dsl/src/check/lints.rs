@@ -126,7 +126,7 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             continue;
         };
         if !fits(&from, &to) {
-            let text = format!("`as {to}` makes another number of what does not fit of a `{from}`");
+            let text = format!("`as {to}` silently changes a `{from}` value that does not fit");
             errors.push(Diagnostic::warning("cast", name.span(), text).help(format!(
                 "bind it in the body, `let Some(small) = {to}::try_from({name}).ok()`: then the rule passes such a value over"
             )));

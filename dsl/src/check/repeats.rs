@@ -44,9 +44,11 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let name = &message.name;
         let text = format!("this {notices} for each `{name}`, which may arrive more than once");
         let mut warning = Diagnostic::warning("repeats", rule.place.0, text)
-            .label(message.place.0, "a tick may give it in several ways")
+            .label(message.place.0, "a tick may derive it several times")
             .help(format!(
-                "keep a record of what was seen. If no later tick sends it again, as a retry does, `once` after the receiver of `{name}` will do; if twice is as good as once, `#[allow(repeats)]`"
+                "keep a record of what was seen. If no later tick sends it again, as a retry does, \
+                 `once` after the receiver of `{name}` will do; if duplicates are harmless, \
+                 `#[allow(repeats)]`"
             ));
         let mut last = driver.rel;
         while let Some((step, from)) = steps.get(&last) {
@@ -105,7 +107,7 @@ fn guarded(p: &Protocol, rule: &Rule, driver: &Atom) -> bool {
 /// What a rule does anew each time it runs.
 fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
     if exprs(rule).into_iter().flat_map(holes).any(|h| *h == Hole::Unique) {
-        return Some("draws an id");
+        return Some("generates an id");
     }
     match &rule.head {
         Head::Redirect { .. } => Some("redirects a client"),

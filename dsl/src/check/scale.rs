@@ -61,7 +61,7 @@ fn families(p: &Protocol, id: RoleId, role: &Role, errors: &mut Vec<Diagnostic>)
     if role.shares_fate && !role.partitioned && family().count() == 1 {
         errors.push(
             Diagnostic::warning("part", role.place.0, format!("`{name}` shares its fate with nobody"))
-                .help("it has no parts and no partitions: leave `shares fate` away"),
+                .help("it has no parts and no partitions: remove `shares fate`"),
         );
     }
     let streams = |head: &Head| matches!(head, Head::Send { rel, .. } if p.relation(*rel).delivery.ordered);
@@ -72,7 +72,7 @@ fn families(p: &Protocol, id: RoleId, role: &Role, errors: &mut Vec<Diagnostic>)
                 role.place.0,
                 format!("`{name}` is held, but sends no ordered message"),
             )
-            .help("what it sends waits for nothing: leave `held` away"),
+            .help("what it sends waits for nothing: remove `held`"),
         );
     }
 }
@@ -89,7 +89,7 @@ fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
                 relation.place.0,
                 format!("`{name}` is `{word}`, so equal ones of one tick arrive once anyway"),
             )
-            .help("leave `once` away"),
+            .help("remove `once`"),
         );
     }
     match (&relation.routing, role.partitioned) {
@@ -165,7 +165,7 @@ fn needless(relation: &Relation, role: &Role) -> Diagnostic {
         format!("`{}` is routed, but an instance of `{}` is one node", relation.name, role.name),
     )
     .label(role.place.0, "not partitioned")
-    .help(format!("declare `role {}, partitioned;` or leave the routing away", role.name))
+    .help(format!("declare `role {}, partitioned;` or remove the routing", role.name))
 }
 
 /// Where an expression stands.

@@ -237,10 +237,10 @@ impl Cx<'_> {
                     }
                     (#jump, _) => {
                         let __n = <u64 as __core::data::Data>::decode(__input)?;
-                        if !self.#runner.load(__n, __input.bytes()?) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
+                        if !self.#runner.load(__n, __input.bytes()?) { return Err(__core::wire::WireError::Invalid("state machine snapshot")); }
                     }
                     #((#part, _) => {
-                        if !self.#runner.load_part(&__core::data::Data::decode(__input)?) { return Err(__core::wire::WireError::Invalid("image of a machine")); }
+                        if !self.#runner.load_part(&__core::data::Data::decode(__input)?) { return Err(__core::wire::WireError::Invalid("state machine snapshot")); }
                     })*
                 },
                 place,
@@ -283,7 +283,7 @@ impl Cx<'_> {
                 while !__input.is_empty() {
                     match __core::code::read_log(__input)? {
                         #entries
-                        _ => return Err(__core::wire::WireError::Invalid("table in a log record")),
+                        _ => return Err(__core::wire::WireError::Invalid("table in a WAL record")),
                     }
                     *__unread = ::core::clone::Clone::clone(__input);
                 }

@@ -199,7 +199,8 @@ impl Rules<'_> {
                 self.errors.push(error.help(match self.relations[done.index()].call {
                     Some(_) => format!("a call has no `{part}`: its answers are `done` and `failed`"),
                     None => format!(
-                        "a machine has no `{part}`: its parts are `done`, `next`, `ask`, `answer`, `save`, `saved` and `load`"
+                        "a state machine has no `{part}`: its parts are `done`, `next`, `ask`, `answer`, \
+                         `save`, `saved` and `load`"
                     ),
                 }));
                 return;

@@ -383,7 +383,7 @@ impl Resolver {
                     ast.name.span(),
                     format!("no column of `{}` follows `=>`: all columns are the key", ast.name),
                 )
-                .help("leave `=>` away: without it, a relation is a set of rows"),
+                .help("remove `=>`: without it, a relation is a set of rows"),
             );
         }
         unique_names(&mut columns);

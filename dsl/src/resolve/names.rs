@@ -99,13 +99,13 @@ pub const WORDS: &[&str] = &[
 pub fn forbidden(ident: &Ident) -> Option<Diagnostic> {
     let name = ident.to_string();
     if syn::parse_str::<syn::Ident>(&name).is_err() {
-        return Some(Diagnostic::error("reserved", ident.span(), format!("`{name}` is a word of Rust")));
+        return Some(Diagnostic::error("reserved", ident.span(), format!("`{name}` is a Rust keyword")));
     }
     if WORDS.contains(&name.as_str()) {
         return Some(Diagnostic::error(
             "reserved",
             ident.span(),
-            format!("`{name}` is a word of the language"),
+            format!("`{name}` is a keyword of the language"),
         ));
     }
     if name.starts_with("__") || name.starts_with("r#") {

@@ -50,9 +50,9 @@ pub fn describe(relation: &Relation) -> &'static str {
         Var(_) => "a var",
         View => "a view",
         Timer(_) => "a timer",
-        MachineFeed(_) | MachineSave(_) | MachineLoad(_) | MachineAsk(_) => "a machine's input",
-        MachineDone(_) | MachineSaved(_) | MachineAnswer(_) => "a machine's output",
-        MachineNext(_) => "a machine's position",
+        MachineFeed(_) | MachineSave(_) | MachineLoad(_) | MachineAsk(_) => "a state machine's input",
+        MachineDone(_) | MachineSaved(_) | MachineAnswer(_) => "a state machine's output",
+        MachineNext(_) => "a state machine's position",
     }
 }
 
@@ -114,7 +114,7 @@ pub fn suits(
             if let Some(to) = &head.to {
                 let message =
                     format!("`{name}` is a call: it goes to the function that the program registers");
-                return Err(Diagnostic::error("operator", to.span, message).help("leave `@` away"));
+                return Err(Diagnostic::error("operator", to.span, message).help("remove `@`"));
             }
             return match there {
                 Some(there) => error(format!("`{name}` is a call of `{there}`"))

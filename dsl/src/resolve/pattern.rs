@@ -151,7 +151,7 @@ impl Leaves<'_> {
         } else if self.names.roles.contains_key(&name) {
             Some(format!("`{name}` is a role, not a variable: choose another name, or `_` for any"))
         } else if name == "self" {
-            Some("`self` is a word of Rust".to_string())
+            Some("`self` is a Rust keyword".to_string())
         } else if name.starts_with("__") || name.starts_with("r#") {
             Some("names that begin with `__` or `r#` are kept for generated code".to_string())
         } else {

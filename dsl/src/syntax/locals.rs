@@ -227,7 +227,7 @@ pub(super) fn columns(group: &Group) -> Result<(Vec<Column>, Option<usize>), Dia
                     inside.tokens[i].span(),
                     "no column after `=>`: all columns are the key",
                 )
-                .help("leave `=>` away: a table without it is a set of rows"));
+                .help("remove `=>`: a table without it is a set of rows"));
             }
             columns.extend(values);
             Ok((columns, Some(key)))

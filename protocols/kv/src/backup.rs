@@ -147,7 +147,7 @@ impl Store {
     /// Puts the keys of a backup back, each in the place of what is there under its name, and each at once. Gives how many there
     /// were that have not expired since.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
-        let malformed = || Error::new(ErrorKind::InvalidData, "this is no backup, or a damaged one");
+        let malformed = || Error::new(ErrorKind::InvalidData, "this file is not a backup, or is damaged");
         let image = Bytes::from(fs::read(file)?);
         let summed = image.strip_prefix(MARK).and_then(<[u8]>::split_last_chunk);
         let sound = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
@@ -176,7 +176,7 @@ impl Store {
         }
         self.put_back(all(), now).map_err(|error| {
             Error::other(format!(
-                "{error}\n  help: the file is sound, and some of its keys may be back: restore it again"
+                "{error}\n  help: the file is intact, and some of its keys may already be restored: restore it again"
             ))
         })
     }
@@ -299,7 +299,8 @@ fn unique() -> String {
 fn gone(error: Error) -> Error {
     Error::new(
         error.kind(),
-        "the connection to the store has ended: it has stopped, or its nodes did not answer; its log says which, and `anabranch status` why",
+        "the connection to the store has ended: the store has stopped, or its nodes did not respond; its \
+         log output says which, and `anabranch status` why",
     )
 }
 
@@ -311,7 +312,7 @@ fn number(line: &str, mark: char) -> io::Result<u64> {
 fn unexpected(line: &str) -> Error {
     let help = match line.trim_start_matches('-') {
         NO_COPY => {
-            "\n  help: begin again; the replicas have restarted, this has paused for a minute, or four later backups have begun"
+            "\n  help: start the backup again; the replicas have restarted, this backup paused for a minute, or four later backups have started"
         }
         line if line.starts_with("ERR unknown command 'SHARD'") => {
             return Error::other(

@@ -84,7 +84,7 @@ impl Lane for Remote {
         let ask = async |client: &Client| {
             let answer = client.call_raw(self.request, command.clone(), None).await?;
             Outcome::decode(&mut Reader::shared(&answer))
-                .map_err(|error| CallError::Unknown(format!("the answer is malformed: {error}")))
+                .map_err(|error| CallError::Unknown(format!("the response is malformed: {error}")))
         };
         let (mut outcome, mut replicas) = (ask(&self.client).await?, 0..self.replicas);
         // A client stays with the replica that answered last.
@@ -126,7 +126,7 @@ pub async fn connect(
     let begin = |request: Option<u16>| -> JoinSet<_> {
         (0..LANES as u32).filter_map(|number| Some(lane(deployment.clone(), request?, number))).collect()
     };
-    let (log, reads) = (begin(Some(tag("submit").expect("it takes commands"))), begin(read));
+    let (log, reads) = (begin(Some(tag("submit").expect("the RESP proxy accepts commands"))), begin(read));
     Ok(Lanes {
         log: log.join_all().await.into_iter().collect::<Result<_, _>>()?,
         reads: reads.join_all().await.into_iter().collect::<Result<_, _>>()?,
@@ -166,7 +166,7 @@ pub async fn serve(
                 });
             }
             Err(error) => {
-                tracing::warn!("a client cannot be taken: {error}");
+                tracing::warn!("a client cannot be accepted: {error}");
                 // Too many files are open, perhaps: some are closed soon.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -221,7 +221,7 @@ impl Share {
         let shares =
             if all > ALL_BYTES / 2 * 3 { 2 * self.room.most } else { self.room.clients.load(Relaxed) };
         if all > ALL_BYTES && bytes >= ALL_BYTES / shares.max(1) {
-            let why = "clients have too much under way here, and this one more than its share";
+            let why = "clients have too much data in flight here, and this one more than its share";
             tracing::warn!("a client's connection is closed: {why}");
             return Err(io::Error::other(why));
         }
@@ -411,12 +411,12 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
         if let Err(CallError::Unknown(why) | CallError::NotSent(why)) = &outcome {
             if !queue.fails.swap(true, Relaxed) {
                 tracing::warn!(
-                    "the store does not answer{place}, so commands fail: {why}; see `anabranch status`"
+                    "the store does not respond{place}, so commands fail: {why}; see `anabranch status`"
                 );
             }
             queue.fail_backlog();
         } else if queue.fails.swap(false, Relaxed) {
-            tracing::info!("the store answers again{place}");
+            tracing::info!("the store responds again{place}");
         }
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {

@@ -125,7 +125,7 @@ impl Logs {
     fn may_trim(&self, log: &str) -> Result<(), LogError> {
         match log.starts_with(DISKS) && !self.of_disks {
             true => Err(LogError::NotDone(format!(
-                "logs below `{DISKS}` are folders of nodes, which nobody else may change"
+                "logs below `{DISKS}` hold the data directories of nodes, and only those nodes may change them"
             ))),
             false => Ok(()),
         }
@@ -412,7 +412,8 @@ impl Writer {
             if stands.end <= at {
                 if Instant::now() >= until {
                     return Err(failed(format!(
-                        "the leader takes offset {} for the next one, not {at}: the stores have lost entries, or run without their folders",
+                        "the leader reports {} as the next offset, not {at}: the stores have lost \
+                         entries, or run without their data directories",
                         stands.end
                     )));
                 }

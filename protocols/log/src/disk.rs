@@ -42,7 +42,7 @@ fn seen(offset: u64, records: &[Bytes]) -> Seen {
     [offset, hasher.finish()].map(u64::to_le_bytes)
 }
 
-const FENCED: &str = "another start of this node has taken over";
+const FENCED: &str = "another incarnation of this node has taken over";
 
 /// Lets the nodes of this program keep their folders in logs. Call it before any of them starts.
 pub fn provide() {
@@ -150,9 +150,11 @@ async fn begin(
     let has_state = !is_new(&mut copy)?;
     let refuse = |amiss: &str| {
         let why = format!(
-            "that log is {amiss}, and the node's copy in `data_dir` may be all that is left. See that `storage` names the right deployment, \
-             and that its stores have their last folders. If they are lost, take `storage` out and remove the files `*.copy` to go on from the copies; \
-             to give them up, empty `data_dir`"
+            "that log is {amiss}, and the node's copy in `data_dir` may be all that is left. Check that \
+             `storage` names the right deployment, and that its stores have their latest data \
+             directories. If those are lost, remove `storage` from the deployment file and delete the \
+             `*.copy` marker files to continue from the local copies; or, to discard the local copies \
+             too, empty `data_dir`"
         );
         if has_state { Err(fault("open", log, &why)) } else { Ok(()) }
     };
@@ -162,7 +164,7 @@ async fn begin(
         // Of one that is trimmed nothing can be said.
         Some(offset) if offset < undecided.start => match logs.last(log, offset + 1).await.map_err(failed)? {
             Some(there) if Some(seen(there.offset, &there.records)) != noted => {
-                refuse("another one than it was")
+                refuse("not the one that the node last wrote to")
             }
             _ => Ok(()),
         },
@@ -272,7 +274,7 @@ async fn serve(
                 // Also if the outcome is unknown: its successor may have trimmed the offset. To end now is an ordinary crash.
                 Err(_) if writer.fenced => return,
                 // As with a disk that hangs, the node waits, and others go on without it.
-                Err(error) => tracing::warn!("{log} cannot be written, trying on: {error}"),
+                Err(error) => tracing::warn!("{log} cannot be written, retrying: {error}"),
             }
             tokio::time::sleep(PAUSE).await;
         };
@@ -328,11 +330,15 @@ impl Disk for LogDisk {
         self.flush("remove", name)
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        self.flush("sync", "the folder")
+        self.flush("sync", "the data directory")
     }
     /// Another handle may have heard of the fence.
     fn check(&mut self) -> Result<(), DiskError> {
-        if self.jobs.is_closed() { Err(fault("use", "the folder", &FENCED)) } else { self.cache.check() }
+        if self.jobs.is_closed() {
+            Err(fault("use", "the data directory", &FENCED))
+        } else {
+            self.cache.check()
+        }
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (cache, jobs) = (self.cache.beside()?, self.jobs.clone());

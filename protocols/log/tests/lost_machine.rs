@@ -162,7 +162,7 @@ fn a_copy_stays_whose_log_has_gone_back() {
     assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"nnnnn");
     running.write("node", 0, b"r").and_then(|()| running.sync("node")).expect("it was not fenced");
     let error = open("new", "old").err().expect("so is one that is longer");
-    assert!(error.to_string().contains("another one than it was"), "{error}");
+    assert!(error.to_string().contains("not the one that the node last wrote to"), "{error}");
     drop(cluster);
     std::fs::remove_dir_all(folder).unwrap();
 }

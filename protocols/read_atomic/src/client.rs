@@ -65,7 +65,7 @@ impl fmt::Display for Error {
             ),
             Error::Storage(why) => write!(f, "storage has failed: {why}"),
             Error::Unfit(why) => f.write_str(why),
-            Error::Unavailable(why) => write!(f, "nobody takes requests: {why}"),
+            Error::Unavailable(why) => write!(f, "no node accepts requests: {why}"),
             Error::Unclear(why) => write!(f, "it may have been done or not: {why}"),
         }
     }

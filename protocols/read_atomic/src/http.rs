@@ -92,7 +92,7 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
 async fn condition(client: &Client, versions: Option<&Versions>) -> Result<Answer, Error> {
     let begun = tokio::time::timeout(SOON, client.begin()).await;
     let transaction =
-        begun.map_err(|_| Error::Unavailable(format!("none has answered within {SOON:?}")))??;
+        begun.map_err(|_| Error::Unavailable(format!("no node has responded within {SOON:?}")))??;
     // Whether it is ended does not matter.
     let _ = transaction.abort().await;
     if let Some(why) = versions.and_then(Versions::trouble) {
@@ -101,7 +101,7 @@ async fn condition(client: &Client, versions: Option<&Versions>) -> Result<Answe
     let text = match client.figures().await {
         Ok(figures) => told(&figures, versions),
         Err(error @ Error::Storage(_)) => return Err(error),
-        Err(_) => "transactions are taken; the collector, which counts them, does not answer\n".into(),
+        Err(_) => "transactions are accepted; the collector, which counts them, does not respond\n".into(),
     };
     Ok(respond(StatusCode::OK, text))
 }

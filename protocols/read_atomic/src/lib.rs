@@ -110,27 +110,29 @@ pub fn unfit(key: &str) -> Option<String> {
 /// What is said of a value that was committed and is not there.
 pub fn lost(key: &str) -> String {
     format!(
-        "storage took a value of {key:?} and has none now: see that all nodes have the same storage; if so, write the key anew, or restart \
-         all nodes after a crash of storage"
+        "storage accepted a value of {key:?} and has none now: check that all nodes have the same \
+         storage; if so, write the key again, or restart all nodes after a crash of storage"
     )
 }
 
 /// What a shim says that has not found the collector's storage yet.
-pub const SEEKS: &str = "it takes no transactions until it has found the collector's storage: see that the collector runs, that storage answers, \
-                         and that all nodes are given the same";
+pub const SEEKS: &str = "it takes no transactions until it has found the collector's storage: check that the collector is \
+     running, that storage responds, and that all nodes are given the same storage";
 
 /// What it says while it reads the commit records.
 pub const LOADS: &str = "it takes no transactions until it has read from storage what was committed";
 
 /// What a node says whose storage is no longer the one that it began with.
-pub const ASTRAY: &str = "storage is not the one that this node began with: it has lost everything, was exported, or its address leads elsewhere; \
-                          mend that, or restart all nodes to go on with what is there";
+pub const ASTRAY: &str = "storage is not the one that this node started with: it has lost everything, was exported, or its \
+     address leads elsewhere; fix that, or restart all nodes to continue with its present contents";
 
 /// What a shim says that has other storage than most.
-pub const APART: &str = "this node has other storage than most: see which is right (ANABRANCH_STORAGE), and restart the nodes that have the wrong one";
+pub const APART: &str = "this node has other storage than most nodes: check which is right (ANABRANCH_STORAGE), and restart \
+     the nodes that have the wrong one";
 
 /// What a shim says whose storage works, and takes seconds.
-pub const SLOW: &str = "storage takes more than 3 s for a read and a write: look at it, and at the way there; if other nodes do not say so, stop this one";
+pub const SLOW: &str = "storage takes more than 3 s for a read and a write: check the storage and the network path to it; \
+     if only this node reports this, stop this node";
 
 /// What a write takes of a transaction's room.
 pub fn size(key: &str, value: &[u8]) -> u64 {

@@ -140,7 +140,7 @@ impl Moves {
             if self.0.load(Ordering::Relaxed) <= before + 2 {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("no answer within {PATIENCE:?}"),
+                    format!("no response within {PATIENCE:?}"),
                 ));
             }
         }
@@ -220,7 +220,7 @@ impl Health {
             }
             let mut fails = fails();
             if fails.is_none() {
-                tracing::warn!("storage fails when it {what}, and is asked again and again: {error}");
+                tracing::warn!("storage fails when it {what}, retrying: {error}");
             }
             // What has no bytes says nothing of what has some.
             let short = fails.take().map_or(bytes, |(short, ..)| match short.min(bytes) {

@@ -235,7 +235,8 @@ impl Versions {
     /// Storage no longer has what it had. The log says so once, since only a new start helps.
     fn has_lost(&self, what: &str) -> io::Error {
         let why = format!(
-            "storage has lost {what}: if all nodes have the right one, restart them, so that they read what it has"
+            "storage has lost {what}: if all nodes use the right storage, restart them, so that they \
+             read its present contents"
         );
         told_once(&self.lost, why)
     }
@@ -453,7 +454,8 @@ impl Versions {
                 Err(self.has_lost("transactions, which another service that used it may have deleted"))
             }
             (true, false) => {
-                Err(self.has_lost("transactions that it had acknowledged, or a node has a copy of it"))
+                Err(self
+                    .has_lost("transactions that it had acknowledged, or a node uses a copy of the storage"))
             }
         }
     }

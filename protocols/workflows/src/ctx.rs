@@ -235,7 +235,7 @@ impl Ctx {
             Some(ms) => match timeout(Duration::from_millis(ms).min(LONGEST), done()).await {
                 Ok(done) => done,
                 Err(_) if ms <= millis(LONGEST) => Ok(Step::Late),
-                Err(_) => Err(format!("`{name}`: no answer within {LONGEST:?}")),
+                Err(_) => Err(format!("`{name}`: no response within {LONGEST:?}")),
             },
         };
         match step {

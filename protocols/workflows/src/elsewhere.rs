@@ -156,10 +156,10 @@ async fn ask(
         }
     };
     let answer = timeout(PATIENCE, post(to, told.to_string())).await;
-    let answer = answer.map_err(|_| format!("{to}: no answer within {PATIENCE:?}"))?;
+    let answer = answer.map_err(|_| format!("{to}: no response within {PATIENCE:?}"))?;
     let answer = answer.map_err(|error| format!("{to}: {error}"))?;
-    let answer = parse(&answer).map_err(|error| format!("{to} answers, and {error}"))?;
-    understand(&answer, &result).map_err(|why| format!("{to} answers {answer}: {why}"))
+    let answer = parse(&answer).map_err(|error| format!("{to} responds, and {error}"))?;
+    understand(&answer, &result).map_err(|why| format!("{to} responds {answer}: {why}"))
 }
 
 /// What is wrong is found before it is kept, so that the function can be put right.
@@ -217,7 +217,7 @@ async fn post(to: &Uri, body: String) -> Result<Bytes, Box<dyn Error + Send + Sy
     let response = sender.send_request(request).await?;
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER).collect().await;
-    let body = body.map_err(|error| format!("its answer, of {ANSWER} bytes at most: {error}"))?.to_bytes();
+    let body = body.map_err(|error| format!("its response, of {ANSWER} bytes at most: {error}"))?.to_bytes();
     if status != StatusCode::OK {
         let said = String::from_utf8_lossy(&body[..body.len().min(500)]).trim().to_string();
         return Err(format!("status {status}: {said}").into());

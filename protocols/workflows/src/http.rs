@@ -53,7 +53,9 @@ async fn soon<T>(workflows: &Workflows, answer: impl Future<Output = T>) -> Resu
         Ok(answer) => Ok(answer),
         Err(_) => {
             let why = workflows.silent().await.join("; ");
-            let text = format!("no answer so far: it may yet be done, and asking again does no harm\n{why}");
+            let text = format!(
+                "no response so far: the request may still be carried out, and retrying is safe\n{why}"
+            );
             Err((StatusCode::SERVICE_UNAVAILABLE, text.trim_end().into()))
         }
     }

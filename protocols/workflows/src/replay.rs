@@ -227,7 +227,7 @@ impl Worker {
             // A `read` that is not ready at once.
             Poll::Pending if !may => Ok(Next::Outside(locked(&replay.past).scope.sheltered)),
             Poll::Pending => {
-                Err("the function waits for something outside, which a simulated world has not".into())
+                Err("the function waits for an external side effect, which deterministic simulation does not provide".into())
             }
         }
     }

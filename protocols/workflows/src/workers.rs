@@ -90,7 +90,7 @@ impl Known {
             if !is_there && *turns > 0 {
                 tracing::warn!(
                     ?functions,
-                    "a worker is silent, or this node stood still: its {turns} steps are given out anew"
+                    "a worker is silent, or this node stalled: the worker's {turns} steps are reassigned"
                 );
             }
             is_there
@@ -347,7 +347,7 @@ impl Lane {
                     Ok(Err(error)) => {
                         Err(error.try_into_panic().map_or("its worker ends".into(), |p| panicked(&*p)))
                     }
-                    Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+                    Err(_) => Err(format!("no response within {PATIENCE:?}")),
                 },
             };
             drop(aborts);

@@ -44,7 +44,7 @@ impl Fault {
             self.0.set(self.0.get() + 1);
             assert!(
                 self.0.get() < 1 << 28,
-                "an iterator or loop does not end, since its arithmetic has no value"
+                "an iterator or loop cannot end because of an arithmetic error (overflow or division by zero)"
             );
         }
     }

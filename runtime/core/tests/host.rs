@@ -138,7 +138,7 @@ fn a_node_that_runs_twice_is_told() {
     town.start(1, 2, 1000);
     town.pass(2000);
     assert_eq!(town.ended.len(), 1, "{:?}", town.ended);
-    assert!(town.ended[0].1.contains("later start"), "{:?}", town.ended);
+    assert!(town.ended[0].1.contains("later incarnation"), "{:?}", town.ended);
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);
 }
 

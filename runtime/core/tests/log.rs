@@ -271,9 +271,9 @@ fn corruption_in_the_middle_names_segment_and_offset() {
     let error = Log::open(disk.clone(), &identity(), LogOptions::default()).expect_err("damaged");
     assert_eq!(
         error.to_string(),
-        "`0000000000000001.log` is corrupt at byte 152: a record is damaged that a later one knows to have been durable; \
-         this node's durable state cannot be trusted: restore the folder from a copy that lacks no write, or give its state up with `anabranch \
-         replace`"
+        "`0000000000000001.log` is corrupt at byte 152: a record is damaged, and a later record shows that it was durable; \
+         this node's durable state cannot be trusted: discard it with `anabranch replace`, or restore the data directory \
+         from a copy that has every write (an older copy is not always detected, and can lose acknowledged writes)"
     );
     assert_eq!(disk.sizes(), before, "a refusal changes nothing");
     // The third record was never called stable by anything: damaged, it passes for a torn tail.
@@ -337,7 +337,7 @@ fn a_last_group_that_rotted_is_told_from_a_torn_tail() {
         let (disk, _) = killed(true);
         disk.flip(&segment, offset, (offset % 8) as u8);
         let error = open(disk).map(|_| ()).expect_err("damaged").to_string();
-        assert!(error.contains("a later one knows to have been durable"), "{offset}: {error}");
+        assert!(error.contains("a later record shows that it was durable"), "{offset}: {error}");
     }
     // A mark that rotted takes nothing with it.
     for offset in begin + group..len {
@@ -377,11 +377,11 @@ fn another_folder_is_refused() {
     let refused = |other: Identity| Log::open(disk.clone(), &other, SMALL).expect_err("refused").to_string();
     assert_eq!(
         refused(Identity { deployment: "store".into(), ..identity() }),
-        "the folder belongs to participant.2 of the deployment `shop` (protocol `two_pc`), not to participant.2 of `store` \
+        "the data directory belongs to participant.2 of the deployment `shop` (protocol `two_pc`), not to participant.2 of `store` \
          (protocol `two_pc`): if it is the same deployment, say `name = \"shop\"` in its file"
     );
     let error = refused(Identity { node: "participant.3".into(), ..identity() });
-    assert!(error.ends_with("give each node its own folder back"), "{error}");
+    assert!(error.ends_with("start each node with its own data directory"), "{error}");
     let error = refused(Identity { protocol: "voting".into(), ..identity() });
     assert!(error.ends_with("give each deployment a `data_dir` of its own"), "{error}");
     // What records are about may change.

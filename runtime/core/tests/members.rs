@@ -78,7 +78,7 @@ fn a_newcomer_is_let_in_and_hears_all_from_then_on() {
     town.pass(1500);
     assert_eq!(met(&mut town, NEW), 0, "nobody has decided that it may");
     let reason = town.host(FRONT).counted().refused_reason;
-    assert!(reason.contains("no such node now"), "{reason}");
+    assert!(reason.contains("not a member of the deployment"), "{reason}");
 
     // It need not be the front that is told.
     town.host(2).change(NEW, at(3)).expect("there is a seat");

@@ -48,9 +48,10 @@ impl<E: fmt::Display> fmt::Display for ParticipantError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ParticipantError::Client(error) => write!(f, "{error}"),
-            ParticipantError::State(error) => write!(f, "the state cannot be kept, or brought back: {error}"),
+            ParticipantError::State(error) => write!(f, "the state cannot be persisted or restored: {error}"),
             ParticipantError::Nothing => f.write_str(
-                "no version of the state stands: see that `versions` gives all that were persisted and not pruned, with their bytes",
+                "no version of the state is valid: check that `versions` returns every version that was \
+                 persisted and not pruned, with its bytes",
             ),
         }
     }

@@ -226,10 +226,10 @@ impl Client {
         match (&mut awaited.answer).await {
             // The thread's barrier has not waited for it, so it may still be undone.
             Ok(Ok(_) | Err(CallError::Refused(_))) if ended() => {
-                Err(CallError::Unknown("the thread's work ended before an answer came".into()))
+                Err(CallError::Unknown("the thread's work ended before a response arrived".into()))
             }
             Ok(outcome) => outcome,
-            Err(_) => Err(CallError::Unknown("the client's runtime ended before an answer came".into())),
+            Err(_) => Err(CallError::Unknown("the client's runtime ended before a response arrived".into())),
         }
     }
 
@@ -253,7 +253,7 @@ impl Client {
                 let columns: Result<Vec<Value>, _> = columns.collect();
                 columns
                     .map(Value::tuple)
-                    .map_err(|e| CallError::Unknown(format!("the answer is malformed: {e}")))
+                    .map_err(|e| CallError::Unknown(format!("the response is malformed: {e}")))
             }
             Err(CallError::Refused(error)) => {
                 let schema = info.error.clone().unwrap_or(Schema::Unit);
@@ -274,7 +274,7 @@ impl Client {
 }
 
 fn decode(schema: &Schema, bytes: &[u8]) -> Result<Value, CallError<Value>> {
-    let malformed = |error| CallError::Unknown(format!("the answer is malformed: {error}"));
+    let malformed = |error| CallError::Unknown(format!("the response is malformed: {error}"));
     schema.decode(&mut Reader::new(bytes)).map_err(malformed)
 }
 
@@ -367,7 +367,7 @@ impl Task {
             if until > now {
                 self.held.push_back((until, call));
             } else {
-                let why = "it waited behind a much earlier request that has no answer";
+                let why = "it waited behind a much earlier request that has no response";
                 let _ = call.answer.send(Err(CallError::NotSent(why.into())));
             }
         }

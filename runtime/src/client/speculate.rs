@@ -28,7 +28,7 @@ use std::fmt;
 pub struct Thread(pub(super) Client);
 
 /// Something that rests on answers which may be taken back. It says nothing about itself, so that it reaches nobody by accident.
-#[must_use = "nobody knows whether it stands before `barrier` has said so"]
+#[must_use = "the response may be rolled back until `barrier` confirms it"]
 pub struct Unsure<T> {
     pub(super) value: T,
     pub(super) thread: Thread,
@@ -41,7 +41,7 @@ pub struct Undone;
 
 impl fmt::Display for Undone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an answer was taken back, since a node has lost what it rested on: begin anew")
+        f.write_str("a response was rolled back, because a node lost changes that it depended on: start over")
     }
 }
 impl std::error::Error for Undone {}

@@ -52,7 +52,7 @@ impl Deployment {
             match self.read_directory(&path) {
                 Ok(heard) => _ = known.merge(&heard),
                 // All nodes and clients of a machine read it: damage must not stop them, and others say again what it said.
-                Err(why) => tracing::warn!("{} is left out, and may be deleted: {why}", path.display()),
+                Err(why) => tracing::warn!("{} is ignored, and may be deleted: {why}", path.display()),
             }
         }
         Ok(known)

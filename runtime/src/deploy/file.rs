@@ -501,7 +501,7 @@ impl Parser<'_> {
             );
             self.error(
                 found.span(),
-                "`queue_bytes` is so small that healthy nodes would be given up",
+                "`queue_bytes` is so small that healthy nodes would be evicted",
                 Some(help),
             );
         }
@@ -606,7 +606,8 @@ impl Parser<'_> {
         let problem = match file {
             None => format!("{text:?} is no storage"),
             Some(_) if protocol.name() == "log" => {
-                "logs keep their folders on disks, not in logs".to_string()
+                "the log service keeps its own data directories on local disks, not in another log service"
+                    .to_string()
             }
             Some(_) if durability == Durability::Off => {
                 "with `durability = \"off\"` nothing is stored".to_string()
@@ -614,7 +615,9 @@ impl Parser<'_> {
             Some(_) => return file,
         };
         let help = match file {
-            None => "write `storage = \"log://FILE\"`, with the deployment file of the logs; or leave it out",
+            None => {
+                "write `storage = \"log://FILE\"`, with the deployment file of the log service; or leave it out"
+            }
             Some(_) => "leave `storage` out",
         };
         self.error(found.span(), problem, Some(help.into()));

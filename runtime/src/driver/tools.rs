@@ -32,7 +32,7 @@ impl Driver {
             ["seat", _, _, stays]
                 if stays.parse().is_ok_and(|stays| self.host.next_directory().is_absent(stays)) =>
             {
-                tell(2, b"the node that was to go on in its place has left meanwhile")
+                tell(2, b"the node that was to take over from it has been removed in the meantime")
             }
             ["seat", node, address, ..] => self.seat(node, address),
             ["probe"] => match self

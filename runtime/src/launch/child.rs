@@ -34,13 +34,13 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
 
 fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, String> {
     let mut lines = BufReader::new(io::stdin()).lines().map_while(Result::ok);
-    let spec = lines.next().ok_or("the launcher is gone")?;
+    let spec = lines.next().ok_or("the supervisor has exited")?;
     let spec: Spec =
-        serde_json::from_str(&spec).map_err(|error| format!("not started by a launcher: {error}"))?;
+        serde_json::from_str(&spec).map_err(|error| format!("not started by a supervisor: {error}"))?;
     let protocol =
         find(&spec.protocol).ok_or_else(|| format!("this program has no protocol `{}`", spec.protocol))?;
-    let deployment = spec.deployment(protocol.as_ref()).ok_or("the launcher is of another version")?;
-    let seat = deployment.find_seat(&spec.seat).ok_or("the launcher is of another version")?;
+    let deployment = spec.deployment(protocol.as_ref()).ok_or("the supervisor runs a different version")?;
+    let seat = deployment.find_seat(&spec.seat).ok_or("the supervisor runs a different version")?;
     let address = start::address_of(&deployment, &deployment.layout(), seat);
     let patience = Duration::from_secs(if spec.has_run { 5 } else { 0 });
     logs::name(&spec.seat);
@@ -52,7 +52,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     say(&format!("listening {at}"));
     // It may be told to end while another node keeps it waiting.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
-    let peers = peers.strip_prefix("peers ").ok_or("the launcher is of another version")?;
+    let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
     let peers = peers.map_err(|e| e.to_string())?;
     store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run).map_err(|e| e.to_string())?;

@@ -148,15 +148,15 @@ mod tests {
             Look::Turns(Box::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
         };
         check(&probe("/live"), &Look::Recovers, "200");
-        check(&probe("/ready"), &Look::Recovers, "503 it recovers");
-        check(&probe("/ready"), &turns(false, 0), "503 it has not met all others yet: b.0");
+        check(&probe("/ready"), &Look::Recovers, "503 it is recovering");
+        check(&probe("/ready"), &turns(false, 0), "503 it has not connected to all other nodes yet: b.0");
         check(&probe("/ready"), &turns(true, 0), "200");
         check(&probe("/live"), &turns(true, 60_000), "200");
         check(&probe("/ready"), &turns(true, 60_000), "503 its disk hangs");
         check(
             &probe("/live"),
             &Look::Stuck(Duration::from_secs(11), Box::default()),
-            "503 the node has done nothing for 11 s",
+            "503 the node has stalled for 11 s",
         );
         check(&probe("/metrics"), &Look::Stuck(Duration::from_secs(11), Box::default()), "503");
     }

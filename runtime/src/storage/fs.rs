@@ -120,7 +120,7 @@ impl FsDisk {
         let dangles =
             io::Error::other("it is a link to something that is not there: mount that, or remove the link");
         let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { fs::create_dir_all(path) };
-        made.map_err(|error| fault("make the folder", &shown, &error))?;
+        made.map_err(|error| fault("create the directory", &shown, &error))?;
         // Else a power failure could take the folder with the first commits in it.
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = File::open(parent).and_then(|parent| parent.sync_all());
@@ -135,8 +135,8 @@ impl FsDisk {
                 name: shown.clone(),
                 kind: DiskErrorKind::Other(
                     match String::from_utf8_lossy(&folder.read(LOCK).unwrap_or_default()).trim() {
-                        "" => "another process uses this folder".into(),
-                        process => format!("process {process} uses this folder"),
+                        "" => "another process uses this data directory".into(),
+                        process => format!("process {process} uses this data directory"),
                     },
                 ),
             },
@@ -151,7 +151,8 @@ impl FsDisk {
     }
 
     fn changed(&self) -> DiskError {
-        let why = "it was removed or replaced while the node ran, or a file in it was, or was cut short";
+        let why =
+            "the directory or one of its files was removed, replaced or truncated while the node was running";
         DiskError { op: "use", name: self.path.display().to_string(), kind: DiskErrorKind::Other(why.into()) }
     }
 
@@ -176,7 +177,7 @@ pub(super) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskErro
 
 impl Disk for FsDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        self.folder.files().map_err(|error| fault("list", "the folder", &error))
+        self.folder.files().map_err(|error| fault("list", "the data directory", &error))
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.folder.read(name).map_err(|error| fault("read", name, &error))
@@ -232,7 +233,7 @@ impl Disk for FsDisk {
         self.folder.remove(name).map_err(|error| fault("remove", name, &error))
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        self.folder.0.sync_all().map_err(|error| fault("sync", "the folder", &error))
+        self.folder.0.sync_all().map_err(|error| fault("sync", "the data directory", &error))
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (path, folder, lock) = (self.path.clone(), self.folder.clone(), self.lock.clone());

@@ -109,7 +109,7 @@ fn a_folder_has_one_user() {
     let folder = Folder::new("lock");
     let (_, wal) = folder.open().expect("opens");
     let error = folder.open().err().expect("locked").to_string();
-    assert!(error.ends_with(&format!("process {} uses this folder", std::process::id())), "{error}");
+    assert!(error.ends_with(&format!("process {} uses this data directory", std::process::id())), "{error}");
     drop(wal);
     folder.open().expect("opens again");
 }
@@ -133,7 +133,7 @@ fn a_full_disk_is_reported_and_stays() {
 fn a_file_that_is_cut_short_takes_no_more_syncs() {
     for at in [100, 4090, 4096] {
         let error = write_after(Folder::new("cut"), at, |log| std::fs::write(log, []));
-        assert!(error.to_string().contains("cut short"), "{error}");
+        assert!(error.to_string().contains("truncated"), "{error}");
     }
 }
 

@@ -119,8 +119,8 @@ fn mistakes_with_their_places() {
     check(
         "\"127.0.0.1:7002\"",
         "\"10.0.0.7:7002\"",
-        "dir/two.toml:10:32: other machines reach 10.0.0.7:7002, and nothing is encrypted\n  help: write `tls = \"tls\"` \
-         and run `anabranch certify`; or `insecure = true`, if all who reach it may read and do everything",
+        "dir/two.toml:10:32: other machines can reach 10.0.0.7:7002, and nothing is encrypted\n  help: write `tls = \"tls\"` \
+         and run `anabranch certify`; or `insecure = true`, if everyone who can reach it may read and change everything",
     );
     check(
         "instances = 2",

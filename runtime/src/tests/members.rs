@@ -140,7 +140,7 @@ fn no_node_begins_to_follow_an_arbiter_that_has_left() {
     let seat = deployment.find_seat("front.1").expect("a node");
     let open = |deployment| crate::store::Store::open(protocol.as_ref(), deployment, seat, || {}).map(drop);
     let error = open(&cutting).expect_err("refused");
-    assert!(error.to_string().contains("front.0, the arbiter, which has left"), "{error}");
+    assert!(error.to_string().contains("front.0, the fencing coordinator, which has left"), "{error}");
     open(&deployment).expect("the way back is open");
 }
 
@@ -178,7 +178,7 @@ fn a_node_moves_when_it_is_down_and_does_not_come_back_where_it_was() {
     let (node, elsewhere) = (NodeIndex(1), SocketAddr::from(([127, 0, 0, 1], 1)));
     let moves = || change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), PATIENCE);
     let error = moves().expect_err("refused");
-    assert!(error.to_string().contains("back.0 runs"), "{error}");
+    assert!(error.to_string().contains("back.0 is still running"), "{error}");
     cluster.crash(node);
     until("the others have noticed", || moves().is_ok());
     // No file of this machine says so.

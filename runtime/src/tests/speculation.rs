@@ -155,7 +155,7 @@ fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
     cluster.crash(BACK);
     cluster.stop();
     let refused = start(&plain).err().expect("the back may have been cut off");
-    assert!(refused.to_string().contains("front.0, the arbiter"), "{refused}");
+    assert!(refused.to_string().contains("front.0, the fencing coordinator"), "{refused}");
 
     // The back ends in good order, and is cut off then.
     let mut cluster = start(&cutting).expect("start");

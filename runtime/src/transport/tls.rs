@@ -58,7 +58,9 @@ impl Credentials {
     /// What there is to say if the certificate ends soon.
     pub fn warning(&self) -> Option<String> {
         (Duration::from_secs(UnixTime::now().as_secs()) + SOON > self.ends).then(|| {
-            "its certificate ends within 30 days, or has: run `anabranch certify` again, and restart nodes and clients, one after the other".into()
+            "its certificate expires within 30 days, or has expired: run `anabranch certify` again, and \
+             restart nodes and clients, one after the other"
+                .into()
         })
     }
 

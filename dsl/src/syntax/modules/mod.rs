@@ -108,7 +108,7 @@ pub(super) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
             d.code == "duplicate" && (given(d.primary.0) || d.labels.iter().any(|(at, _)| given(*at)))
         };
         if let Some(cause) = diagnostics.iter_mut().find(|d| is_cause(d)) {
-            cause.help = Some(format!("`module {}` declares it: leave your declaration away", u.name));
+            cause.help = Some(format!("`module {}` declares it: remove your declaration", u.name));
             diagnostics.retain(|d| d.code == "duplicate");
         }
     }

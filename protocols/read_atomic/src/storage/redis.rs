@@ -183,7 +183,8 @@ impl Redis {
         let text = String::from_utf8_lossy(text);
         let says = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
         if says("maxmemory:") != "0" && says("maxmemory_policy:").starts_with("allkeys") {
-            let why = "it deletes keys when its memory is full, and so what was acknowledged\n  help: CONFIG SET maxmemory-policy noeviction";
+            let why = "it evicts keys when its memory is full, which loses acknowledged writes\n  \
+                 help: CONFIG SET maxmemory-policy noeviction";
             return Err(redis.failed(ErrorKind::InvalidInput, why));
         }
         Ok(redis)

@@ -186,7 +186,7 @@ impl Worlds {
         }
         // What else a campaign may lack concerns the library's own rules, which have their own tests.
         let [answered, ..] = report.requests;
-        assert!(answered > 0, "no client was ever answered, so nothing was checked\n{report}");
+        assert!(answered > 0, "no client ever got a response, so nothing was checked\n{report}");
     }
 
     /// What clients asked in a world and were told, a line each.
@@ -239,7 +239,9 @@ impl Worlds {
                 right(tester.run(&plan), &plan);
                 worlds += 1;
                 if worlds % 200 == 1 {
-                    eprintln!("{worlds} of {all} worlds; fewer `requests` make fewer and shorter ones");
+                    eprintln!(
+                        "{worlds} of {all} simulation runs; fewer `requests` make fewer and shorter ones"
+                    );
                 }
             }
         }

@@ -265,8 +265,8 @@ fn answer<T>(last: bool, op: &'static str, name: &str, value: T) -> Result<T, Di
 impl Disk for SimDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
         let mut state = self.lock();
-        let last = state.op("list", "the folder")?;
-        answer(last, "list", "the folder", state.names.keys().cloned().collect())
+        let last = state.op("list", "the data directory")?;
+        answer(last, "list", "the data directory", state.names.keys().cloned().collect())
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         let mut state = self.lock();
@@ -346,7 +346,7 @@ impl Disk for SimDisk {
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         let mut state = self.lock();
-        answer(state.op("sync", "the folder")?, "sync", "the folder", ())?;
+        answer(state.op("sync", "the data directory")?, "sync", "the data directory", ())?;
         state.syncs += 1;
         state.durable = state.names.clone();
         state.pending.clear();

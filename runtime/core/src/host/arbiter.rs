@@ -27,7 +27,9 @@ use std::time::Duration;
 /// For so long a warning says that a node was cut off once more.
 const LATELY: Duration = Duration::from_secs(600);
 
-const MISLED: &str = "ignores this node, which an arbiter has cut off that is replaced by now: stop that arbiter if it still runs, restart this node, and then the other one";
+const MISLED: &str = "ignores this node, because a fencing coordinator that has since been replaced fenced this node: \
+     stop the old coordinator if it is still running, restart this node, and then restart the node that \
+     ignores it";
 
 /// A rule that a node breaks on purpose: for tests of the verifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -329,7 +331,8 @@ impl<O: Outside> Host<O> {
             speculation.ends.writes = false;
             tracing::warn!(
                 node = %self.name(), peer = %self.peer_name(node),
-                "cut off after record {record} of its log, since {why}: the others go on without what it did later"
+                "fenced the peer after record {record} of its WAL, because {why}: the other nodes \
+                 continue without its later changes"
             );
             self.counters.cut_off += 1;
         }
@@ -364,7 +367,9 @@ impl<O: Outside> Host<O> {
         let times = times.filter(|(node, _)| !self.peers[**node as usize].absent);
         times.filter(|(_, (times, at))| *times > 1 && self.now < *at + LATELY).map(|(&node, _)| {
             format!(
-                "it has cut off {} more than once: see that node's log, and whether its disk or its pauses take longer than `cut_off`, as a start may, which waits 2 s for a node that is away",
+                "it has fenced {} more than once: check that node's log output, and whether its disk \
+                 writes or pauses take longer than `cut_off` (a start can, because it waits 2 s for an \
+                 unreachable node)",
                 self.peer_name(node)
             )
         })
@@ -385,8 +390,8 @@ impl<O: Outside> Host<O> {
         let arbiter = &speculation.arbiter;
         if arbiter.node == Some(node) {
             return Err(format!(
-                "{name} cannot leave: it is the arbiter, which says of silent nodes where their logs end; it may go on elsewhere: \
-                 `member move`"
+                "{name} cannot be removed: it is the fencing coordinator, which decides where the WAL of \
+                 a silent node ends; to run it elsewhere, use `member move`"
             ));
         }
         if node == self.config.me {
@@ -399,8 +404,9 @@ impl<O: Outside> Host<O> {
             return Ok(());
         }
         Err(format!(
-            "{name} cannot leave while it is down: others may rest on its log, and only it knows where that ends. Start it once more, \
-             and remove it then; before that start, `anabranch member move` it if its machine is lost, and `anabranch replace` it if its disk is"
+            "{name} cannot be removed while it is down: other nodes may depend on its WAL, and only it \
+             knows where that WAL ends. Start the node once more, then remove it. Before that start, run \
+             `anabranch member move` if its machine is lost, and `anabranch replace` if its disk is lost"
         ))
     }
 

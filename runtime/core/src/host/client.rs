@@ -475,7 +475,7 @@ impl<S: Sock> Client<S> {
         let down = |remote: &Remote<S>| remote.phase != Phase::Up && !remote.absent;
         let i = self.remotes.iter().position(|remote| remote.as_ref().is_some_and(down))?;
         let problem = self.remotes[i].as_ref()?.problem.clone();
-        Some((NodeIndex(i as u32), problem.unwrap_or_else(|| "no answer".into())))
+        Some((NodeIndex(i as u32), problem.unwrap_or_else(|| "no response".into())))
     }
 
     /// Nodes to dial now. Answer each with [`Client::dialled`].
@@ -693,7 +693,9 @@ impl<S: Sock> Client<S> {
         }
         let Some(head) = self.head(node, cause) else {
             let name = &self.remote(node).name;
-            let why = format!("{name} takes only what is certain: wait for a barrier before you ask it");
+            let why = format!(
+                "{name} does not accept speculative requests: wait for a barrier before you send it a request"
+            );
             let outcome = if tries == 0 { CallError::NotSent(why) } else { CallError::Unknown(why) };
             return self.complete(number, Err(outcome));
         };

@@ -159,7 +159,8 @@ impl<O: Outside> Host<O> {
     fn ban(&mut self, session: u64) {
         tracing::warn!(
             node = %self.name(),
-            "a client asks for more answers at once than a node has room for: dropped; it should have fewer requests open"
+            "dropped a client that asked for more responses at once than the node can buffer: the client \
+             should keep fewer requests in flight"
         );
         let slot = self.client(session, self.now);
         let client = self.clients[slot].as_mut().expect("a session's client is known");
@@ -511,7 +512,8 @@ impl<O: Outside> Host<O> {
             if peer.owes_until > now + SPARED * PATIENCE {
                 peer.lagged_at = Some(now);
                 let (node, peer) = (self.name(), self.peer_name(number as u32));
-                tracing::warn!(%node, %peer, "a peer has held requests up, and is not waited for during the next minute: it is slow, or waits for one that is");
+                tracing::warn!(%node, %peer, "a peer's backpressure has delayed requests, and is ignored for the next minute: the \
+                     peer is slow, or waits for a slow node");
             }
         }
         true

@@ -97,7 +97,7 @@ impl<O: Outside> Host<O> {
             let flooded = waiting > room;
             if flooded && let Some(link) = link {
                 let mib = waiting >> 20;
-                tracing::warn!(node = %self.name(), "a client leaves {mib} MiB of answers unread: dropped");
+                tracing::warn!(node = %self.name(), "dropped a client that left {mib} MiB of responses unread");
                 self.close(link, now);
             }
             let Some(client) = &self.clients[slot] else { continue };
@@ -173,7 +173,8 @@ impl<O: Outside> Host<O> {
         if !again {
             self.counters.given_up += 1;
             let (node, peer) = (self.name(), self.peer_name(peer));
-            tracing::error!(%node, %peer, "a peer fell too far behind: what waits for it is dropped until one of the two has started anew");
+            tracing::error!(%node, %peer, "a peer fell too far behind and was evicted: messages to it are dropped until the peer \
+                 or this node restarts");
         }
         self.forget_held(peer);
         if let Some(number) = link {
@@ -247,7 +248,8 @@ impl<O: Outside> Host<O> {
             return false;
         }
         if !self.is_certain() {
-            tracing::warn!(node = %self.name(), "ends before its last changes are certain, and others may wait for them: start it with the same `durability` and `cut_off`");
+            tracing::warn!(node = %self.name(), "exiting while its last changes are still speculative, and other nodes may wait for \
+                 them: restart it with the same `durability` and `cut_off`");
         }
         self.make_certain();
         self.keep_met(now);

@@ -40,7 +40,8 @@ impl<O: Outside> Host<O> {
             self.crowded_at = now + WARN_EVERY;
             tracing::warn!(
                 node = %self.name(),
-                "connections that are of no node and no client take all room, and the oldest are closed: see who opens them, or raise the limit of open files"
+                "unidentified connections (neither node nor client) have reached the limit, so the \
+                 oldest are closed: find out what opens them, or raise the limit of open files"
             );
         }
         self.refused(&Refusal::Full);
@@ -401,7 +402,7 @@ impl<O: Outside> Host<O> {
         state.fate.give_up(&mut state.stream, Some(boot), self.now);
         self.forget_held(peer);
         let peer = self.peer_name(peer);
-        tracing::error!(node = %name, %peer, "disagrees on what was exchanged: it has to start again");
+        tracing::error!(node = %name, %peer, "the peer disagrees about which messages were exchanged, and must restart");
         Err(Refusal::GivenUp)
     }
 

@@ -103,7 +103,7 @@ impl<O: Outside> Host<O> {
     pub(super) fn see_place(&mut self) {
         let was = std::mem::replace(&mut self.misplaced, self.config.is_misplaced());
         if self.misplaced && !was {
-            tracing::warn!(node = %self.name(), "unless it hears of a later move, it does nothing: {}", Refusal::Moved);
+            tracing::warn!(node = %self.name(), "this node stays idle unless it learns of a later move: {}", Refusal::Moved);
         }
     }
 

@@ -243,7 +243,7 @@ const RECORD_BYTES: usize = 4_000_000_000;
 fn too_much_to_log() -> Broken {
     Broken {
         message:
-            "4 GB of durable rows or images changed at once, which is more than a record of the log holds"
+            "4 GB of durable rows or snapshots changed at once, which is more than one WAL record can hold"
                 .into(),
     }
 }
@@ -1009,7 +1009,7 @@ impl<O: Outside> Host<O> {
         self.counters.no_value_rule = rule.to_owned();
         tracing::warn!(
             node = %self.name(), %rule, so_far = self.counters.no_value,
-            "arithmetic without a value (an overflow, a division by zero): the rule did nothing for that match"
+            "arithmetic error (overflow or division by zero): the rule derived nothing for that match"
         );
     }
 
@@ -1103,34 +1103,46 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
-            Exit::GivenUp { by: Some(by) } => write!(f, "fell too far behind: {by} dropped messages; to be restarted"),
+            Exit::GivenUp { by: Some(by) } => {
+                write!(f, "fell too far behind: {by} dropped messages to this node, which must be restarted")
+            }
             Exit::GivenUp { by: None } => f.write_str(
-                "most nodes of a role have not taken what it sent them, so its own link may be at fault: it drops that; to be restarted",
+                "most nodes of a role have not accepted this node's messages, so its own network link \
+                 may be at fault: it dropped the messages, and must be restarted",
             ),
             Exit::Superseded { by } if by == DEPLOYMENT => f.write_str(
-                "this node was removed, or goes on at another address (`anabranch member`): stop whatever starts it here again. If it is to \
-                 take a seat that another node had before, run `anabranch replace` for it first",
+                "this node was removed or moved to another address (`anabranch member`): stop any \
+                 supervisor that restarts it here. If it is meant to take a member slot that another node \
+                 used before, run `anabranch replace` for it first",
             ),
             Exit::Superseded { by } => {
                 write!(
                     f,
-                    "{by} knows writes of this node that its folder lacks, or a later start of it: this process has ended. See that the node runs \
-                     once, with its last folder, whole (with `storage`: the same logs); if a folder on a disk is lost, run `anabranch replace`, also for a second time (a node with nothing to lose is only started again). If its clock was ahead at an earlier \
-                     start, wait for as long, or restart the other nodes, too, without the file `met` in their folders"
+                    "this process exited because {by} has seen writes of this node that its data \
+                     directory lacks, or a later incarnation of this node. Check that the node runs only \
+                     once, with its latest, complete data directory (with `storage`: the same log \
+                     service). If a data directory on a local disk is lost, run `anabranch replace`, even \
+                     if you have run it before (a node without durable state only needs a restart). If \
+                     the node's clock was ahead at an earlier start, wait for as long as it was ahead, or \
+                     also restart the other nodes after deleting the file `met` from their data \
+                     directories"
                 )
             }
             Exit::CutOff { record } => write!(
                 f,
-                "was silent for too long, or its disk was: the others have gone on without what it did after record {record} of its log, which it gives up; \
-                 to be restarted"
+                "this node was fenced, because it or its disk was silent for too long: the other nodes \
+                 continued without its changes after WAL record {record}, so it discards those changes \
+                 and must be restarted"
             ),
             Exit::Outlived { fellow } => write!(
                 f,
-                "{fellow}, whose fate it shares, was restarted without it; to be restarted. Stop all such nodes before any starts, as `anabranch deploy` does"
+                "{fellow}, which shares fate with this node, was restarted without it, so this node must \
+                 be restarted too. Stop all nodes that share fate before starting any of them, as \
+                 `anabranch deploy` does"
             ),
             Exit::Differs => f.write_str(
-                "work that was done again gave something else than before: a function that a rule names is not pure; to be \
-                 restarted",
+                "replaying earlier work gave a different result: a function that a rule calls is not \
+                 pure; the node must be restarted",
             ),
             Exit::Outside(error) => write!(f, "{error}"),
         }

@@ -561,7 +561,8 @@ impl<O: Outside> Host<O> {
         };
         tracing::warn!(
             node = %self.name(),
-            "the program broke its own rules, perhaps since another node has lost what this one took: waits until that is known"
+            "the program broke its own rules, perhaps because another node lost changes that this node \
+             depends on: waiting to learn whether to roll back"
         );
         self.close_frames();
         // What the tick gave in part is gone with it.
@@ -622,7 +623,7 @@ impl<O: Outside> Host<O> {
                 let peer = peer.filter(|&peer| (peer as usize) < self.peers.len());
                 tracing::warn!(
                     node = %self.name(), peer = peer.map(|peer| self.peer_name(peer).to_string()),
-                    "another node has lost what this one's state rests on: back to the state before that"
+                    "another node lost changes that this node's state depends on: rolling back to the state before them"
                 );
                 self.counters.undone += 1;
                 self.undo(&mut speculation, cut).map(Some)

@@ -127,13 +127,15 @@ impl Catalog {
         let (name, has) = (&old.name, |name: String| self.relations.iter().any(|own| own.name == name));
         if old.is_outbox() {
             return Some(format!(
-                "`{name}` has `logged` messages that have not arrived, and this version has no such message: run all nodes with the earlier one, \
-                 without clients, and stop them in good order. If their receiver has left, keep the message and a rule that sends it"
+                "`{name}` has undelivered `logged` messages, and this version has no such message: run \
+                 all nodes with the earlier version, without clients, and stop them gracefully. If the \
+                 receiver has been removed, keep the message and a rule that sends it"
             ));
         }
         let machine = name.strip_suffix(".part").filter(|machine| has(format!("{machine}.load")))?;
         Some(format!(
-            "the machine `{machine}` has taken an image in parts, and this version has no `{name}`: keep a rule that writes it"
+            "the state machine `{machine}` has received a snapshot in parts, and this version has no \
+             `{name}`: keep a rule that writes it"
         ))
     }
 
@@ -156,8 +158,8 @@ impl Catalog {
                 None => match firsts(&new.name, at) {
                     Some(first) => columns.push(Source::First(first)),
                     None => problems.push(format!(
-                        "column `{name}` of `{}` is new, and rows from before have no value for it: declare a first one, as \
-                         in `{name}: {schema} = …`",
+                        "column `{name}` of `{}` is new, and existing rows have no value for it: declare \
+                         an initial value, as in `{name}: {schema} = …`",
                         new.name
                     )),
                 },
@@ -253,7 +255,7 @@ impl Translation {
         let (mut input, mut out) = (Reader::new(bytes), Vec::new());
         while !input.is_empty() {
             let (tag, operation) = read_log(&mut input)?;
-            let old = self.relations.get(&tag).ok_or(WireError::Invalid("table in a log record"))?;
+            let old = self.relations.get(&tag).ok_or(WireError::Invalid("table in a WAL record"))?;
             let n = if operation == PUT { old.columns.len() } else { old.key };
             let mut row = Vec::with_capacity(n);
             for schema in &old.columns[..n] {

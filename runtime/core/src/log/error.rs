@@ -46,8 +46,10 @@ impl fmt::Display for OpenError {
             OpenError::Disk(error) => error.fmt(f),
             OpenError::Corrupt { file, offset, what } => write!(
                 f,
-                "`{file}` is corrupt at byte {offset}: {what}; this node's durable state cannot be trusted: restore the \
-                 folder from a copy that lacks no write, or give its state up with `anabranch replace`"
+                "`{file}` is corrupt at byte {offset}: {what}; this node's durable state cannot be \
+                 trusted: discard it with `anabranch replace`, or restore the data directory from a copy \
+                 that has every write (an older copy is not always detected, and can lose acknowledged \
+                 writes)"
             ),
             OpenError::OtherFormat { file, found } => write!(
                 f,
@@ -59,7 +61,7 @@ impl fmt::Display for OpenError {
                 let (node, deployment, protocol) = (&found.node, &found.deployment, &found.protocol);
                 write!(
                     f,
-                    "the folder belongs to {node} of the deployment `{deployment}` (protocol `{protocol}`), not to "
+                    "the data directory belongs to {node} of the deployment `{deployment}` (protocol `{protocol}`), not to "
                 )?;
                 let (node, protocol) = (&expected.node, &expected.protocol);
                 write!(f, "{node} of `{}` (protocol `{protocol}`): ", expected.deployment)?;
@@ -68,7 +70,7 @@ impl fmt::Display for OpenError {
                         write!(f, "if it is the same deployment, say `name = \"{deployment}\"` in its file")
                     }
                     false if (deployment, &found.protocol) == (&expected.deployment, protocol) => {
-                        f.write_str("give each node its own folder back")
+                        f.write_str("start each node with its own data directory")
                     }
                     false => f.write_str("give each deployment a `data_dir` of its own"),
                 }
@@ -97,8 +99,8 @@ impl From<DiskError> for LogError {
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LogError::Disk(error) => write!(f, "the log cannot go on: {error}"),
-            LogError::Failed => f.write_str("the log has failed before"),
+            LogError::Disk(error) => write!(f, "the WAL cannot be written: {error}"),
+            LogError::Failed => f.write_str("the WAL is unusable after an earlier failure"),
         }
     }
 }

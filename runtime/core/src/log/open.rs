@@ -155,7 +155,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
     } else if segments.is_empty() && snapshots.is_empty() {
         Life::default()
     } else {
-        let what = "it is missing, but there are log files";
+        let what = "it is missing, but there are WAL files";
         return Err(OpenError::Corrupt { file: "node".into(), offset: 0, what });
     };
 
@@ -225,11 +225,11 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
         }
         match end {
             Some(end) if next == end => continue,
-            Some(_) => return Err(corrupt(at, "a record is damaged, but later ones are there")),
+            Some(_) => return Err(corrupt(at, "a record is damaged, and later records exist")),
             None => {}
         }
         if next <= base {
-            return Err(corrupt(at, "a record is damaged that a snapshot knows to have been durable"));
+            return Err(corrupt(at, "a record is damaged, and a snapshot shows that it was durable"));
         }
         // Behind its last record the last segment may end in a mark that was never synced, in zeros, and in records of
         // the segment that it was before.
@@ -239,7 +239,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
             later.index > next && later.stable >= next
         };
         if any_record(nonce, &bytes[at..], called_stable) {
-            return Err(corrupt(at, "a record is damaged that a later one knows to have been durable"));
+            return Err(corrupt(at, "a record is damaged, and a later record shows that it was durable"));
         }
         if torn {
             cut = Some(Cut { file: file.clone(), offset: at as u64 });

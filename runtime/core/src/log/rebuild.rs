@@ -73,7 +73,7 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
         2 => Note::Void(input.varint()?),
         3 => Note::Ends(String::new(), input.rest().to_vec()),
         4 => Note::Ends(String::decode(&mut input)?, input.rest().to_vec()),
-        _ => return Err(WireError::Invalid("note in a log record")),
+        _ => return Err(WireError::Invalid("note in a WAL record")),
     }))
 }
 
@@ -153,15 +153,16 @@ impl From<WireError> for RebuildError {
 impl fmt::Display for RebuildError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RebuildError::Unreadable(error) => write!(f, "the log does not fit this program: {error}"),
+            RebuildError::Unreadable(error) => write!(f, "the WAL does not fit this program: {error}"),
             RebuildError::Changed(problems) => write!(
                 f,
-                "another version of the program wrote this folder, and its rows do not fit:\n  {}",
+                "another version of the program wrote this data directory, and its rows do not fit:\n  {}",
                 problems.join("\n  ")
             ),
             RebuildError::Uncertain => f.write_str(
-                "its last changes rest on what other nodes may have lost: start the deployment once more with \
-                 `durability = \"speculative\"`, for the same roles as before and with the same nodes, and stop it in good order",
+                "the node's last changes depend on changes that other nodes may have lost: start the \
+                 deployment once more with `durability = \"speculative\"`, for the same roles as before \
+                 and with the same nodes, and stop it gracefully",
             ),
         }
     }

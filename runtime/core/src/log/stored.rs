@@ -88,7 +88,7 @@ impl Stored {
             let bytes = self.piece((length - at) as usize).ok_or(WireError::Truncated)?;
             let end = at + bytes.len() as u64;
             if !node.load_part(tag, &(next, length, at, bytes)) {
-                return Err(WireError::Invalid("image of a machine"));
+                return Err(WireError::Invalid("state machine snapshot"));
             }
             if end == length {
                 return Ok(());

@@ -138,8 +138,9 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Message { name } => write!(
                 f,
-                "the other side runs another version of the protocol, and the two do not agree on `{name}`: they cannot serve \
-                 together. Stop all nodes before any of the new version starts"
+                "the other side runs another version of the protocol, and the two do not agree on \
+                 `{name}`: they cannot serve together. Stop all nodes before starting any node of the new \
+                 version"
             ),
             Refusal::Layout => {
                 f.write_str("the other side has another number of nodes: use one deployment file for all")
@@ -155,17 +156,19 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
             Refusal::ReplacedAlone => f.write_str(
-                "the two share fate, and only one was replaced: stop both, run `anabranch replace` on the machine of each, and only then start them",
+                "the two nodes share fate, and only one was replaced: stop both, run `anabranch replace` \
+                 on the machine of each, and only then start them",
             ),
-            Refusal::Outlived => f.write_str("the two share fate, and only one was restarted: the other has to be, too"),
+            Refusal::Outlived => f.write_str("the two nodes share fate, and only one was restarted: the other must be restarted too"),
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping"),
             Refusal::Deployment => {
                 f.write_str("the other side belongs to another deployment of this protocol: check the addresses")
             }
             Refusal::Superseded => f.write_str(
-                "this process must not go on: its folder lacks writes that the node has made, or the node was started again since, perhaps \
-                 elsewhere. If it has no folder, its clock may have been ahead at an earlier start",
+                "this process must exit: its data directory lacks writes that the node has made, or a \
+                 later incarnation of the node has started, perhaps elsewhere. If the node has no data \
+                 directory, its clock may have been ahead at an earlier start",
             ),
             Refusal::Double => f.write_str(
                 "another process serves as this node already: was it started twice? Stop one of them",
@@ -174,18 +177,20 @@ impl fmt::Display for Refusal {
                 "the node has as many connections as its limit of open files allows: close some, or raise the limit",
             ),
             Refusal::Durability => f.write_str(
-                "the deployment files of the two nodes differ in a `durability`, or one has a `cut_off` and the other has not: give all \
-                 the same file; to change it, stop all",
+                "the deployment files of the two nodes differ in a `durability`, or only one has a \
+                 `cut_off`: give all nodes the same file; to change these settings, stop all nodes first",
             ),
             Refusal::Absent => f.write_str(
-                "the deployment has no such node now: `anabranch member add` lets it in; if it was removed, stop it; else compare `spare` in the deployment files",
+                "this node is not a member of the deployment: add it with `anabranch member add`; if it \
+                 was removed, stop it; otherwise compare `spare` in the deployment files",
             ),
             Refusal::Moved => f.write_str(
-                "`anabranch member` has given the node another address: stop this process, or, if it is the one at the new place, write that \
-                 address into its deployment file",
+                "`anabranch member` has given the node another address: stop this process, or, if it \
+                 runs at the new location, write the new address into its deployment file",
             ),
             Refusal::Forgotten => f.write_str(
-                "this client was away for a minute, or did not read its answers, and its session was forgotten: it begins another one",
+                "this client was disconnected for a minute, or did not read its responses, so its \
+                 session expired: it starts a new session",
             ),
             Refusal::Right(who) => {
                 let holder = match who {

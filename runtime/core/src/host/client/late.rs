@@ -47,7 +47,7 @@ impl<S: Sock> Client<S> {
             if pending.resend {
                 self.retry_at(number, now);
             } else {
-                let why = format!("the connection to {name} broke before an answer came");
+                let why = format!("the connection to {name} broke before a response arrived");
                 self.complete(number, Err(CallError::Unknown(why)));
             }
         }
@@ -133,17 +133,18 @@ impl<S: Sock> Client<S> {
         let outcome = match (perhaps_done, remote.phase) {
             (true, _) => {
                 let often = if tries > 0 { format!(" ({} tries)", tries + 1) } else { String::new() };
-                CallError::Unknown(format!("no answer from {name} in time{often}{away}"))
+                CallError::Unknown(format!("no response from {name} in time{often}{away}"))
             }
             (false, Phase::Up) if !remote.waiting.is_empty() => {
-                CallError::NotSent(format!("{name} has not taken the requests before it"))
+                CallError::NotSent(format!("{name} has not accepted the earlier requests"))
             }
             // The last one is seldom the cause.
             (false, phase) if tries > 0 || phase == Phase::Up => {
                 let problem = remote.problem.as_ref().filter(|_| phase != Phase::Up);
                 let problem = problem.map_or(String::new(), |problem| format!(" ({problem})"));
                 CallError::NotSent(format!(
-                    "no node took it, and `anabranch status` may say why: redirected {tries} times, at last to {name}{problem}{away}"
+                    "no node accepted the request (`anabranch status` may say why): redirected {tries} \
+                     times, last to {name}{problem}{away}"
                 ))
             }
             (false, _) => {

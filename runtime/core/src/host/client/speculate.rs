@@ -161,7 +161,7 @@ impl<S: Sock> Client<S> {
             self.tell_node(node, number, LEFT);
         }
         for number in self.first..self.next_number() {
-            let why = "an earlier answer was taken back".to_string();
+            let why = "an earlier response was rolled back".to_string();
             self.complete(number, Err(CallError::Unknown(why)));
         }
     }
@@ -170,7 +170,7 @@ impl<S: Sock> Client<S> {
     pub(super) fn is_void(&mut self, token: u64) -> bool {
         let void = self.thread.as_ref().is_some_and(|thread| thread.lost);
         if void {
-            let why = "an earlier answer was taken back: begin anew".to_string();
+            let why = "an earlier response was rolled back: start over".to_string();
             self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
         }
         void
