@@ -83,9 +83,12 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
     let matches = verbs().get_matches_from(line);
+    let preconditions = matches.subcommand_matches("rewrite").is_some_and(|m| m.get_flag("preconditions"));
     let outcome = match matches.subcommand_matches("migrate") {
         Some(given) => Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols)),
-        None => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols)),
+        None => {
+            Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, preconditions))
+        }
     };
     match outcome.unwrap_or_else(|e| e.exit()) {
         Ok(exit) => exit.into(),
@@ -98,7 +101,13 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
 
 /// The command line. Its help marks the verbs that are not built in.
 fn verbs() -> clap::Command {
-    Arguments::command().subcommand(Migrate::command()).mut_subcommands(|verb| {
+    // Not a field of `args::Rewrite`: a new field would break users' struct literals.
+    let preconditions = clap::Arg::new("preconditions")
+        .long("preconditions")
+        .action(clap::ArgAction::SetTrue)
+        .help("Also print the preconditions that were checked for each step");
+    let command = Arguments::command().mut_subcommand("rewrite", |rewrite| rewrite.arg(preconditions));
+    command.subcommand(Migrate::command()).mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
             return verb;
         }
@@ -120,7 +129,7 @@ fn end_with_the_reader() {
     }));
 }
 
-fn dispatch(command: Command, protocols: &Protocols) -> Result {
+fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Result {
     match command {
         Command::New(args) => new::run(&args),
         Command::Node(args) => node::run(&args, protocols),
@@ -129,7 +138,7 @@ fn dispatch(command: Command, protocols: &Protocols) -> Result {
         Command::Certify(args) => certify::run(&args, protocols),
         #[cfg(not(feature = "tls"))]
         Command::Certify(_) => Err(CommandError::usage(
-            "this program was built without encryption\n  help: in its Cargo.toml, give `anabranch-cli` the feature `tls`",
+            "this program was built without TLS support\n  help: enable the feature `tls` of `anabranch-cli` in its Cargo.toml",
         )),
         Command::Rescale(args) => rescale::run(&args, protocols),
         Command::Replace(args) => replace::run(&args, protocols),
@@ -145,18 +154,18 @@ fn dispatch(command: Command, protocols: &Protocols) -> Result {
         Command::Kv(args) => kv::run(&args),
         #[cfg(feature = "protocols")]
         Command::ReadAtomic(args) => read_atomic::run(&args),
-        Command::Tool(tool) => use_tool(tool, protocols),
+        Command::Tool(tool) => use_tool(tool, protocols, preconditions),
     }
 }
 
 #[cfg(feature = "tools")]
-fn use_tool(tool: Tool, protocols: &Protocols) -> Result {
+fn use_tool(tool: Tool, protocols: &Protocols, preconditions: bool) -> Result {
     match tool {
         Tool::Check(args) => check::run(&args),
         Tool::Fmt(args) => fmt::run(&args),
         Tool::Graph(args) => graph::run(&args),
         Tool::Explain(args) => explain::run(&args),
-        Tool::Rewrite(args) => rewrite::run(&args),
+        Tool::Rewrite(args) => rewrite::run(&args, preconditions),
         Tool::Verify(args) => verify::run(&args, protocols),
         Tool::Replay(args) => replay::run(&args, protocols),
         Tool::Bench(args) => bench::run(&args, protocols),
@@ -164,9 +173,10 @@ fn use_tool(tool: Tool, protocols: &Protocols) -> Result {
 }
 
 #[cfg(not(feature = "tools"))]
-fn use_tool(_: Tool, _: &Protocols) -> Result {
+fn use_tool(_: Tool, _: &Protocols, _: bool) -> Result {
     Err(CommandError::usage(
-        "this verb is not built into this program, since nodes run without it\n  help: in a crate that `anabranch new` \
-         made, write `cargo anabranch` in the place of `cargo run --`; elsewhere, give `anabranch-cli` the feature `tools`",
+        "this subcommand is not built into this program, because nodes do not need it\n  \
+         help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \
+         elsewhere, enable the feature `tools` of `anabranch-cli`",
     ))
 }
