@@ -170,9 +170,10 @@ pub struct Fmt {
 }
 
 /// Kinds of pictures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Picture {
     /// A standalone SVG image.
+    #[default]
     Svg,
     /// Graphviz source.
     Dot,

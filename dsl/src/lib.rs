@@ -22,6 +22,25 @@ pub use anabranch_lang::{
 pub mod check {
     pub use anabranch_lang::check::*;
 
+    /// Finds errors and warnings. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn check(protocol: &crate::ir::Protocol, whole: bool, found: &mut Vec<crate::diag::Diagnostic>) {
+        errors(protocol, whole, found);
+        warnings(protocol, whole, found);
+    }
+
+    /// Checks of requests and their responses.
+    pub mod requests {
+        pub use anabranch_lang::check::requests::*;
+
+        /// Finds errors and warnings. Kept for programs of release 9982fdd5.
+        #[doc(hidden)]
+        pub fn check(protocol: &crate::ir::Protocol, found: &mut Vec<crate::diag::Diagnostic>) {
+            wrong(protocol, found);
+            lost(protocol, found);
+        }
+    }
+
     /// Checks of events and state.
     pub mod events {
         pub use anabranch_lang::check::events::*;
@@ -60,6 +79,12 @@ pub mod resolve {
     pub use anabranch_lang::ir::number_leaves;
     pub use anabranch_lang::names::imported;
     pub use anabranch_lang::resolve::*;
+
+    /// The durations of a timer. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn delays(schedule: &crate::ir::Schedule) -> Vec<&crate::ir::Delay> {
+        schedule.delays()
+    }
 }
 
 /// Dependencies within a tick, and stratification.

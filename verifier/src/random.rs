@@ -39,3 +39,9 @@ impl Dice {
         &items[self.below(items.len())]
     }
 }
+
+/// Another path of [`Dice`]. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub mod dice {
+    pub use super::Dice;
+}

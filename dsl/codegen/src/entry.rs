@@ -7,8 +7,18 @@ use proc_macro2::{TokenStream, TokenTree};
 
 /// Expands the inside of a `protocol!` invocation, which may name files of modules.
 pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream {
-    let options = &Options::default();
     let outcome = anabranch_lang::driver::parse_without_warnings(input.clone(), files);
+    code_or_errors(input, outcome, &Options::default())
+}
+
+/// Like [`protocol`], with options and without module files. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub fn protocol_with(input: TokenStream, options: &Options) -> TokenStream {
+    code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options)
+}
+
+/// The generated code of a parsed protocol, or its errors and a stub.
+fn code_or_errors(input: TokenStream, outcome: anabranch_lang::Outcome, options: &Options) -> TokenStream {
     let failed = |errors: &[Diagnostic]| {
         let reports =
             errors.iter().filter(|d| d.severity == Severity::Error).map(Diagnostic::to_compile_error);

@@ -32,7 +32,7 @@ use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::plan::Col;
 use anabranch_lang::plan::{Hole, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Step};
-pub use entry::{generate, protocol};
+pub use entry::{generate, protocol, protocol_with};
 
 use context::{Cx, ident};
 use proc_macro2::TokenStream;

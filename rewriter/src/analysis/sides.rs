@@ -132,6 +132,12 @@ impl<'p> Sides<'p> {
         }
     }
 
+    /// Like [`Sides::of`], but what crosses is a stream. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn streamed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
+        Ok(Sides { streamed: true, ..Sides::of(p, cut, up)? })
+    }
+
     fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Against> {
         let role = role_named(p, cut)?;
         let moved = moved_rules(p, role, cut)?;

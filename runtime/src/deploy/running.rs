@@ -63,6 +63,27 @@ impl Running {
 }
 
 impl Deployment {
+    /// See [`Running::path`]. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn running_file(deployment_file: &Path) -> PathBuf {
+        Running::path(deployment_file)
+    }
+
+    /// See [`Running::write`]. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn write_running(&self) -> io::Result<()> {
+        let (Some(file), Some(addresses)) = (&self.file, self.addresses()) else { return Ok(()) };
+        Running { launcher_pid: std::process::id(), addresses, ..Running::default() }.write(file)
+    }
+
+    /// See [`Running::remove`]. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn remove_running(&self) {
+        if let Some(file) = &self.file {
+            Running::remove(file);
+        }
+    }
+
     /// Like [`Deployment::load`], with addresses that the file leaves open taken from the running file.
     pub fn load_running(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         let mut deployment = Deployment::load(path, protocol)?;

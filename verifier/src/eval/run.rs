@@ -712,3 +712,9 @@ fn role_method(
         _ => return None,
     })
 }
+
+/// The number of variables in a pattern. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub fn pattern_size(pattern: &super::pattern::Pat) -> usize {
+    pattern.size()
+}

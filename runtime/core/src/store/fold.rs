@@ -309,6 +309,15 @@ pub trait Summand: Copy + Default {
     fn plus(self, x: Self) -> (Self, i64);
     /// The difference in the same way.
     fn minus(self, x: Self) -> (Self, i64);
+    /// Adds `x` `times` times, and panics on overflow. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    fn add_times(&mut self, x: Self, times: i64) {
+        for _ in 0..times.unsigned_abs() {
+            let (sum, wraps) = if times < 0 { Summand::minus(*self, x) } else { Summand::plus(*self, x) };
+            assert_eq!(wraps, 0, "a sum overflows its type");
+            *self = sum;
+        }
+    }
 }
 
 macro_rules! summands {
@@ -389,6 +398,12 @@ pub fn merge_min<T: Ord + Clone>(into: &mut T, with: &T) -> bool {
         into.clone_from(with);
     }
     shrinks
+}
+
+/// `sum(n)`, which panics on overflow. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub fn sum<T: Summand>(into: &mut T, x: T, sign: i64) {
+    into.add_times(x, sign);
 }
 
 #[cfg(test)]

@@ -260,6 +260,11 @@ impl<P, S> Default for Multi<P, S> {
 }
 
 impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Multi<P, S> {
+    /// A copy of all rows. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn share(&mut self) -> Multi<P, S> {
+        self.clone()
+    }
     /// The number of rows under all prefixes.
     #[inline]
     pub fn len(&self) -> usize {
