@@ -1,0 +1,1 @@
+//! Empty: this package only has the compatibility tests in `tests/main.rs`.

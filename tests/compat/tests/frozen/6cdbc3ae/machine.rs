@@ -1,0 +1,64 @@
+//! The state that is replicated: a deterministic machine in plain Rust. Raft does not look into it.
+
+use anabranch::core::machine::Machine;
+use anabranch::core::wire::Reader;
+use anabranch::{Bytes, Data};
+use std::collections::BTreeMap;
+
+/// What a client asks for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub enum Command {
+    /// Reads a key.
+    Get(Bytes),
+    /// Writes a key.
+    Put(Bytes, Bytes),
+    /// Writes a key if it has the expected value; `None`: if it is absent.
+    CompareAndSet(Bytes, Option<Bytes>, Bytes),
+    /// Removes a key.
+    Delete(Bytes),
+}
+
+/// What it gives.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub enum Outcome {
+    /// The value before the command.
+    Value(Option<Bytes>),
+    /// Whether `CompareAndSet` wrote.
+    Swapped(bool),
+}
+
+/// Values by key.
+#[derive(Clone, Debug, Default)]
+pub struct Store(BTreeMap<Bytes, Bytes>);
+
+impl Machine for Store {
+    type Command = Command;
+    type Output = Outcome;
+
+    fn apply(&mut self, _index: u64, command: &Command) -> Outcome {
+        match command.clone() {
+            Command::Get(key) => Outcome::Value(self.0.get(&key).cloned()),
+            Command::Put(key, value) => Outcome::Value(self.0.insert(key, value)),
+            Command::Delete(key) => Outcome::Value(self.0.remove(&key)),
+            Command::CompareAndSet(key, expected, value) => {
+                let equal = self.0.get(&key) == expected.as_ref();
+                if equal {
+                    self.0.insert(key, value);
+                }
+                Outcome::Swapped(equal)
+            }
+        }
+    }
+
+    fn save(&self) -> Bytes {
+        let mut image = Vec::new();
+        self.0.iter().map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>().encode(&mut image);
+        image.into()
+    }
+
+    fn load(image: &[u8]) -> Option<Store> {
+        let mut input = Reader::new(image);
+        let entries = Vec::<(Bytes, Bytes)>::decode(&mut input).ok()?;
+        input.rest().is_empty().then(|| Store(entries.into_iter().collect()))
+    }
+}
