@@ -1,11 +1,26 @@
-//! The `anabranch` command as a library, so that a user's crate gets the same verbs for its own protocols
-//! with one line in its `main.rs`:
+//! The `anabranch` command as a library. One line in `main.rs` gives a crate the same subcommands for its own protocols.
 //!
-//! ```ignore
-//! anabranch_cli::main!(my_protocol::protocol());
+//! ```no_run
+//! anabranch::protocol! {
+//!     protocol echo;
+//!     role server;
+//!     request echo(text: String) -> (text: String) at server;
+//!     at server {
+//!         reply echo(req, text) <~ echo(req, text);
+//!     }
+//! }
+//!
+//! anabranch_cli::main!(echo::protocol());
 //! ```
 //!
-//! One file per verb. Read [`args`] for what there is, [`exit`] for exit codes.
+//! | Feature | Adds |
+//! |---|---|
+//! | `tools` | `check`, `verify`, `rewrite`, `bench` and the other subcommands that a node does not need |
+//! | `protocols` (default) | `tools`, the library's protocols and its services |
+//! | `tls` (default) | encrypted connections and `certify` |
+//! | `postgres`, `s3` | storage engines for `read-atomic` |
+//!
+//! [`args`] lists the subcommands, and [`exit`] the exit codes.
 
 pub mod args;
 #[cfg(feature = "tools")]

@@ -1,8 +1,11 @@
 //! `anabranch new`: a crate with a small protocol, its test and its `main.rs`.
 
+mod source;
+
 use crate::args::New;
 use crate::exit::{CommandError, Exit, Result};
-use std::path::{Path, PathBuf};
+use source::Source;
+use std::path::Path;
 
 /// Files of the new crate: where they go and what is in them.
 const FILES: &[(&str, &str)] = &[
@@ -25,16 +28,11 @@ pub fn run(args: &New) -> Result {
     if args.name.exists() {
         return Err(CommandError::usage(format!("{} exists already", args.name.display())));
     }
-    let checkout = match &args.path {
-        Some(path) => Some(checkout(path)?),
-        // Run from a checkout, before there is anything to be had from a registry.
-        None => checkout(Path::new(env!("CARGO_MANIFEST_DIR"))).ok(),
+    let source = match &args.path {
+        Some(path) => Source::checkout(path)?,
+        None => Source::of_this_program()?,
     };
-    let dependency = |folder: &str| match &checkout {
-        Some(root) => format!("path = {:?}", root.join(folder).display().to_string().trim_end_matches('/')),
-        // All packages have one version.
-        None => format!("version = {:?}", env!("CARGO_PKG_VERSION")),
-    };
+    let dependency = |directory: &str| source.dependency(directory);
     let workspace = if inside_workspace(&args.name) {
         "\n# Not a member of the workspace around it.\n[workspace]\n"
     } else {
@@ -103,13 +101,6 @@ fn is_keyword(name: &str) -> bool {
         "yield",
     ];
     WORDS.contains(&name)
-}
-
-/// The root of a checkout of Anabranch.
-fn checkout(path: &Path) -> Result<PathBuf> {
-    let found = path.join("runtime/Cargo.toml").is_file() && path.join("dsl/macros/Cargo.toml").is_file();
-    let root = path.canonicalize().ok().filter(|_| found);
-    root.ok_or_else(|| CommandError::usage(format!("{} is no checkout of Anabranch", path.display())))
 }
 
 /// Whether Cargo would take a crate here for a member of a workspace that does not know it.

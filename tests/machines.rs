@@ -17,6 +17,9 @@
 //!
 //! It takes root, `nft`, `mkfs.ext4` and `fsfreeze`; without them there is no test. All that it starts or makes ends with it.
 
+#[path = "../runtime/tests/support/soak.rs"]
+mod soak;
+
 use anabranch::client::{CallError, Client};
 use anabranch::control::Control;
 use anabranch::core::data::Bytes;
@@ -53,11 +56,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(10);
 
 fn main() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    // `cargo test NAME` asks every test program.
-    if args.first().is_some_and(|arg| !arg.starts_with('-') && !"machines".contains(arg.as_str())) {
-        return;
-    }
+    soak::run("machines", &["--program", "--minutes", "--seed"], true, test);
+}
+
+fn test() {
+    let args: Vec<String> = std::env::args().collect();
     let option = |name: &str| args.get(args.iter().position(|arg| arg == name)? + 1);
     let program = option("--program").map_or(env!("CARGO_BIN_EXE_anabranch"), String::as_str);
     let minutes =

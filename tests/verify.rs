@@ -639,7 +639,7 @@ const FAULTS: &str = "crash,power,break,slow";
 fn anabranch(line: &[&str]) -> Output {
     let own = std::env::current_exe().expect("this test");
     let mut command = Command::new(own);
-    command.args(["as_command", "--exact", "--nocapture"]).env("ANABRANCH_LINE", line.join("\n"));
+    command.args(["verify::as_command", "--exact", "--nocapture"]).env("ANABRANCH_LINE", line.join("\n"));
     command.output().expect("it starts")
 }
 
@@ -700,7 +700,7 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
 
     // The test that it wrote is the one that `tests/exported.rs` compiles and runs.
     let exported = std::fs::read_to_string(test).unwrap().replace(file, "tests/counterexamples/leaky.json");
-    assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", "verify::"));
+    assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", "main::verify::"));
     let saved = std::fs::read_to_string(file).unwrap();
     if std::env::var_os("ANABRANCH_UPDATE").is_some() {
         std::fs::write("tests/counterexamples/leaky.json", &saved).unwrap();

@@ -191,7 +191,7 @@ fn modules_in_a_file() {
 /// The protocols in which the simulator runs them; without any complaint.
 #[test]
 fn the_library_is_right_and_formatted() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../verifier/tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../verifier/compiled/tests");
     let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| error.to_string());
     let text = read(&tests.join("modules.rs")).expect("the simulator's tests");
     for found in parse_file_with(&text, &|path| read(&tests.join(path))) {

@@ -1,6 +1,5 @@
 //! Printing and reading again gives the same, also for programs that were changed after reading.
 
-use anabranch_allocator as _;
 use anabranch_dsl::diag::Severity;
 use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId};
 use anabranch_dsl::print::{normalize, print, settle};

@@ -43,9 +43,15 @@ fn is_program(text: &str) -> bool {
 #[test]
 fn every_block_is_right_or_wrong_as_it_says() {
     let mut problems = Vec::new();
-    for (name, least) in
-        [("README.md", 1), ("docs/language.md", 20), ("docs/tutorial.md", 4), ("docs/cookbook.md", 20)]
-    {
+    for (name, least) in [
+        ("README.md", 1),
+        ("docs/language.md", 17),
+        ("docs/modules.md", 2),
+        ("docs/diagnostics.md", 1),
+        ("docs/internals/compiler.md", 3),
+        ("docs/tutorial.md", 4),
+        ("docs/cookbook.md", 20),
+    ] {
         let mut programs = blocks(&page(name).1);
         programs.retain(|(_, _, text)| is_program(text));
         assert!(programs.len() >= least, "{name}: found only {} programs", programs.len());

@@ -1,17 +1,30 @@
-//! Rewrites of protocols: splitting a role into parts and its instances into partitions, so that nobody outside can
-//! tell the result from the original.
+//! Rewrites that scale a protocol: they decouple a role into parts, and partition its instances.
 //!
-//! A rewrite takes a checked [`Protocol`](anabranch_lang::ir::Protocol) and gives another one with its
-//! [`Justification`], or a [`Refusal`] that points at the rule that prevents it. The result is a protocol like any
-//! other; nothing about it is remembered, and every precondition is checked afresh by the next rewrite. Its places are
-//! those of its own canonical text (`print(&protocol)`).
+//! A rewrite takes a checked [`Protocol`](anabranch_lang::ir::Protocol). It returns another one with its
+//! [`Justification`], or a [`Refusal`] that points at the rule that prevents it. A [`plan`] is a list of rewrites.
+//!
+//! ```
+//! use anabranch_rewriter::plan;
+//!
+//! let text = "protocol store; role server;
+//!     request put(key: u64, value: u64) -> () at server;
+//!     at server {
+//!         table stored(key: u64, value: u64);
+//!         on put(req, key, value) { stored(key, value) <=; reply put(req) <~; }
+//!     }";
+//! let original = anabranch_lang::parse_str(text).protocol.expect("it has no errors");
+//! let plan = plan::parse("name = 'scaled'\n[[step]]\nrewrite = 'cohash'\nrole = 'server'\nkey = 'key'")?;
+//! let Ok(derivation) = plan::apply(&original, &plan) else { panic!("the rewrite was refused") };
+//! assert!(derivation.protocol.roles[0].partitioned);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! Decoupling moves some rules of a role into a part ([`Cut`]): [`independent()`], [`functional()`], [`monotone()`],
-//! [`echo()`], [`state_machine()`], [`asymmetric()`], prepared by [`naming()`]. What every cut owes, partitioning too, is asked
-//! in `obligations`; each rewrite's file argues about order alone: the precondition item by item, the mechanism, and why it
-//! holds.
+//! [`echo()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`]. The result is an ordinary protocol,
+//! whose source locations are those of its canonical text. Each rewrite checks all of its preconditions again.
 //!
-//! Not here: running anything. That a rewrite is right is argued in its file, and tested by the verifier.
+//! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
+//! This crate runs nothing: `anabranch-verifier` compares a result with its original in a bounded scope.
 
 // A reason against is large and made once.
 #![allow(clippy::result_large_err)]

@@ -39,8 +39,16 @@ fn blocks(page: &str) -> Vec<(usize, Block<'_>)> {
 }
 
 #[test]
-fn plans_do_what_the_page_says() {
-    let page = include_str!("../../docs/rewriting.md");
+fn plans_do_what_the_manual_says() {
+    check(include_str!("../../docs/rewriting.md"));
+}
+
+#[test]
+fn plans_do_what_the_internals_say() {
+    check(include_str!("../../docs/internals/rewrites.md"));
+}
+
+fn check(page: &str) {
     let mut program = None;
     let (mut applied, mut refused) = (0, 0);
     for (line, block) in blocks(page) {

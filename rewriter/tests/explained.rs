@@ -1,6 +1,5 @@
 //! What `anabranch explain` reports.
 
-use anabranch_allocator as _;
 use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};
 use std::fs;

@@ -378,10 +378,15 @@ pub fn time(ms: u64) -> String {
     }
 }
 
-/// User and system CPU time in microseconds: of this process, or of this thread alone.
+/// User and system CPU time in microseconds: of this process, or of this thread alone. Only Linux reports it for
+/// a thread; elsewhere it is always that of the process.
 pub fn cpu_us(thread: bool) -> (u64, u64) {
     use nix::sys::resource::{UsageWho, getrusage};
-    let who = if thread { UsageWho::RUSAGE_THREAD } else { UsageWho::RUSAGE_SELF };
+    let who = match thread {
+        #[cfg(target_os = "linux")]
+        true => UsageWho::RUSAGE_THREAD,
+        _ => UsageWho::RUSAGE_SELF,
+    };
     let Ok(usage) = getrusage(who) else { return (0, 0) };
     let us = |t: nix::sys::time::TimeVal| (t.tv_sec() as u64) * 1_000_000 + t.tv_usec() as u64;
     (us(usage.user_time()), us(usage.system_time()))

@@ -8,6 +8,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::launch::{Cluster, LaunchOptions, child};
+use libtest_mimic::{Arguments, Trial};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +76,6 @@ fn main() {
             _ => None,
         }));
     }
-    let filter = std::env::args().nth(1).filter(|arg| !arg.starts_with('-'));
     let tests: [(&str, fn()); 5] = [
         ("both_ends_die_and_the_fact_arrives", || assert_eq!(both_ends_die(true), [0, 1, 2])),
         ("without_the_word_it_is_lost", || {
@@ -87,12 +87,14 @@ fn main() {
         ("a_receiver_keeps_little_of_what_has_come", little_is_kept),
         ("no_upgrade_drops_what_is_under_way", outbox_stays),
     ];
-    for (name, test) in tests {
-        if filter.as_ref().is_none_or(|f| name.contains(f.as_str())) {
+    let trial = |(name, test): (&str, fn())| {
+        Trial::test(name, move || {
             test();
-            println!("test {name} ... ok");
-        }
-    }
+            Ok(())
+        })
+    };
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, tests.map(trial).into()).exit();
 }
 
 fn runtime() -> tokio::runtime::Runtime {

@@ -13,6 +13,7 @@ use anabranch::deploy::{Deployment, Durability};
 use anabranch::launch::{Cluster, Event, LaunchOptions, Progress, Supervised, child};
 use anabranch_core::node::{NodeIndex, Protocol, instance_of};
 use anabranch_core::value::Value;
+use libtest_mimic::{Arguments, Trial};
 use mock::{ASK, Echo, Keeper, Mock, Relay};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -30,7 +31,6 @@ fn main() {
         Some("launcher") => return launcher(),
         _ => {}
     }
-    let filter = std::env::args().nth(1).filter(|arg| !arg.starts_with('-'));
     let tests: [(&str, fn()); 11] = [
         ("calls_and_stops", calls_and_stops),
         ("a_killed_node_is_noticed_and_restarted", a_killed_node_is_noticed_and_restarted),
@@ -44,12 +44,14 @@ fn main() {
         ("a_port_in_use_is_named", a_port_in_use_is_named),
         ("a_full_disk_stops_the_node_and_loses_nothing", a_full_disk_stops_the_node_and_loses_nothing),
     ];
-    for (name, test) in tests {
-        if filter.as_ref().is_none_or(|f| name.contains(f.as_str())) {
+    let trial = |(name, test): (&str, fn())| {
+        Trial::test(name, move || {
             test();
-            println!("test {name} ... ok");
-        }
-    }
+            Ok(())
+        })
+    };
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, tests.map(trial).into()).exit();
 }
 
 fn protocol() -> Arc<dyn Protocol> {

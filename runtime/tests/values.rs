@@ -23,7 +23,7 @@ impl std::ops::Add for Cents {
 
 anabranch::protocol! {
     protocol values;
-    use crate::Cents;
+    use crate::values::Cents;
     role node;
     request pay(owner: u64, cents: u64) -> (left: u64) at node;
     request calculate(x: u64, y: u64, list: Vec<u64>) -> () at node;
@@ -227,7 +227,7 @@ impl Clone for Heavy {
 
 anabranch::protocol! {
     protocol rounds;
-    use crate::Heavy;
+    use crate::values::Heavy;
     role node;
     request fill(round: u64, rows: u64) -> () at node;
     request begin(round: u64) -> (left: u64) at node;
@@ -258,7 +258,7 @@ fn a_group_that_is_deleted_is_gone_through_once() {
 
 anabranch::protocol! {
     protocol texts;
-    use crate::values::node;
+    use crate::values::values::node;
     role node;
     param word: String = "hi";
     param sizes: Vec<u64> = vec![1, 2];
@@ -269,7 +269,7 @@ anabranch::protocol! {
     at node {
         var first(n: u64, text: String) = (0, "first");
         event said(req: Req, text: String, more: Option<String>);
-        on say(req, x), if match x { 0 => false, _ => true } && me == crate::values::node::new(0) {
+        on say(req, x), if match x { 0 => false, _ => true } && me == crate::values::values::node::new(0) {
             said(req, word, Some(if n == 1 { "one" } else { "two" })) <= for n in sizes;
             said(req, word + &text, None) <= first(_, text);
         }
@@ -348,7 +348,7 @@ fn length(text: &str) -> u64 {
 
 anabranch::protocol! {
     protocol twice;
-    use crate::length;
+    use crate::values::length;
     role store, partitioned;
     request put(s: String) -> () at store routed by (s, length(&s));
     at store {
@@ -402,7 +402,7 @@ impl anabranch::core::machine::Machine for Idle {
 
 anabranch::protocol! {
     protocol earlier;
-    use crate::Idle;
+    use crate::values::Idle;
     role node;
     request jump(n: u64) -> () at node;
     request take(who: u64) -> () at node;
@@ -422,7 +422,7 @@ anabranch::protocol! {
 
 anabranch::protocol! {
     protocol later;
-    use crate::Idle;
+    use crate::values::Idle;
     role node;
     request jump(n: u64) -> (who: u64) at node;
     at node {
@@ -492,7 +492,7 @@ impl std::hash::Hash for Counted {
 
 anabranch::protocol! {
     protocol rising;
-    use crate::Counted;
+    use crate::values::Counted;
     role node;
     request raise(keys: u64, to: u64) -> (rose: u64) at node;
     at node {

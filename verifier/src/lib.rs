@@ -1,9 +1,35 @@
-//! Tries to break protocols: by random runs ([`sim`]), by search ([`explore`]), by comparison with another ([`equivalence`]), and by
-//! what clients saw ([`check`]).
+//! Finds bugs in protocols by deterministic simulation, model checking and history checking.
 //!
-//! [`engine`] is the interface of all that runs rules, [`interp`] the reference, [`exec`] the plan
-//! executor, [`eval`] evaluates expressions for both without rustc, [`routing`] says which partitions
-//! take a message.
+//! | Module | Job |
+//! |---|---|
+//! | [`sim`] | deterministic simulation of compiled nodes, with injected faults |
+//! | [`explore`] | model checking: all orders of events in a small scope |
+//! | [`equivalence`] | comparison of a rewritten protocol with its original, in a bounded scope |
+//! | [`check`] | checkers for client histories, such as linearizability and serializability |
+//!
+//! This example model-checks a protocol from its source text. A crash erases the table, which violates the invariant.
+//!
+//! ```
+//! use anabranch_verifier::eval::Items;
+//! use anabranch_verifier::explore::command::Wanted;
+//!
+//! let text = "protocol register; role server;
+//!     request put(n: u64) -> () at server;
+//!     at server {
+//!         table stored(n: u64);
+//!         durable table acknowledged(n: u64);
+//!         on put(req, n) { stored(n) <=; acknowledged(n) <=; reply put(req) <~; }
+//!     }
+//!     never lost(n) <= acknowledged(n) at s, !stored(n) at s;";
+//! let protocol = anabranch_lang::parse_str(text).protocol.expect("it has no errors");
+//! let options = Wanted { crashes: 1, ..Wanted::default() };
+//! let report = options.explore_source(&protocol, &Items::of_file(""), "register")?;
+//! assert!(report.text.contains("lost("), "{}", report.text);
+//! # Ok::<(), String>(())
+//! ```
+//!
+//! Below these modules are three engines behind [`engine`]: the reference interpreter [`interp`], the plan executor
+//! [`exec`], and [`compiled`] nodes. [`eval`] evaluates Rust expressions for the first two without rustc.
 
 // Syntax trees hold spans, which stay on their thread; so do engines. `Arc` spares them a lifetime.
 #![allow(clippy::arc_with_non_send_sync)]

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct MachineState {
     /// The first slot not yet applied.
     pub next: u64,
+    /// The state machine itself.
     pub machine: Box<dyn ErasedMachine>,
     /// Commands that came before their turn.
     early: BTreeMap<u64, Value>,

@@ -2,7 +2,6 @@
 //!
 //! Bounded by counts, not by time. Longer campaigns are run by hand: see `src/bin/campaign.rs`.
 
-use anabranch_allocator as _;
 use anabranch_campaigns::campaign::faults::Fault;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_campaigns::campaign::script::{Script, Step};

@@ -59,6 +59,9 @@ impl Deployed {
     /// Starts a process per node and loads it with the protocol's first request. The nodes are this program
     /// again: it must call [`maybe_node`] first.
     pub fn launch(name: &str, protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<Deployed> {
+        if !cfg!(target_os = "linux") {
+            return Err(Error::other("measuring needs Linux: the CPU time of nodes is read from /proc"));
+        }
         let options = LaunchOptions::this_program(&[NODE])?;
         let cluster =
             Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;

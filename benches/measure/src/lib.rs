@@ -7,6 +7,7 @@
 
 pub mod chart;
 pub mod compare;
+#[cfg_attr(not(target_os = "linux"), path = "cores_unsupported.rs")]
 pub mod cores;
 pub mod deployed;
 pub mod interleave;

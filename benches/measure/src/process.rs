@@ -4,9 +4,8 @@
 //! snapshots on such threads), but does not tell user from system; `stat` tells them apart in ticks of 10 ms. So the
 //! total comes from the former and the division from the latter. Context switches are counted for live threads only.
 
-use nix::{time::ClockId, unistd::Pid};
 use serde::Serialize;
-use std::{ops::Sub, time::Duration};
+use std::ops::Sub;
 
 /// A node and the process that runs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,10 +34,9 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Reads a process' figures. `None` if it has ended.
+    /// Reads a process' figures. `None` if it has ended, and on systems other than Linux.
     pub fn of(pid: u32) -> Option<Usage> {
-        let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into().ok()?)).ok()?.now().ok()?;
-        let mut usage = Usage { cpu_ns: Duration::from(clock).as_nanos() as u64, ..Usage::default() };
+        let mut usage = Usage { cpu_ns: cpu_ns(pid)?, ..Usage::default() };
         for task in std::fs::read_dir(format!("/proc/{pid}/task")).ok()? {
             let dir = task.ok()?.path();
             // A thread may end between listing and reading.
@@ -65,6 +63,18 @@ impl Usage {
         let ticks = self.user_ticks + self.system_ticks;
         if ticks == 0 { 0.5 } else { self.user_ticks as f64 / ticks as f64 }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn cpu_ns(pid: u32) -> Option<u64> {
+    let clock =
+        nix::time::ClockId::pid_cpu_clock_id(nix::unistd::Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    Some(std::time::Duration::from(clock.now().ok()?).as_nanos() as u64)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn cpu_ns(_pid: u32) -> Option<u64> {
+    None
 }
 
 fn field(status: &str, name: &str) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! The test that docs/verifying.md shows.
+//! The test that docs/histories.md shows.
 
 use anabranch_docs as theatre;
 

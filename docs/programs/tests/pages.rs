@@ -73,7 +73,7 @@ fn the_page_shows_the_test_that_runs() {
     let (_, shown) =
         include_str!("linearizable.rs").split_once("// The page has what follows.\n").expect("the mark");
     assert!(
-        include_str!("../../verifying.md").contains(shown),
-        "docs/verifying.md has another version of tests/linearizable.rs"
+        include_str!("../../histories.md").contains(shown),
+        "docs/histories.md has another version of tests/linearizable.rs"
     );
 }

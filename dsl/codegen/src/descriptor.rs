@@ -84,12 +84,25 @@ fn constant(protocol: &Protocol, value: Option<&Constant>, ty: &ir::Tokens) -> T
     }
 }
 
-fn columns<'a>(columns: impl Iterator<Item = &'a ir::Column>) -> TokenStream {
+/// Columns as a constant of the type `describe::Columns`.
+fn column_table<'a>(columns: impl Iterator<Item = &'a ir::Column>) -> TokenStream {
     let all = columns.map(|c| {
         let (name, ty) = (&c.name, &c.ty.0);
-        quote!((#name, <#ty as __core::data::Data>::schema()))
+        quote!((#name, <#ty as __core::data::Data>::schema))
     });
-    quote!(::std::vec![#(#all),*])
+    quote!(&[#(#all),*])
+}
+
+fn columns<'a>(columns: impl Iterator<Item = &'a ir::Column>) -> TokenStream {
+    let table = column_table(columns);
+    quote!(__core::describe::columns(#table))
+}
+
+/// A relation as a constant of the type `describe::Relation`. Its tag is its number.
+fn entry(number: usize, relation: &ir::Relation) -> Option<TokenStream> {
+    let (name, tag, role) = (&relation.name, number as u16, relation.role?.0 as u16);
+    let columns = column_table(relation.columns.iter());
+    Some(quote!((#name, #tag, #role, #columns)))
 }
 
 /// The descriptor and `protocol()`.
@@ -143,26 +156,9 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             error: #error, gone: #gone, answered_by: ::std::vec![#(#answered),*],
         }))
     });
-    let messages = of(&|i, r| {
-        let RelationKind::Message = r.kind else { return None };
-        let (name, tag, role) = (&r.name, message_tag(protocol, RelId(i as u32)), r.role?.0 as u16);
-        let columns = columns(r.columns.iter());
-        Some(quote!(__core::node::MessageInfo { name: #name, tag: #tag, role: #role, columns: #columns }))
-    });
-    let timers = of(&|i, r| {
-        let RelationKind::Timer(_) = r.kind else { return None };
-        let (name, tag, role) = (&r.name, timer_tag(RelId(i as u32)), r.role?.0 as u16);
-        let columns = columns(r.columns.iter());
-        Some(quote!(__core::node::TimerInfo { name: #name, tag: #tag, role: #role, columns: #columns }))
-    });
-    let events = of(&|i, r| {
-        if !(matches!(r.kind, RelationKind::Event) && r.durable) {
-            return None;
-        }
-        let (name, tag, role) = (&r.name, i as u16, r.role?.0 as u16);
-        let columns = columns(r.columns.iter());
-        Some(quote!(__core::node::MessageInfo { name: #name, tag: #tag, role: #role, columns: #columns }))
-    });
+    let messages = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Message)));
+    let timers = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Timer(_))));
+    let events = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Event) && r.durable));
     let calls = of(&|i, r| {
         let part = |part| protocol.of_call(r, part).map(|rel| (rel.0 as u16, protocol.relation(rel)));
         if r.call != Some(ir::Call::Made) {
@@ -181,11 +177,8 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         if !state {
             return None;
         }
-        let (name, tag, role, durable) = (&r.name, i as u16, r.role?.0 as u16, r.durable);
-        let (columns, routing, ghost) = (columns(r.columns.iter()), super::routing::table(r), r.ghost);
-        Some(quote!(__core::node::TableInfo {
-            name: #name, tag: #tag, role: #role, durable: #durable, ghost: #ghost, routing: #routing, columns: #columns,
-        }))
+        let (entry, durable, ghost, routing) = (entry(i, r)?, r.durable, r.ghost, super::routing::table(r));
+        Some(quote!((#entry, #durable, #ghost, #routing)))
     });
     let logged = of(&|i, r| {
         let id = RelId(i as u32);
@@ -282,13 +275,13 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             fn roles(&self) -> &'static [&'static str] { &[#(#roles),*] }
             fn role_infos(&self) -> ::std::vec::Vec<__core::node::RoleInfo> { ::std::vec![#(#infos),*] }
             fn requests(&self) -> ::std::vec::Vec<__core::node::RequestInfo> { ::std::vec![#(#requests),*] }
-            fn messages(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { ::std::vec![#(#messages),*] }
-            fn timers(&self) -> ::std::vec::Vec<__core::node::TimerInfo> { ::std::vec![#(#timers),*] }
-            fn events(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { ::std::vec![#(#events),*] }
+            fn messages(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { __core::describe::messages(const { &[#(#messages),*] }) }
+            fn timers(&self) -> ::std::vec::Vec<__core::node::TimerInfo> { __core::describe::timers(const { &[#(#timers),*] }) }
+            fn events(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { __core::describe::messages(const { &[#(#events),*] }) }
             fn calls(&self) -> ::std::vec::Vec<__core::node::CallInfo> { ::std::vec![#(#calls),*] }
             fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
             fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
-            fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { ::std::vec![#(#tables),*] }
+            fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }
             fn check(
                 &self,
                 __layout: &__core::node::Layout,

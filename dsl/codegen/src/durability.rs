@@ -167,20 +167,8 @@ impl Cx<'_> {
             let row_ty = self.row_ty(rel);
             let Shape::State { indexes, .. } = &self.store(rel).shape else { continue };
             let tag = self.tag(rel);
-            let rows = self
-                .scan_row(rel, |row| {
-                    let fields = (0..columns).map(|i| {
-                        let i = syn::Index::from(i);
-                        quote!(__core::data::Data::encode(&__row.#i, __out);)
-                    });
-                    quote! {
-                        let __row: #row_ty = #row;
-                        __core::code::log(__out, #tag, __core::code::PUT);
-                        #(#fields)*
-                        __core::code::pass_on(__out, __put);
-                    }
-                })
-                .expect("tables have storage");
+            let save_row = |columns: &[TokenStream]| quote!(__core::store::erased::save_row(#tag, &[#(#columns),*], __out, __put););
+            let rows = self.scan_columns(rel, save_row).expect("tables have storage");
             save.extend(rows);
             let whole = indexes[0].whole();
             match (&indexes[0].place, indexes[0].kind) {

@@ -105,7 +105,15 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         invariant.args.iter().for_each(|e| walk.expr(e, None));
     }
     let Walk { evals, matches, joins, .. } = &walk;
-    let evals = evals.iter().map(|(leaves, body)| quote!(#(#leaves)|* => #body));
+    // One function for each: optimising a single large one takes far longer.
+    let evals = evals.iter().map(|(leaves, body)| {
+        quote!(#(#leaves)|* => {
+            #[inline(never)]
+            fn __eval(__values: &[__core::value::Value], __env: &__core::node::Env)
+                -> ::core::option::Option<__core::value::Value> #body
+            __eval(__values, __env)
+        })
+    });
     let machines = protocol.machines.iter().enumerate().map(|(i, m)| {
         let (i, ty) = (i as u32, &m.implementation.0);
         let machine = quote!(#i => Some(::std::boxed::Box::new(__core::machine::Erased(<#ty as ::core::default::Default>::default()))),);

@@ -54,6 +54,11 @@ impl Cx<'_> {
         let fields = self.all_fields();
         let defaults: Vec<_> = fields.iter().map(|(n, _)| n.clone()).collect();
         let types: Vec<_> = fields.iter().map(|(_, t)| t.clone()).collect();
+        let copies =
+            fields.iter().map(|(name, ty)| match ty.to_string().starts_with(":: std :: vec :: Vec") {
+                true => quote!(#name: __core::store::clone_rows(&self.#name)),
+                false => quote!(#name: ::core::clone::Clone::clone(&self.#name)),
+            });
         let role_ty = ident(&self.protocol.role(self.plan.role).name);
         let roles: Vec<Ident> =
             (0..self.protocol.roles.len()).map(|i| format_ident!("__roles_{i}")).collect();
@@ -73,7 +78,6 @@ impl Cx<'_> {
         });
         let rules = self.protocol.rules.len();
         quote! {
-            #[derive(Clone)]
             pub struct #name {
                 __me: #role_ty,
                 __partition: u32,
@@ -194,7 +198,19 @@ impl Cx<'_> {
                 fn ids_drawn(&self) -> u64 { self.__minter.drawn() }
                 fn skip_ids(&mut self, __upto: u64) { self.__minter.skip(__upto); }
                 fn fork(&self) -> ::std::boxed::Box<dyn __core::node::Node> {
-                    ::std::boxed::Box::new(::core::clone::Clone::clone(self))
+                    use ::core::clone::Clone as _;
+                    ::std::boxed::Box::new(#name {
+                        __params: self.__params.clone(),
+                        __minter: self.__minter.clone(),
+                        #(#routes: self.#routes.clone(),)*
+                        __answers: self.__answers.clone(),
+                        __log: self.__log.clone(),
+                        __told: self.__told.clone(),
+                        __facts: self.__facts.clone(),
+                        __lost: self.__lost.clone(),
+                        #(#copies,)*
+                        ..*self
+                    })
                 }
                 fn some_rows(&self, __name: &str, __skip: usize, __most: usize)
                     -> ::core::option::Option<::std::vec::Vec<__core::value::Value>>
@@ -1111,11 +1127,7 @@ impl Cx<'_> {
             let traced = field("sh", rel);
             return Some(quote!(self.#traced.fill(__page); return self.__trace;));
         }
-        let columns = erased_columns(self.rel(rel).columns.len(), &quote!(__row));
-        self.scan_row(
-            rel,
-            |row| quote!(if !__page.skips() { let __row = #row; if !__page.add(#columns) { return true; } }),
-        )
+        self.scan_columns(rel, |columns| quote!(if !__page.offer(&[#(#columns),*]) { return true; }))
     }
 
     /// `__scan`: rows of named relations, of which the state comes first; `__collect`: facts of the fixpoint.

@@ -42,6 +42,16 @@ impl Cx<'_> {
         rel: RelIx,
         inner: impl FnOnce(TokenStream) -> TokenStream,
     ) -> Option<TokenStream> {
+        self.scan_columns(rel, |columns| {
+            inner(tuple(columns.iter().map(|c| quote!(::core::clone::Clone::clone(#c)))))
+        })
+    }
+    /// As [`Self::scan_row`], with a reference to each column instead of a copy of the row.
+    pub fn scan_columns(
+        &self,
+        rel: RelIx,
+        inner: impl FnOnce(&[TokenStream]) -> TokenStream,
+    ) -> Option<TokenStream> {
         let stored = self.store(rel);
         let rows = match &stored.shape {
             Shape::State { .. } => self.door(rel, stored.scan()?, &[], false),
@@ -52,8 +62,7 @@ impl Cx<'_> {
                 &[],
             ),
         };
-        let row = tuple(rows.columns.iter().map(|c| quote!(::core::clone::Clone::clone(#c))));
-        Some(rows.open(inner(row)))
+        Some(rows.open(inner(&rows.columns)))
     }
 
     /// `__deltas_r`: runs all delta pipelines of a relation for one row.

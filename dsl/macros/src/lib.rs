@@ -1,5 +1,7 @@
 //! The `protocol!` macro of Anabranch. All work is done by `anabranch-codegen`.
 
+mod spacing;
+
 use proc_macro::{Span, TokenStream};
 use std::cell::RefCell;
 use std::fs::read_to_string;
@@ -16,7 +18,8 @@ pub fn protocol(input: TokenStream) -> TokenStream {
         named.borrow_mut().push(path.to_owned());
         Ok(text)
     };
-    let mut out: TokenStream = anabranch_codegen::protocol(input.into(), &files).into();
+    let mut out: TokenStream =
+        anabranch_codegen::protocol(spacing::restore(&input).unwrap_or(input).into(), &files).into();
     // So that a change of the file is a reason to compile again.
     for path in named.into_inner() {
         let text = format!("const _: &[u8] = ::core::include_bytes!({path:?});");

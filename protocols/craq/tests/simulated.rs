@@ -36,19 +36,19 @@ static MADE: AtomicU8 = AtomicU8::new(0);
 fn made(mistake: Mistake) -> bool {
     MADE.load(Ordering::SeqCst) == mistake as u8
 }
-fn known_until(number: u64) -> u64 {
+pub fn known_until(number: u64) -> u64 {
     anabranch_craq::known_until(number)
 }
-fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
+pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
     made(Mistake::Unfenced) || anabranch_craq::counts(said, now)
 }
-fn confirmed_by_all(missing: u64) -> bool {
+pub fn confirmed_by_all(missing: u64) -> bool {
     made(Mistake::Unconfirmed) || anabranch_craq::confirmed_by_all(missing)
 }
-fn asks_tail(dirty: u64) -> bool {
+pub fn asks_tail(dirty: u64) -> bool {
     !made(Mistake::IgnoresDirty) && anabranch_craq::asks_tail(dirty)
 }
-fn has_reached<V: Ord>(own: V, valid: V) -> bool {
+pub fn has_reached<V: Ord>(own: V, valid: V) -> bool {
     made(Mistake::Replaced) || anabranch_craq::has_reached(own, valid)
 }
 

@@ -19,8 +19,21 @@ pub mod session;
 pub mod slot;
 pub mod sorted;
 
-#[path = "../../multi_paxos/src/lib.rs"]
-pub mod multi_paxos;
+/// MultiPaxos over this crate's state machine.
+///
+/// This is what `anabranch_multi_paxos::replicate!` does, with the names and import paths that the store's
+/// fingerprint was first computed from.
+#[allow(clippy::module_inception)]
+pub mod multi_paxos {
+    pub use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
+
+    anabranch_multi_paxos::__multi_paxos!(multi_paxos, crate);
+
+    /// The scaled protocol.
+    pub mod multi_paxos_scaled {
+        anabranch_multi_paxos::__multi_paxos_scaled!(multi_paxos_scaled, crate);
+    }
+}
 // The rules find these at the root of their crate.
 use multi_paxos::{bears, majority, nth_largest, toward};
 pub use named::protocol;

@@ -1,6 +1,20 @@
-//! Replicated logs: `append`, `read`, `tail`, `trim`, and epochs that fence writers. On top of them, topics with consumer groups.
+//! Replicated logs with epochs that fence writers, and topics with consumer groups on top of them.
 //!
-//! The rules are in [`rules`]; programs use [`Logs`]. `docs/log.md` says what is guaranteed.
+//! ```no_run
+//! use anabranch::deploy::Deployment;
+//! use anabranch_log::{Logs, log};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let logs = Logs::connect(&Deployment::load_running("log.toml".as_ref(), log::protocol())?).await?;
+//! let mut writer = logs.writer("orders").await?;
+//! let offset = writer.append(vec!["2 apples".into()]).await?;
+//! let batch = logs.tail("orders", offset).next().await?;
+//! assert_eq!(batch.records, ["2 apples".into()] as [anabranch::Bytes; 1]);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Programs use [`Logs`] and [`Consumer`]. The protocol is in [`rules`], and `docs/log.md` states its guarantees.
 
 pub mod client;
 pub mod disk;

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 mod rules;
 
 /// What the rules call, with one mistake at a time.
-mod steps {
+pub mod steps {
     use anabranch_log::steps as right;
     pub use anabranch_log::steps::{Ask, Entry, Stands, answer, is_of, life_of, reached_by, some, stands};
     use std::sync::atomic::{AtomicU8, Ordering};

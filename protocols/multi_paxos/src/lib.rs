@@ -2,8 +2,8 @@
 //! moderately complex*, ACM Computing Surveys 47(3), 2015) with leader election, executing replicas,
 //! truncation and catch-up.
 //!
-//! Commands and their machine are what `crate::kv` has: another crate can include this file beside a `kv` of its own, as
-//! `protocols/kv` does.
+//! The protocols of this crate replicate the small key-value store in [`kv`]. [`replicate!`] gives the same protocols over a
+//! state machine of your own; without the default feature `store`, only that is compiled.
 //!
 //! Slots below `floor` are executed durably by a majority of replicas: acceptors drop them, and whoever lacks
 //! them asks a replica.
@@ -86,7 +86,9 @@
 //! without a leader: `keep_bytes` of them on each node, beyond which commands have to be repeated, and reads are refused. Replicas keep `keep` slots with at most `keep_bytes` in their commands, and of clients what `Sessions` says.
 
 pub mod kv;
+#[cfg(feature = "store")]
 pub mod multi_paxos_scaled;
+mod replicate;
 
 /// How many of them are more than half.
 pub fn majority<A>(members: &[A]) -> u64 {
@@ -112,6 +114,7 @@ pub fn nth_largest(sorted: &[u64], k: u64) -> u64 {
     usize::try_from(k).ok().and_then(|k| sorted.len().checked_sub(k)).map_or(0, |i| sorted[i])
 }
 
+#[cfg(feature = "store")]
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.
     protocol multi_paxos;

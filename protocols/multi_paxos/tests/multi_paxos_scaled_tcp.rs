@@ -1,7 +1,7 @@
 //! MultiPaxos as the rewriter scaled it, over TCP: proxy leaders and acceptors in partitions lose nothing, and a
 //! leader or an acceptor dies and comes back with all its parts.
 
-mod counter;
+use crate::counter;
 
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;

@@ -1,7 +1,7 @@
 //! MultiPaxos over TCP, nodes in this process: commands in one order at all replicas, a leader's death, a replica
 //! that comes back, truncated logs.
 
-mod counter;
+use crate::counter;
 
 use anabranch::client::CallError;
 use anabranch::control::Control;

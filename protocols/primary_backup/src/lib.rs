@@ -24,8 +24,7 @@
 //!
 //! Commands and their machine are what `crate::kv` has.
 
-#[path = "../../multi_paxos/src/kv.rs"]
-pub mod kv;
+pub use anabranch_multi_paxos::kv;
 
 /// Whether a message of an epoch counts in another.
 pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {

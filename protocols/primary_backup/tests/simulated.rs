@@ -8,15 +8,13 @@ use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-#[path = "../../craq/tests/faults/mod.rs"]
+#[path = "../../craq/tests/simulated/faults.rs"]
 mod faults;
 
 /// The rules as shipped, over the functions of this crate.
 #[path = "../src/lib.rs"]
-#[allow(dead_code, reason = "the functions that they are shipped with")]
+#[allow(dead_code, unused_imports, reason = "the functions that they are shipped with")]
 mod rules;
-
-use anabranch_primary_backup::kv;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -33,10 +31,10 @@ static MADE: AtomicU8 = AtomicU8::new(0);
 fn made(mistake: Mistake) -> bool {
     MADE.load(Ordering::SeqCst) == mistake as u8
 }
-fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
+pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
     made(Mistake::Unfenced) || anabranch_primary_backup::counts(said, now)
 }
-fn safe(without: u64) -> bool {
+pub fn safe(without: u64) -> bool {
     anabranch_primary_backup::safe(without.saturating_sub(u64::from(made(Mistake::OneLacks))))
 }
 

@@ -1,13 +1,5 @@
 //! The typed client.
 //!
-//! ```ignore
-//! let client = Client::connect(service.deployment()).await?;
-//! let transaction = client.begin().await?;
-//! transaction.put("alice", "90").await?;
-//! transaction.put("bob", "110").await?;
-//! transaction.commit().await?;
-//! ```
-//!
 //! A transaction is a number. It can be printed, sent to the next function of a chain, and [taken up](Client::resume) there.
 //! A function that was interrupted does its part again under the same number: what it writes replaces what it had written.
 

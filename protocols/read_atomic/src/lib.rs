@@ -1,11 +1,23 @@
-//! Read-atomic transactions over storage that knows none: nobody ever sees half of another's update.
+//! Read-atomic transactions over storage that has no transactions: a reader never sees half of another's update.
 //!
-//! A transaction writes several keys, and reads several, through one *shim*. Its writes become visible together, when its commit
-//! record is in storage; what it reads is as if each transaction had happened at once or not yet (Bailis et al. 2014,
-//! *RAMP*; Sreekanti et al. 2020, *A Fault-Tolerance Shim for Serverless Computing*). Nobody waits for anybody, and no commit
-//! is ever refused for what others do; so updates can get lost when two transactions read a key and write it.
+//! ```no_run
+//! use anabranch_read_atomic::client::Client;
 //!
-//! Read the rules below, then [`versions`] for what is in storage, [`storage`] for what an engine owes.
+//! # async fn example(deployment: &anabranch::deploy::Deployment) -> Result<(), Box<dyn std::error::Error>> {
+//! let client = Client::connect(deployment).await?;
+//! let transaction = client.begin().await?;
+//! transaction.put("alice", "90").await?;
+//! transaction.put("bob", "110").await?;
+//! transaction.commit().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A transaction reads and writes through one *shim*. Its writes become visible together, once its commit record is in
+//! storage (Bailis et al. 2014, *RAMP*; Sreekanti et al. 2020, *A Fault-Tolerance Shim for Serverless Computing*).
+//! Transactions never wait for each other or abort each other, so two that read and write one key can lose an update.
+//!
+//! [`versions`] describes what is in storage, and [`storage`] what an engine must provide.
 
 pub mod anomalies;
 pub mod check;

@@ -23,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "s3")]
 mod s3;
+#[path = "servers/mod.rs"]
 mod servers;
 
 use servers::{Durable, Folder, Redis};

@@ -11,6 +11,9 @@
 //! `--postgres` leaves Redis out. Without libtest's harness: this program is also the node process. It needs Debian's `redis-server` and
 //! `postgresql`.
 
+#[path = "../../../runtime/tests/support/soak.rs"]
+mod soak;
+
 mod servers;
 
 use anabranch::core::node::{NodeIndex, Protocol, instance_of};
@@ -35,10 +38,11 @@ fn main() {
     if args.get(1).is_some_and(|arg| arg == "node") {
         std::process::exit(child(|name| (name == "read_atomic").then(|| protocol(&args[2]))));
     }
-    // `cargo test NAME` asks every test program.
-    if args.get(1).is_some_and(|arg| !arg.starts_with('-') && !"kill".contains(arg.as_str())) {
-        return;
-    }
+    soak::run("kill", &["--rounds", "--seed", "--postgres"], false, test);
+}
+
+fn test() {
+    let args: Vec<String> = std::env::args().collect();
     let option =
         |name: &str| args.iter().position(|arg| arg == name).and_then(|i| args.get(i + 1)?.parse().ok());
     let (rounds, seed) = (option("--rounds").unwrap_or(5), option("--seed").unwrap_or(1));

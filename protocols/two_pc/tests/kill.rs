@@ -12,6 +12,9 @@
 //!
 //! Without libtest's harness: this program is also the node process.
 
+#[path = "../../../runtime/tests/support/soak.rs"]
+mod soak;
+
 use anabranch::Bytes;
 use anabranch::client::{CallError, Completion, LoadClient, LoadOptions};
 use anabranch::control::Control;
@@ -36,10 +39,11 @@ fn main() {
             if args.get(2).is_some_and(|arg| arg == "next") { next } else { protocol };
         std::process::exit(child(|name| (name == "two_pc").then(version)));
     }
-    // `cargo test NAME` asks every test program.
-    if args.get(1).is_some_and(|arg| !arg.starts_with('-') && !"kill".contains(arg.as_str())) {
-        return;
-    }
+    soak::run("kill", &["--rounds", "--seed", "--durability"], false, test);
+}
+
+fn test() {
+    let args: Vec<String> = std::env::args().collect();
     let option = |name: &str| args.get(args.iter().position(|arg| arg == name)? + 1);
     let number = |name: &str| option(name)?.parse().ok();
     let (rounds, seed) = (number("--rounds").unwrap_or(5), number("--seed").unwrap_or(1));

@@ -1,7 +1,7 @@
 //! Functions elsewhere: whoever answers HTTP requests, in any language.
 //!
 //! Such a function keeps nothing. It is told its arguments and all its steps so far, each time, and says what comes next: what it has just
-//! done outside, what it waits for, or its result. `docs/workflows.md` has the messages.
+//! done outside, what it waits for, or its result. `docs/workflows-operations.md` has the messages.
 
 use crate::ctx::{Cancelled, Ctx, Way};
 use crate::replay::{Definition, Workflow};

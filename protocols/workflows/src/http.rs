@@ -1,6 +1,6 @@
 //! Workflows over plain HTTP, for programs in any language, and a page for people.
 //!
-//! `docs/workflows.md` lists the requests and what each status means.
+//! `docs/workflows-operations.md` lists the requests and what each status means.
 //!
 //! Whoever reaches the address may do all this: let it be one of this machine. Pages of other sites are refused.
 

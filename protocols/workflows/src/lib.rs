@@ -1,4 +1,5 @@
-//! Workflows: async functions whose effects are those of one run, whatever crashes meanwhile.
+//! Durable workflows: async functions whose effects on state are applied once, across crashes. External side
+//! effects happen at least once.
 //!
 //! ```
 //! use anabranch_workflows::{Ctx, Table, Workflow, Workflows};

@@ -101,7 +101,7 @@ fn orders_are_paid_once_by_a_program_that_is_killed() {
     let status = 'runs: loop {
         let before = files("charged") + files("refunded");
         let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "orders_are_paid_once_by_a_program_that_is_killed", "--nocapture"])
+            .args(["--exact", "killed::orders_are_paid_once_by_a_program_that_is_killed", "--nocapture"])
             .env(FOLDER, &folder)
             .stdout(Stdio::null())
             .spawn()

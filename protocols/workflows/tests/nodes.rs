@@ -10,6 +10,9 @@
 //!
 //! Without libtest's harness: this program is also the node process, the worker, and the one elsewhere.
 
+#[path = "../../../runtime/tests/support/soak.rs"]
+mod soak;
+
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
@@ -143,10 +146,13 @@ fn main() {
             return elsewhere(port, folder.as_ref()).expect("a port");
         }
         [what, folder, addresses @ ..] if what == "worker" => return worker(folder.into(), addresses),
-        // `cargo test NAME` asks every test program.
-        [filter, ..] if !filter.starts_with('-') && !"nodes".contains(filter.as_str()) => return,
         _ => {}
     }
+    soak::run("nodes", &["--rounds", "--seed"], false, test);
+}
+
+fn test() {
+    let args: Vec<String> = std::env::args().collect();
     let option =
         |name: &str| args.iter().position(|arg| arg == name).and_then(|i| args.get(i + 1)?.parse().ok());
     let folder = std::env::temp_dir().join(format!("anabranch-workflows-kill-{}", std::process::id()));

@@ -2,16 +2,10 @@
 //! functions themselves, and each is interrupted after any of its steps.
 
 /// The rules with faults that parameters switch on.
-mod planted {
-    #![allow(missing_docs, unused, clippy::all)]
-    include!(concat!(env!("OUT_DIR"), "/planted.rs"));
-}
-
 use anabranch::core::host::Breach;
 use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::kept;
-use anabranch_allocator as _;
 use anabranch_verifier::random::Dice;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, Report, campaign};
 use anabranch_verifier::sim::{RunEnd, Runtime, Shape, Tester, Workload};
@@ -196,7 +190,7 @@ impl Case {
             [self.transfer, COUNT.is(count), ADD.is(add), WAIT.is(wait), LIMITS.is(limits), AUDIT.is(audit)];
         let protocol: &'static dyn Protocol = match self.fault {
             None => protocol(functions),
-            Some(_) => with_rules(planted::workflows::protocol(), functions),
+            Some(_) => with_rules(anabranch_mutants::workflows::protocol(), functions),
         };
         let params = [("first_pause", 20), ("longest_pause", 500), ("patience", 200), ("keep", self.keep_ms)];
         let params = params.map(|(name, ms)| (name.to_string(), Value::Int(ms))).into_iter();

@@ -712,6 +712,7 @@ pub fn param<T: Data>(
 }
 
 /// Checks a parameter for `Protocol::check`.
+#[inline(never)]
 pub fn check_param<T: Data>(
     params: &BTreeMap<String, Value>,
     name: &str,
@@ -758,10 +759,11 @@ pub fn check_first(
 
 /// Names a type in a closure that is never called; gives a value of that type from an erased one.
 pub fn pin<T: Data>(_witness: impl FnOnce() -> Option<T>, value: Option<&Value>) -> Option<T> {
-    T::from_value(value?)
+    typed(value)
 }
 
 /// The same for a type that can be written.
+#[inline(never)]
 pub fn typed<T: Data>(value: Option<&Value>) -> Option<T> {
     T::from_value(value?)
 }
@@ -841,6 +843,24 @@ macro_rules! address {
             }
         }
     };
+}
+
+/// A set of rows. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub fn table<R: Hash + Eq + Clone>(rows: impl Iterator<Item = R>) -> crate::store::map::Table<R> {
+    let mut table = crate::store::map::Table::default();
+    for row in rows {
+        table.insert(row, ());
+    }
+    table
+}
+
+/// Type-erased rows in ascending order. Kept for programs of release 9982fdd5.
+#[doc(hidden)]
+pub fn sorted(rows: impl Iterator<Item = Value>) -> Vec<Value> {
+    let mut rows: Vec<Value> = rows.collect();
+    rows.sort_unstable();
+    rows
 }
 
 #[cfg(test)]

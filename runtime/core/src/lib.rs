@@ -1,8 +1,12 @@
 //! What compiled Anabranch protocols run on: data, tables, wire and log formats, without I/O.
 
+#[doc(hidden)]
 pub mod arith;
+#[doc(hidden)]
 pub mod code;
 pub mod data;
+#[doc(hidden)]
+pub mod describe;
 pub mod disk;
 pub mod host;
 pub mod id;

@@ -1,7 +1,7 @@
 //! Nodes that fall silent, and nodes that leave, while others rest on their logs.
 
 #[allow(dead_code)]
-mod town;
+use crate::town;
 
 use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::session::directory::Directory;

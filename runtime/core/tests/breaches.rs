@@ -2,7 +2,7 @@
 //! and a node that breaks a rule on purpose is caught.
 
 #[allow(dead_code)]
-mod town;
+use crate::town;
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::{NodeIndex, instance_of};

@@ -2,7 +2,7 @@
 //! stopping the others.
 
 #[allow(dead_code)]
-mod town;
+use crate::town;
 
 use anabranch_core::code::{self, Minter};
 use anabranch_core::host::client::{CallError, Completion};

@@ -1,7 +1,7 @@
 //! Nodes that come, leave and move while others serve.
 
 #[allow(dead_code)]
-mod town;
+use crate::town;
 
 use anabranch_core::id::Req;
 use anabranch_core::node::NodeIndex;

@@ -1,7 +1,7 @@
 //! Speculative durability, step by step: what leaves when, and what a node does when another one has lost what it took.
 
 #[allow(dead_code)]
-mod town;
+use crate::town;
 
 use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;

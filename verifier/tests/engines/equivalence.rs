@@ -29,8 +29,8 @@ fn random_runs_are_matched_or_refuted() {
 /// Two-phase commit is equivalent to itself, also when a node crashes.
 #[test]
 fn a_protocol_matches_itself() {
-    let system = || System::planned(crate::explore::TWO_PC, &[1, 2]).expect("a program");
-    let scope = Scope { clients: vec![vec![crate::explore::commit(1)]], crashes: 1, ..Scope::default() };
+    let system = || System::planned(super::explore::TWO_PC, &[1, 2]).expect("a program");
+    let scope = Scope { clients: vec![vec![super::explore::commit(1)]], crashes: 1, ..Scope::default() };
     let pair = Pair { base: system(), derived: system(), scope };
     let compared = exhaustive(&pair, Budget::default()).expect("worlds");
     println!("{compared}");
@@ -41,8 +41,8 @@ fn a_protocol_matches_itself() {
 /// What was not finished is no pass.
 #[test]
 fn a_stopped_search_does_not_match() {
-    let system = || System::planned(crate::explore::TWO_PC, &[1, 2]).expect("a program");
-    let scope = Scope { clients: vec![vec![crate::explore::commit(1)]], ..Scope::default() };
+    let system = || System::planned(super::explore::TWO_PC, &[1, 2]).expect("a program");
+    let scope = Scope { clients: vec![vec![super::explore::commit(1)]], ..Scope::default() };
     let pair = Pair { base: system(), derived: system(), scope };
     for budget in [Budget { derived: 5, base: 1000 }, Budget { derived: 1000, base: 5 }] {
         let compared = exhaustive(&pair, budget).expect("worlds");

@@ -1,6 +1,6 @@
 //! The checkers of transactions against brute force: all permutations.
 
-use crate::linear::Rng;
+use super::linear::Rng;
 use anabranch_core::value::Value;
 use anabranch_verifier::check::Verdict;
 use anabranch_verifier::check::atomic::{Versions, read_atomic};

@@ -3,6 +3,9 @@
 //! Groups without delimiters (a `macro_rules!` capture leaves them) are opened on the way in, so that the
 //! grammar never meets them.
 
+// A diagnostic is large, and made once for each error.
+#![allow(clippy::result_large_err)]
+
 use crate::diag::Diagnostic;
 use proc_macro2::{Delimiter, Group, Ident, Literal, Spacing, Span, TokenStream, TokenTree};
 

@@ -14,7 +14,7 @@ struct Slot<A, O> {
 }
 
 /// Groups by the head's plain columns `G`, with accumulators `A` and aggregated columns `O`.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Aggregated<G, A, O> {
     groups: Map<G, Slot<A, O>>,
     /// Without plain columns there is one group at most, which is here instead.
@@ -22,6 +22,8 @@ pub struct Aggregated<G, A, O> {
     dirty: Vec<G>,
     visible: usize,
 }
+
+super::clone_container!(Aggregated<G, A, O> { [dirty], groups, only, visible });
 
 impl<G, A, O> Default for Aggregated<G, A, O> {
     fn default() -> Self {

@@ -14,7 +14,7 @@ struct Count {
 }
 
 /// A view's rows with the number of their derivations.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Counted<R> {
     rows: Map<R, Count>,
     /// Visible rows that lost their last derivation, and invisible ones that got a first. (Visibility only
@@ -23,6 +23,8 @@ pub struct Counted<R> {
     gained: Vec<R>,
     visible: usize,
 }
+
+super::clone_container!(Counted<R> { [lost, gained], rows, visible });
 
 impl<R> Default for Counted<R> {
     fn default() -> Self {

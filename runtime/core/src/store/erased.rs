@@ -16,6 +16,25 @@ impl<T: Data> Column for T {
     }
 }
 
+/// A column of any type, for snapshots.
+pub trait Encode {
+    /// See [`Data::encode`].
+    fn encode_to(&self, out: &mut Vec<u8>);
+}
+
+impl<T: Data> Encode for T {
+    fn encode_to(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+    }
+}
+
+/// Appends a row of the table `tag` to a snapshot, and hands `out` to `put` once it is large enough.
+pub fn save_row(tag: u64, columns: &[&dyn Encode], out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
+    crate::code::log(out, tag, crate::code::PUT);
+    columns.iter().for_each(|column| column.encode_to(out));
+    crate::code::pass_on(out, put);
+}
+
 /// A row as a tuple.
 pub fn row(columns: &[&dyn Column]) -> Value {
     Value::tuple(columns.iter().map(|column| column.erase()))
@@ -53,6 +72,11 @@ impl Page {
     /// Whether the next row comes before the page.
     pub fn skips(&mut self) -> bool {
         self.skip.checked_sub(1).map(|left| self.skip = left).is_some()
+    }
+    /// Skips or adds the next row; false if the page was full.
+    #[inline(never)]
+    pub fn offer(&mut self, columns: &[&dyn Column]) -> bool {
+        self.skips() || self.add(columns)
     }
     /// Adds a row; false if the page was full.
     pub fn add(&mut self, columns: &[&dyn Column]) -> bool {

@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher};
 ///
 /// Most ticks have events from one rule only, which often cannot repeat itself: those are appended without
 /// a look, and hashed only when another rule adds to them. Nor are rows hashed as long as each is greater than the one before.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct EventSet<R> {
     rows: Vec<R>,
     index: Positions,
@@ -19,6 +19,8 @@ pub struct EventSet<R> {
     /// How many rows at the beginning are known to ascend.
     ascending: usize,
 }
+
+super::clone_container!(EventSet<R> { [rows], index, only, ascending });
 
 /// The numbers that a row begins with, as its hash has them: an id without its route.
 #[derive(Default)]

@@ -5,11 +5,13 @@ use super::positions::Positions;
 use std::hash::Hash;
 
 /// Accumulators by group, in order of first contribution.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct EventGroups<G, A> {
     groups: Vec<(G, A)>,
     index: Positions,
 }
+
+super::clone_container!(EventGroups<G, A> { [groups], index });
 
 impl<G, A> Default for EventGroups<G, A> {
     fn default() -> Self {

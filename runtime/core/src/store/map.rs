@@ -111,17 +111,20 @@ impl Directory {
 }
 
 /// The segmented map.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Map<K, V> {
     segments: Vec<HashTable<(K, V)>>,
     directory: Directory,
     len: usize,
 }
 
+super::clone_container!(Map<K, V> { [segments], directory, len });
+
 /// A set of rows: a map without values.
 pub type Table<R> = Map<R, ()>;
 
 impl<K, V> Default for Map<K, V> {
+    #[inline(never)]
     fn default() -> Self {
         Map { segments: vec![HashTable::new()], directory: Directory::default(), len: 0 }
     }
@@ -149,6 +152,15 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 }
 
 impl<K, V> Map<K, V> {
+    /// A copy of all rows. Kept for programs of release 9982fdd5.
+    #[doc(hidden)]
+    pub fn share(&mut self) -> Map<K, V>
+    where
+        K: Clone,
+        V: Clone,
+    {
+        self.clone()
+    }
     /// The number of rows.
     #[inline]
     pub fn len(&self) -> usize {

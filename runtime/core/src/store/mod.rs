@@ -7,38 +7,65 @@
 //! A protocol instantiates them for a hundred types of rows, and that is most of its build time. So what does not depend on
 //! the type stands in functions without parameters of type, and one closure serves all callers of a generic function.
 
+#[doc(hidden)]
 pub mod aggregate;
+#[doc(hidden)]
 pub mod counted;
+#[doc(hidden)]
 pub mod erased;
+#[doc(hidden)]
 pub mod event;
+#[doc(hidden)]
 pub mod fold;
+#[doc(hidden)]
 pub mod groups;
+#[doc(hidden)]
 pub mod joint;
 pub mod machine;
 pub mod map;
+#[doc(hidden)]
 pub mod multi;
+#[doc(hidden)]
 pub mod net;
+#[doc(hidden)]
 pub mod one;
+#[doc(hidden)]
 pub mod pairs;
+#[doc(hidden)]
 pub mod pending;
 mod positions;
+#[doc(hidden)]
 pub mod range;
+#[doc(hidden)]
 pub mod ring;
+#[doc(hidden)]
 pub mod timer;
 mod words;
 
+#[doc(hidden)]
 pub use aggregate::Aggregated;
+#[doc(hidden)]
 pub use counted::Counted;
+#[doc(hidden)]
 pub use event::{EventIndex, EventSet};
+#[doc(hidden)]
 pub use groups::EventGroups;
+#[doc(hidden)]
 pub use joint::Joint;
 pub use map::{Map, Table};
+#[doc(hidden)]
 pub use multi::{Group, Multi};
+#[doc(hidden)]
 pub use net::Net;
+#[doc(hidden)]
 pub use one::One;
+#[doc(hidden)]
 pub use pairs::Pairs;
+#[doc(hidden)]
 pub use pending::Pending;
+#[doc(hidden)]
 pub use range::{RangeSet, Ranges};
+#[doc(hidden)]
 pub use ring::Ring;
 pub use words::keep_secret;
 
@@ -58,6 +85,30 @@ pub fn clear<R>(rows: &mut Vec<R>) {
         drop_all(rows);
     }
 }
+
+/// Clones a list of rows with `push`, which every row type instantiates anyway. `Vec::clone` is three times the code.
+#[doc(hidden)]
+#[inline(never)]
+pub fn clone_rows<R: Clone>(rows: &[R]) -> Vec<R> {
+    let mut copy = Vec::with_capacity(rows.len());
+    for row in rows {
+        copy.push(row.clone());
+    }
+    copy
+}
+
+/// Implements `Clone` for a container: the fields in brackets by [`clone_rows`], and never inlined into a node's `clone`.
+macro_rules! clone_container {
+    ($name:ident<$($param:ident),*> { [$($rows:ident),*] $(, $field:ident)* }) => {
+        impl<$($param: Clone),*> Clone for $name<$($param),*> {
+            #[inline(never)]
+            fn clone(&self) -> Self {
+                $name { $($rows: $crate::store::clone_rows(&self.$rows),)* $($field: self.$field.clone(),)* }
+            }
+        }
+    };
+}
+use clone_container;
 
 #[cfg(test)]
 pub(crate) mod tests {

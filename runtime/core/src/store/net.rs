@@ -9,7 +9,7 @@ use std::hash::Hash;
 ///
 /// Changes must alternate for each row, as visible changes of a relation do. So as long as rows only appear,
 /// none can repeat, and nothing is looked up.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Net<R> {
     /// All rows that changed, with +1, −1 or 0 (changed back).
     rows: Vec<(R, i8)>,
@@ -21,6 +21,8 @@ pub struct Net<R> {
     /// Whether a row ever disappeared.
     lost: bool,
 }
+
+super::clone_container!(Net<R> { [rows], index, gone, by, lost });
 
 impl<R> Default for Net<R> {
     fn default() -> Self {

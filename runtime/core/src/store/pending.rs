@@ -7,11 +7,13 @@ use smallvec::{SmallVec, smallvec};
 use std::hash::Hash;
 
 /// Accumulated derivations, where each row in the end gained one, lost one, or neither.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Pending<R> {
     plus: Vec<R>,
     minus: Vec<R>,
 }
+
+super::clone_container!(Pending<R> { [plus, minus] });
 
 impl<R> Default for Pending<R> {
     fn default() -> Self {

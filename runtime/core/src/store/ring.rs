@@ -9,7 +9,7 @@ const MOST: usize = 1 << 14;
 type Key = (u64,);
 
 /// The map.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Ring<V> {
     /// None, or a power of two.
     places: Vec<Option<(Key, V)>>,
@@ -19,6 +19,8 @@ pub struct Ring<V> {
     placed: usize,
     beside: Map<Key, V>,
 }
+
+super::clone_container!(Ring<V> { [places], taken, placed, beside });
 
 impl<V> Default for Ring<V> {
     fn default() -> Self {

@@ -52,7 +52,7 @@ const NONE: u32 = u32::MAX;
 /// A timer's rows by handle. While rows are due in the order in which they came, they form a list, else a search
 /// tree. Most rows leave before they are due: what the list says about those is skipped, and thrown out when it is
 /// the greater part.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Queue<R> {
     slots: Vec<Slot<R>>,
     /// The first free slot; each says the next in `after`.
@@ -79,6 +79,8 @@ pub struct Queue<R> {
     /// Tells the durations that rows carry, if they do.
     own: Option<fn(&R) -> Own>,
 }
+
+super::clone_container!(Queue<R> { [slots], free, list, listed, latest, sorted, by_due, fired, left, left_index, opened, tick, due, own });
 
 /// What rows that begin to wait in a tick go by.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,0 +1,5 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod counter;
+mod multi_paxos_scaled_tcp;
+mod multi_paxos_tcp;

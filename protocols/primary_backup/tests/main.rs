@@ -1,0 +1,9 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod simulated;
+mod tcp;
+mod transcripts;
+
+// The rules that `simulated` includes find these at the root of the crate.
+use anabranch_primary_backup::kv;
+use simulated::{counts, safe};

@@ -1,0 +1,35 @@
+//! Builds the descriptions of a protocol's relations from constant tables.
+//!
+//! Generated code holds only the tables. Code that builds each description in place takes far longer to compile.
+
+use crate::data::Schema;
+use crate::node::{MessageInfo, TableInfo, TableRouting, TimerInfo};
+
+/// The names of columns, each with the function that gives its schema.
+pub type Columns = &'static [(&'static str, fn() -> Schema)];
+
+/// A relation's name, tag, role and columns.
+pub type Relation = (&'static str, u16, u16, Columns);
+
+/// The names and schemas of columns.
+pub fn columns(columns: Columns) -> Vec<(&'static str, Schema)> {
+    columns.iter().map(|(name, schema)| (*name, schema())).collect()
+}
+
+/// Describes messages or durable events.
+pub fn messages(all: &[Relation]) -> Vec<MessageInfo> {
+    all.iter().map(|&(name, tag, role, of)| MessageInfo { name, tag, role, columns: columns(of) }).collect()
+}
+
+/// Describes timers.
+pub fn timers(all: &[Relation]) -> Vec<TimerInfo> {
+    all.iter().map(|&(name, tag, role, of)| TimerInfo { name, tag, role, columns: columns(of) }).collect()
+}
+
+/// Describes tables and views. Each comes with whether it is durable, whether it is a ghost, and its routing.
+pub fn tables(all: &[(Relation, bool, bool, TableRouting)]) -> Vec<TableInfo> {
+    let info = |&((name, tag, role, of), durable, ghost, routing): &(Relation, bool, bool, TableRouting)| {
+        TableInfo { name, tag, role, durable, ghost, routing, columns: columns(of) }
+    };
+    all.iter().map(info).collect()
+}

@@ -1,0 +1,14 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod arbiter;
+mod breaches;
+mod data;
+mod fuzz;
+mod host;
+mod log;
+mod members;
+mod session;
+mod speculation;
+mod stable;
+mod store;
+mod town;

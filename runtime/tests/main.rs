@@ -1,0 +1,8 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod calls;
+mod flood;
+mod folders;
+mod scaled;
+mod ui;
+mod values;

@@ -1,0 +1,15 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod against;
+mod cli;
+mod deploy;
+mod exported;
+mod kv;
+mod new;
+mod pinned;
+mod releases;
+mod ssh;
+mod verify;
+
+// `counterexamples/leaky.rs` was exported from a crate that has the protocol at its root.
+use exported::leaky;

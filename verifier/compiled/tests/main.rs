@@ -1,0 +1,16 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod bite;
+mod calls;
+mod held;
+mod linearizable;
+mod logged;
+mod modules;
+mod pictures;
+mod reach;
+mod side_by_side;
+mod sim;
+mod sources;
+mod speculation;
+
+use anabranch_allocator as _;

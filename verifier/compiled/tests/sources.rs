@@ -1,0 +1,311 @@
+//! Any source file can be interpreted without compiling it: the library's protocols, the examples, and programs that others
+//! wrote from the documentation alone.
+
+use anabranch_campaigns::planted::{Scaled, argued};
+use anabranch_core::id::Id;
+use anabranch_core::value::Value;
+use anabranch_lang::ir::Protocol;
+use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
+use anabranch_verifier::eval::Items;
+use anabranch_verifier::world::{Call, told};
+use std::path::{Path, PathBuf};
+
+fn files(folder: &Path, out: &mut Vec<PathBuf>) {
+    let mut entries: Vec<PathBuf> =
+        std::fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path()).collect();
+    entries.sort();
+    for path in entries {
+        match path.is_dir() {
+            // Tests have protocols of their own.
+            true if path.ends_with("tests") => {}
+            true => files(&path, out),
+            false if path.extension().is_some_and(|e| e == "rs") => out.push(path),
+            false => {}
+        }
+    }
+}
+
+/// All protocols in the Rust files of some folders, with the Rust around them.
+fn protocols() -> Vec<(Protocol, Items)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut all = Vec::new();
+    ["testdata/programs", "../protocols", "../examples"].iter().for_each(|f| files(&root.join(f), &mut all));
+    let mut out = Vec::new();
+    for path in all {
+        let text = std::fs::read_to_string(&path).expect("a file");
+        let found = anabranch_lang::parse_file(&text).into_iter().filter_map(|f| f.outcome.protocol);
+        out.extend(found.map(|protocol| (protocol, Items::of_file(&text))));
+    }
+    out
+}
+
+/// Each is compared with itself: there is no difference, requests are answered, and most rules do something.
+#[test]
+fn every_protocol_runs_from_its_source() {
+    let all = protocols();
+    assert!(all.len() >= 24, "{} protocols", all.len());
+    let (mut wrong, mut silent) = (Vec::new(), Vec::new());
+    // Scaled forms are compared with their bases below, and by `tests/against.rs`.
+    for (protocol, items) in all.into_iter().filter(|(p, _)| !p.roles.iter().any(|r| r.part_of.is_some())) {
+        let began = std::time::Instant::now();
+        let budget = if protocol.rules.len() > 50 { 60_000 } else { 20_000 };
+        let wanted = Wanted { budget, ..Wanted::default() };
+        let checked = of_sources(&protocol, &protocol, &items, &wanted);
+        let seconds = began.elapsed().as_secs_f64();
+        match checked {
+            Ok(checked) => {
+                println!("{} ({} rules, {seconds:.1} s): {checked}", protocol.name, protocol.rules.len());
+                match checked.judgement() {
+                    Judgement::Matched => {}
+                    Judgement::Different => wrong.push(protocol.name),
+                    Judgement::Vacuous | Judgement::Incomplete => silent.push(protocol.name),
+                }
+            }
+            Err(what) => wrong.push(format!("{}: {what}", protocol.name)),
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:?}");
+    // Within so little, those that elect a leader first, or wait for a first configuration, may not come to an answer.
+    assert!(silent.len() <= 3, "{silent:?}");
+}
+
+/// A sample of what `planted` does: the faults drawn in small protocols, most of which clients notice.
+#[test]
+fn planted_faults_are_found() {
+    let all = Scaled::checked_in();
+    let argued = argued();
+    let small = Scaled::order(&all).into_iter().map(|(scaled, rule)| (&all[scaled], rule));
+    let small = small.filter(|(scaled, _)| scaled.derived.rules.len() < 25);
+    let (mut found, mut missed) = (0, Vec::new());
+    for (scaled, planted) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.planted(rule)?))).take(6)
+    {
+        let wanted = Wanted { budget: 60_000, ..Wanted::default() };
+        let checked = scaled.compare(&planted.protocol, &wanted).expect("a comparison");
+        match checked.judgement() {
+            Judgement::Different => found += 1,
+            _ if argued.contains_key(&planted.what) => {}
+            _ => missed.push(planted.what),
+        }
+    }
+    assert!(found > missed.len(), "{found} found, but not {missed:?}");
+}
+
+/// It takes a write while one leader and one replica are stopped, and then a read that only those two hear of.
+#[test]
+fn a_stale_read_is_found_in_turns() {
+    let all = Scaled::checked_in();
+    let scaled = all.iter().find(|scaled| scaled.derived.name == "multi_paxos_scaled").expect("checked in");
+    let text = anabranch_lang::print::print(&scaled.derived);
+    let wrong = text.replace("confirm(b, n, r, q), promised(b);", "confirm(b, n, r, q);");
+    assert_ne!(wrong, text);
+    let wrong = anabranch_lang::parse_str(&wrong).protocol.expect("a protocol");
+    let checked =
+        scaled.compare(&wrong, &Wanted { budget: USUAL, ..Wanted::default() }).expect("a comparison");
+    assert!(
+        checked.different.as_ref().is_some_and(|found| found.talk.contains("answers:           asked(")),
+        "{checked}"
+    );
+}
+
+/// It takes two requests about one order, and a crash while the second one's answer is on its way.
+#[test]
+fn a_repair_that_is_missing_is_found() {
+    let text = "protocol p; role shop; role depot; role bank;
+        request place(order: u64) -> () at shop;
+        request cancel(order: u64) -> (done: bool) at shop;
+        request look(order: u64) -> (there: bool) at bank;
+        use module deliver(shop, depot, (order: u64, stop: bool), tell, told) as work;
+        use module deliver(depot, shop, (order: u64), report, reported) as news;
+        use module deliver(shop, bank, (order: u64), bill, billed) as money;
+        at shop {
+            durable table placed(order: u64);
+            durable table ended(order: u64);
+            table waiting(order: u64, req: Req);
+            event tell(to: depot, order: u64, stop: bool);
+            event bill(to: bank, order: u64);
+            on place(req, o) { placed(o) <=; tell(d, o, false) <= depot(d); bill(b, o) <= bank(b); reply place(req) <~; }
+            on cancel(req, o), placed(o) { waiting(o, req) <=; tell(d, o, true) <= depot(d); }
+            reply cancel(req, false) <~ cancel(req, o), !placed(o);
+            ended(o) <= reported(_, o);
+            reply cancel(req, true) <~ new (waiting(o, req), ended(o));
+        }
+        at depot {
+            durable table stopped(order: u64, by: shop);
+            event report(to: shop, order: u64);
+            stopped(o, s) <= told(s, o, true);
+            report(s, o) <= new stopped(o, s);
+        }
+        at bank {
+            durable table due(order: u64);
+            due(o) <= billed(_, o);
+            reply look(req, true) <~ look(req, o), due(o);
+            reply look(req, false) <~ look(req, o), !due(o);
+        }";
+    let base = anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let text = anabranch_lang::print::print(&base);
+    let wrong: Vec<&str> = text.lines().filter(|line| !line.contains("<~ news_again")).collect();
+    assert_eq!(wrong.len() + 1, text.lines().count());
+    let wrong = anabranch_lang::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
+    let checked = of_sources(&base, &wrong, &Items::default(), &Wanted::default()).expect("it runs");
+    assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
+}
+
+/// An id lies where the request does that drew it, so a list has to be tried with other `Req`s, too.
+#[test]
+fn ids_are_tried_at_both_partitions() {
+    let text = "protocol p; role issuer, partitioned; role gate, partitioned;
+        request login() -> (token: Id) at issuer routed by req;
+        request logout(token: Id) -> () at issuer routed by token;
+        request check(token: Id) -> (valid: bool) at gate routed by token;
+        message revoke(token: Id, req: Req, from: issuer) to gate routed by token;
+        message heard(token: Id, req: Req) to issuer routed by token;
+        at issuer {
+            reply login(req, unique()) <~ login(req);
+            revoke(t, req, me) @ gate.at(0) <~ logout(req, t);
+            reply logout(req) <~ heard(_, req);
+        }
+        at gate {
+            table dead(token: Id);
+            on revoke(t, req, from) { dead(t) <=; heard(t, req) @ from <~; }
+            reply check(req, false) <~ check(req, t), dead(t);
+            reply check(req, true) <~ check(req, t), !dead(t);
+        }";
+    let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let call = |request: &str, args| Call { request: request.into(), at: 0, args };
+    let token = || vec![told(0, &[], Value::Id(Id { route: 0, node: 0, serial: 0 }))];
+    let asks = vec![call("login", Vec::new()), call("logout", token()), call("check", token())];
+    for partition in 0..2 {
+        let wrong =
+            parse(&text.replace("to gate routed by token", &format!("to gate routed to {partition}")));
+        let wanted = Wanted { asks: asks.clone(), ..Wanted::default() };
+        let checked = of_sources(&parse(text), &wrong, &Items::default(), &wanted).expect("it runs");
+        assert_eq!(checked.judgement(), Judgement::Different, "{partition}: {checked}");
+    }
+}
+
+const IMPATIENT: &str = "protocol p; role s; request put() -> (n: u64) at s; message done(req: Req) to s;
+    at s {
+        table open(req: Req);
+        timer late(req: Req) after 1s while open(req);
+        on put(req) { open(req) <=; done(req) @ me <~; }
+        on done(req), open(req) { reply put(req, 1) <~; open(req) <-; }
+        on late(req), !done(req) { reply put(req, 2) <~; open(req) <-; }
+    }";
+
+#[test]
+fn a_timer_overtakes_a_message_in_a_named_list() {
+    let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let wanted =
+        Wanted { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Wanted::default() };
+    let wrong = parse(&IMPATIENT.replace("req, 2", "req, 3"));
+    let checked = of_sources(&parse(IMPATIENT), &wrong, &Items::default(), &wanted).expect("it runs");
+    assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
+}
+
+#[test]
+fn pairs_that_two_clients_never_asked_are_told() {
+    let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
+    for scripts in [Some(1), None] {
+        let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
+        let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
+        assert_eq!(
+            said.contains("never sent concurrently by two clients: put with put"),
+            scripts.is_some(),
+            "{said}"
+        );
+    }
+}
+
+/// Each protocol matches itself, and differs from itself with one change.
+#[test]
+fn repeats_timers_and_pauses_tell_protocols_apart() {
+    let counter = "request add() -> (n: u64) at s, resend;
+        at s {
+            durable var total(n: u64) = 0;
+            durable table done(req: Req => n: u64);
+            on add(req), !old done(req, _), total(n) { done(req, n) <=; total(n + 1) <+; }
+            reply add(req, n) <~ add(req), done(req, n);
+        }";
+    let relay = "role back; request put() -> () at s, resend; message work(req: Req, from: s) to back; message ack(req: Req) to s;
+        at s {
+            durable table seen(req: Req);
+            seen(req) <= put(req);
+            work(req, me) @ back.at(0) <~ put(req), seen(req);
+            reply put(req) <~ ack(req);
+        }
+        at back { ack(req) @ from <~ work(req, from); }";
+    let lease = "request take() -> () at s; request valid() -> (is: bool) at s;
+        at s {
+            table since(=> ms: u64);
+            since(now_ms()) <+ take(_);
+            reply take(req) <~ take(req);
+            reply valid(req, since[].is_some_and(|ms| now_ms() < ms + 100)) <~ valid(req);
+            var epoch(n: u64) = 0;
+            timer beat every 1s;
+            epoch(n + 1) <+ beat(), epoch(n);
+        }";
+    for (rules, (from, to), asks, repeats) in [
+        (counter, ("durable table", "table"), &[][..], 1),
+        (counter, ("reply", "done(req, _) <- add(req); reply"), &["add", "add"], 2),
+        (relay, (", seen(req)", ", !old seen(req)"), &[], 1),
+        (lease, ("100", "1000"), &["take", "valid"], 1),
+        (lease, ("timer", "since(_) <- beat(); timer"), &["take", "valid"], 1),
+    ] {
+        let parse = |rules: &str| {
+            let parsed =
+                anabranch_lang::parse_str(&format!("protocol p; role s; require s.len() == 1; {rules}"));
+            parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
+        };
+        let asks = asks.iter().map(|&name| Call { request: name.into(), at: 0, args: Vec::new() }).collect();
+        let wanted = Wanted { asks, repeats, budget: 100_000, ..Wanted::default() };
+        for (other, judgement) in
+            [(rules, Judgement::Matched), (&rules.replace(from, to), Judgement::Different)]
+        {
+            let checked =
+                of_sources(&parse(rules), &parse(other), &Items::default(), &wanted).expect("it runs");
+            assert_eq!(checked.judgement(), judgement, "{to}: {checked}");
+        }
+    }
+}
+
+/// The comparison goes on with some value, and says so.
+#[test]
+fn what_would_panic_is_named() {
+    let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
+        at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
+    let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");
+    let wanted = Wanted { budget: 5_000, ..Wanted::default() };
+    let checked = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs");
+    assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
+}
+
+/// All ways to take three of 60 messages in a tick are 36,000 macro-steps for each move, and each is kept. That `ping` is answered alike must not pass
+/// for a match where `go` is too large.
+#[test]
+fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
+    let parse = |jobs: usize, answer: &str| {
+        let text = format!(
+            "protocol p; role s; role w; require s.len() == 1 && w.len() == 1;
+            request go() -> (n: u64) at s; message job(req: Req, i: u64) to w; message done(req: Req, n: u64) to s;
+            request ping() -> () at s;
+            at s {{ reply ping(req) <~ ping(req); job(req, i) @ w.at(0) <~ go(req), for i in 0..{jobs}u64; reply go(req, {answer}) <~ done(req, n); }}
+            at w {{
+                table seen(req: Req, i: u64); seen(req, i) <= job(req, i);
+                view all(req => count(i)) <= seen(req, i);
+                done(req, n) @ s.at(0) <~ new all(req, n), if n == {jobs};
+            }}"
+        );
+        let parsed = anabranch_lang::parse_str(&text);
+        parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
+    };
+    let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+    for (jobs, answer, judgement) in [
+        (60, "n", Judgement::Matched),
+        (60, "n + 1", Judgement::Different),
+        (1000, "n + 1", Judgement::Incomplete),
+    ] {
+        let checked =
+            of_sources(&parse(jobs, "n"), &parse(jobs, answer), &Items::default(), &wanted).expect("it runs");
+        assert_eq!(checked.judgement(), judgement, "{jobs}, {answer}: {checked}");
+    }
+}

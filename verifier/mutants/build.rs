@@ -1,0 +1,78 @@
+//! Writes copies of the shipped rules with injected bugs.
+
+use std::path::Path;
+
+/// A piece of the shipped text, and its replacement.
+type Edit = (&'static str, &'static str);
+
+const READ_ATOMIC: &[Edit] = &[
+    (
+        "role collector;",
+        "role collector; param takes_the_newest: bool = false; param record_at_once: bool = false;
+         param deletes_too_soon: bool = false; param tells_nobody_again: bool = false;
+         param forgets_what_is_read: bool = false;",
+    ),
+    (", if seen < v;", ", if seen < v && !takes_the_newest;"),
+    (
+        "stored(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);",
+        "event written(txn, version) <= write.done((_, txn)), committing(txn, version), if !record_at_once;
+         written(txn, version) <= attempt(txn, version), if record_at_once;
+         stored(txn, version, collect(key)) <= written(txn, version), buffer(txn, key, _);",
+    ),
+    ("if n >= shim.len()", "if n >= shim.len() || deletes_too_soon && n > 0"),
+    (
+        "untold(txn) <= heard(txn, _, _);",
+        "untold(txn) <= heard(txn, _, _), if txn == 0 || !tells_nobody_again;",
+    ),
+    (
+        "on expire(txn, version), !read(_, _, version), !pick(_, _, _, version), ",
+        "event in_use(version) <= expire(_, version), read(_, _, version), if !forgets_what_is_read;
+         in_use(version) <= expire(_, version), pick(_, _, _, version), if !forgets_what_is_read;
+         on expire(txn, version), !in_use(version), ",
+    ),
+];
+
+const WORKFLOWS: &[Edit] = &[
+    (
+        "role shard, partitioned;",
+        "role shard, partitioned; param loses_locks: bool = false; param tells_late: bool = false;",
+    ),
+    (
+        "post(whose, key, result) @ shard.of(whose) <~ let",
+        "untold(key, result) <= if tells_late; post(whose, key, result) @ shard.of(whose) <~ if !tells_late, let",
+    ),
+];
+
+/// With `tells_late`, a run that waits for another gets its result after that one has been forgotten.
+const WORKFLOWS_RULES: &str = "
+    at shard {
+        lock(place, _) <- start(_), lock(place, _), if loses_locks;
+        table untold(key: Text => result: Option<Bytes>);
+        timer tell(key: Text) after 300ms while untold(key, _);
+        on tell(key), untold(key, result) {
+            post(whose, key, result) @ shard.of(whose) <~ let Some(whose) = parent(&key);
+            untold(key, _) <-;
+        }
+    }
+";
+
+fn write(name: &str, file: &str, edits: &[Edit], rules: &str) {
+    let shipped = format!("../../protocols/{name}/src/{file}");
+    println!("cargo::rerun-if-changed={shipped}");
+    let source = std::fs::read_to_string(&shipped).expect("the shipped rules can be read");
+    let begin = source.find("\nanabranch::protocol! {").expect("the file has a protocol");
+    let length = source[begin..].find("\n}\n").expect("the protocol ends");
+    let mut text = source[begin..begin + length].replace("use crate::", &format!("use anabranch_{name}::"));
+    for (right, wrong) in edits {
+        assert_eq!(text.matches(right).count(), 1, "{shipped} has changed: where is `{right}` now?");
+        text = text.replace(right, wrong);
+    }
+    let out = std::env::var("OUT_DIR").expect("Cargo sets OUT_DIR");
+    std::fs::write(Path::new(&out).join(format!("{name}.rs")), text + rules + "\n}\n")
+        .expect("OUT_DIR is writable");
+}
+
+fn main() {
+    write("read_atomic", "lib.rs", READ_ATOMIC, "");
+    write("workflows", "workflows.rs", WORKFLOWS, WORKFLOWS_RULES);
+}

@@ -1,0 +1,7 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod alone;
+mod apart;
+mod items;
+mod pinned;
+mod soundness;
