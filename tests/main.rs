@@ -5,6 +5,7 @@ mod cli;
 mod deploy;
 mod exported;
 mod kv;
+mod main_job;
 mod new;
 mod pinned;
 mod releases;

@@ -102,6 +102,7 @@ fn said(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "needs sshd; CI runs it"]
 fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     if !Path::new(SSHD).exists() {
         eprintln!("SKIPPED: there is no {SSHD}; Debian has it in openssh-server");

@@ -609,7 +609,7 @@ pub fn tuple(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codegen::context::Cx;
+    use crate::context::Cx;
     use anabranch_lang::plan::lower::lower;
 
     /// Asks about a relation of a small program's first role.

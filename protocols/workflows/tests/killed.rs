@@ -1,7 +1,7 @@
 //! A real process that is killed at any moment and started again, until it has done everything: each order was charged once, and
 //! paid back if nobody wanted it.
 //!
-//! `ANABRANCH_ORDERS=200 cargo test -p anabranch-workflows --test killed` kills it some 200 times; 20 times unless this is said.
+//! `ANABRANCH_ORDERS=200 cargo test -p anabranch-workflows killed::` kills it some 200 times; 20 times unless this is said.
 
 use anabranch_workflows::{Ctx, Signal, Table, Workflow, Workflows};
 use std::path::{Path, PathBuf};

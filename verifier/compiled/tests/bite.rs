@@ -195,7 +195,7 @@ fn an_acceptor_that_forgets_its_promise_alone() {
     case.caught(100);
 }
 
-/// The same in all orders, two requests and one crash: a shortest way. `cargo test -p anabranch-verifier --test bite --
+/// The same in all orders, two requests and one crash: a shortest way. `cargo test -p anabranch-compiled-tests bite:: --
 /// --ignored --nocapture`: some seconds, 763,998 states.
 #[test]
 #[ignore = "a search by hand"]

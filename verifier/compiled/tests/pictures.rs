@@ -1,4 +1,4 @@
-//! Diagrams and accounts of runs. `PICTURES=folder cargo test -p anabranch-verifier --test pictures` writes them there.
+//! Diagrams and accounts of runs. `PICTURES=folder cargo test -p anabranch-compiled-tests pictures::` writes them there.
 
 mod diagram;
 mod runs;

@@ -187,7 +187,7 @@ fn two_phase_commit_survives_all_faults() {
     two_phase_commit_survives(300, 0, 2);
 }
 
-/// `cargo test -p anabranch-verifier --test sim -- --ignored --nocapture`: some minutes.
+/// `cargo test -p anabranch-compiled-tests sim:: -- --ignored --nocapture`: some minutes.
 #[test]
 #[ignore = "a campaign by hand"]
 fn two_phase_commit_survives_ten_thousand_runs() {

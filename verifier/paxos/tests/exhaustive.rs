@@ -1,5 +1,5 @@
 //! MultiPaxos and its scaled form in all orders of small scopes: replicas agree, and what clients are told is linearizable. Planted
-//! mistakes show that the scopes are not too small. Larger ones: `cargo test --release -p anabranch-broken-paxos --test exhaustive --
+//! mistakes show that the scopes are not too small. Larger ones: `cargo test --release -p anabranch-broken-paxos exhaustive:: --
 //! --ignored --nocapture`.
 
 use anabranch::Data;

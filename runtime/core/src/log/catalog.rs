@@ -29,7 +29,7 @@ struct Relation {
 }
 
 impl Relation {
-    /// Whether senders keep `logged` messages in it (`dsl/src/expand/logged.anabranch`).
+    /// Whether senders keep `logged` messages in it (`dsl/lang/src/expand/logged.anabranch`).
     fn is_outbox(&self) -> bool {
         let has = |column: &str| self.columns.iter().any(|(name, _)| name == column);
         self.name.ends_with("_kept") && has("era") && has("unit")
