@@ -22,7 +22,10 @@ fn two_phase_commit_is_rewritten_compared_and_measured() {
         let found = anabranch_dsl::parse_file(&std::fs::read_to_string(path).unwrap()).remove(0);
         found.outcome.protocol.unwrap()
     };
-    let (written, shipped) = (protocol(out.path().join("two_pc_scaled.rs")), protocol(format!("{source}/two_pc_scaled.rs").into()));
+    let (written, shipped) = (
+        protocol(out.path().join("two_pc_scaled.rs")),
+        protocol(format!("{source}/two_pc_scaled.rs").into()),
+    );
     assert_eq!(written.rules, shipped.rules);
     assert_eq!(written.relations, shipped.relations);
 

@@ -202,7 +202,9 @@ fn the_library_is_right_and_formatted() {
     }
     let users = ["examples/ledger", "examples/membership", "protocols/two_pc", "protocols/multi_paxos"];
     let text = text
-        + &users.map(|user| read(&tests.join(format!("../../{user}/src/lib.rs"))).expect("a crate")).concat();
+        + &users
+            .map(|user| read(&tests.join(format!("../../../{user}/src/lib.rs"))).expect("a crate"))
+            .concat();
     for (name, module) in LIBRARY {
         assert!(text.contains(&format!("use module {name}(")), "`{name}` is not tried");
         assert_eq!(fmt::format_body(module).unwrap(), *module, "{name}");

@@ -207,6 +207,7 @@ fn reordered_rules_survive() {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn removed_and_repeated_rules_survive() {
     let mut survived = 0;
     let mut wrong = 0;

@@ -6,9 +6,19 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn the_first_page() {
+fn the_summaries_of_small_protocols() {
+    pin_summaries(&["two_pc", "voting"]);
+}
+
+#[test]
+#[ignore = "slow; CI runs it"]
+fn the_summary_of_multi_paxos() {
+    pin_summaries(&["multi_paxos"]);
+}
+
+fn pin_summaries(names: &[&str]) {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for name in ["two_pc", "multi_paxos", "voting"] {
+    for &name in names {
         let text = fs::read_to_string(here.join(format!("../protocols/{name}/src/lib.rs"))).expect("a file");
         let p = anabranch_lang::parse_file(&text).remove(0).outcome.protocol.expect("no errors");
         let roles: Vec<_> = (0..p.roles.len()).map(|n| outlook(&p, RoleId(n as u32))).collect();

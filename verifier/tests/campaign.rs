@@ -138,6 +138,17 @@ const MUST_TAKE: &[&str] = &[
 ];
 
 #[test]
+fn executor_and_interpreter_agree_on_a_sample() {
+    let options = Options { programs: 200, seed: 1, ..Options::default() };
+    let report = campaign(&options, Some(&executor));
+    if let Some((seed, failure)) = report.failures.first() {
+        panic!("seed {seed}:\n{failure}");
+    }
+    assert!(report.refused.is_empty(), "the generator made a program that was refused");
+}
+
+#[test]
+#[ignore = "slow; CI runs it"]
 fn executor_and_interpreter_agree() {
     let options = Options { programs: 2500, seed: 1, threads: 2, ..Options::default() };
     let report = campaign(&options, Some(&executor));

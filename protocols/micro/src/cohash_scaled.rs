@@ -1,21 +1,22 @@
 //! `cohash_scaled`: cohash, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. cohash: partition replica, store by req
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `store` by req
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: no other partition depends on state that a crash loses, so partitions may restart independently
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
-//! - each partition tells the application beside it of its own `kept`, in no order with those of others
+//! - each partition delivers its own `kept` events to its local application, unordered relative to other
+//!   partitions
 
 anabranch::protocol! {
     /// A leader has a replica encrypt and keep what clients send.

@@ -1,19 +1,19 @@
 //! `dependencies_scaled`: dependencies, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. dependencies: partition replica, store by digest(&payload)
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `store` by digest(&payload)
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `seen` is lost in a crash, so the partitions of an instance share fate
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
 //! - `digest` is pure, and does not panic
 //! - `open` is pure, and does not panic

@@ -1,16 +1,16 @@
 //! `functional_scaled`: functional, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. functional: split responder off leader
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - one-atom: each rule of the cone reads one fact
-//!    - head: and makes it an event, a message or an answer
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - one-atom: each rule that depends on a crossing fact reads only that fact
+//!    - head: each such rule derives an event, a message or a response
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
 //! - `seal` is pure, and does not panic
 

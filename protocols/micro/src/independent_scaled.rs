@@ -1,12 +1,12 @@
 //! `independent_scaled`: independent, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. independent: split collector off leader
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - nothing-crosses: neither half reads what the other derives
-//!    - own-inputs: no input is read by both
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - nothing-crosses: neither part reads what the other derives
+//!    - own-inputs: no input is read by both parts
 //!    - durable: `votes` is lost in a crash, so the parts share fate
 
 anabranch::protocol! {

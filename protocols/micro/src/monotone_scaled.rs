@@ -1,18 +1,18 @@
 //! `monotone_scaled`: monotone, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. monotone: split collector off leader
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - answer: 1 rules of the cone are of this kind
-//!    - edge: 2 rules of the cone are of this kind
-//!    - forgetting: 2 rules of the cone are of this kind
-//!    - store: 1 rules of the cone are of this kind
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - answer: rules of this kind that depend on crossing facts: 1
+//!    - edge: rules of this kind that depend on crossing facts: 2
+//!    - forgetting: rules of this kind that depend on crossing facts: 2
+//!    - store: rules of this kind that depend on crossing facts: 1
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
 //! - `seal` is pure, and does not panic
 

@@ -1,23 +1,24 @@
 //! `partial_scaled`: partial, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. partial: partition replica, store by req
-//!    - independent: the sequencer has `announce`, `top`, and reads nothing that lies in partitions
-//!    - replicated: partitions read `top`, which only grows, and change nothing of it
-//!    - fate: what waits, is frozen or copied is volatile: sequencer and partitions share fate
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - independent: the sequencer holds `announce`, `top`, and reads nothing that is stored in partitions
+//!    - replicated: partitions read `top`, which only grows, and never change it
+//!    - fate: queued, frozen and copied state is volatile, so the sequencer and the partitions share fate
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `store` by req
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
-//! - each partition tells the application beside it of its own `kept`, in no order with those of others
+//! - each partition delivers its own `kept` events to its local application, unordered relative to other
+//!   partitions
 
 anabranch::protocol! {
     /// A leader has a replica encrypt what clients send, and stamp it with the highest ballot announced so far.

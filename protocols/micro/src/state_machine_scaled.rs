@@ -1,18 +1,18 @@
 //! `state_machine_scaled`: state_machine, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. state_machine: split responder off leader
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, block,
-//!      pure, answers)
-//!    - independent: facts cross in one direction
-//!    - level: no state crosses
-//!    - sub-ticks: the part does nothing between units but change tables
-//!    - kept: nothing durable lies in the part
-//!    - ordered: the part sends nothing ordered
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, block, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - level: no state crosses the split
+//!    - sub-ticks: between units, the part only updates tables
+//!    - kept: the part has no durable state
+//!    - ordered: the part sends no ordered messages
 //!    - durable: `next` is lost in a crash, so the parts share fate
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
 //! - `chain` is pure, and does not panic
 //! - `seal` is pure, and does not panic

@@ -1,50 +1,49 @@
 //! `multi_paxos_scaled`: multi_paxos, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. echo: split proxy off proposer
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, block,
-//!      pure, answers)
-//!    - independent: facts cross in one direction
-//!    - event: `propose` crosses, and nothing else
-//!    - key: every rule of the part is about one (b, slot)
-//!    - echo: the part hears of phase2b, polled, stale, which answer it
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, block, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - event: only `propose` crosses the split
+//!    - key: every rule of the part concerns a single (b, slot)
+//!    - echo: the part receives only responses to its own messages: phase2b, polled, stale
 //!    - durable: `pre_vote_vacancies` is lost in a crash, so the parts share fate
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot, poll by slot
-//!    - independent: the sequencer has `phase1a`, `remember`, `probe`, `adopt`, `alive`, `canvass`, `rejoin`,
+//!    - independent: the sequencer holds `phase1a`, `remember`, `probe`, `adopt`, `alive`, `canvass`, `rejoin`,
 //!      `confirm`, `witnessed`, `abstains`, `promised`, `floor`, `lost`, `back`, `alarm`, `recall`, `bid`,
-//!      `raised`, `absent`, `rejoined`, `replaced`, and reads nothing that lies in partitions
-//!    - replicated: partitions read `promised`, `floor`, which only grows, and change nothing of it
-//!    - outputs: on `raised` each partition does what belongs to its rows; nothing of it is durable but
-//!      forgetting
-//!    - fate: what waits, is frozen or copied is volatile: sequencer and partitions share fate
-//!    - aggregate: `reports` put together from the parts of all partitions before anything is sent
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!      `raised`, `absent`, `rejoined`, `replaced`, and reads nothing that is stored in partitions
+//!    - replicated: partitions read `promised`, `floor`, which only grows, and never change it
+//!    - outputs: on `raised` each partition updates its own rows; only `forget` affects durable state
+//!    - fate: queued, frozen and copied state is volatile, so the sequencer and the partitions share fate
+//!    - aggregate: `reports` combined from the partial results of all partitions before anything is sent
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `phase2a` by slot, `poll` by slot
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!
 //! 3. cohash: partition proxy, phase2b by slot, polled by slot, stale by slot, propose_to_proxy by slot
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `phase2b` by slot, `polled` by slot, `stale` by slot,
 //!      `propose_to_proxy` by slot
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `open` is lost in a crash, so the partitions of an instance share fate
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
-//! - `propose` has one row for each (b, slot), ever: what the part does for it begins once, at any instance and
-//!   in any incarnation
+//! - `propose` has at most one row for each (b, slot) over all time: the part starts its work for a key only
+//!   once, across all instances and incarnations
 
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.

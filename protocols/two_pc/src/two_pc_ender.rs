@@ -1,96 +1,97 @@
 //! `two_pc_ender`: two_pc, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. functional: split requester off coordinator
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - one-atom: each rule of the cone reads one fact
-//!    - head: and makes it an event, a message or an answer
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - one-atom: each rule that depends on a crossing fact reads only that fact
+//!    - head: each such rule derives an event, a message or a response
 //!    - durable: `active` is lost in a crash, so the parts share fate
 //!
 //! 2. functional: split announcer off coordinator
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - one-atom: each rule of the cone reads one fact
-//!    - head: and makes it an event, a message or an answer
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - one-atom: each rule that depends on a crossing fact reads only that fact
+//!    - head: each such rule derives an event, a message or a response
 //!    - durable: `active` is lost in a crash, so the parts share fate
 //!
 //! 3. asymmetric: split ender off coordinator
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - level: no state crosses
-//!    - first-tick: what crosses does so in the first tick of a macro-step
-//!    - kept: the half that feeds has nothing durable
-//!    - ordered: and sends nothing else that is ordered
-//!    - general: asked for: the half that feeds forgets, replaces or negates
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - level: no state crosses the split
+//!    - first-tick: facts cross the split only in the first tick of a macro-step
+//!    - kept: the upstream part has no durable state
+//!    - ordered: the upstream part sends no other ordered messages
+//!    - general: as requested, the upstream part may delete, replace or negate
 //!    - durable: `active` is lost in a crash, so the parts share fate
 //!
 //! 4. cohash: partition participant, prepare by txn, decide by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `prepare` by txn, `decide` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: no other partition depends on state that a crash loses, so partitions may restart independently
 //!
 //! 5. cohash: partition coordinator, commit by req, vote by txn, inquire by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `commit` by req, `vote` by txn, `inquire` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `active` is lost in a crash, so the partitions of an instance share fate
 //!
 //! 6. cohash: partition ender, ack by txn, decided_to_ender by txn, settled_to_ender by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `ack` by txn, `decided_to_ender` by txn,
 //!      `settled_to_ender` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: the role shares fate already, and so do its partitions
+//!    - fate: the role already shares fate, so its partitions do too
 //!
 //! 7. cohash: partition requester, begin_to_requester by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `begin_to_requester` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: the role shares fate already, and so do its partitions
+//!    - fate: the role already shares fate, so its partitions do too
 //!
 //! 8. cohash: partition announcer, decided_to_announcer by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `decided_to_announcer` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: the role shares fate already, and so do its partitions
+//!    - fate: the role already shares fate, so its partitions do too
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
-//! - nobody goes by how soon `overdue` fires: the parts hear at different times of its start, or its end
-//! - each partition tells the application beside it of its own `applied`, in no order with those of others
-//! - the half that feeds need not be monotone, since its units are taken in order and its outputs wait for them
-//!   (asked for by `general`)
+//! - nothing depends on how soon `overdue` fires: the parts learn of its start or its end at different times
+//! - each partition delivers its own `applied` events to its local application, unordered relative to other
+//!   partitions
+//! - the upstream part need not be monotone, because its units are processed in order and its outputs wait for
+//!   them (requested by `general`)
 
 anabranch::protocol! {
     /// Two-phase commit, presumed abort: only yes votes and commit decisions reach the disk.

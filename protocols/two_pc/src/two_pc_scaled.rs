@@ -1,53 +1,54 @@
 //! `two_pc_scaled`: two_pc, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. functional: split broadcaster off coordinator
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - independent: facts cross in one direction
-//!    - one-atom: each rule of the cone reads one fact
-//!    - head: and makes it an event, a message or an answer
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - independent: facts cross the split in one direction only
+//!    - one-atom: each rule that depends on a crossing fact reads only that fact
+//!    - head: each such rule derives an event, a message or a response
 //!    - durable: `active` is lost in a crash, so the parts share fate
 //!
 //! 2. cohash: partition participant, prepare by txn, decide by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `prepare` by txn, `decide` by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: nothing that a crash takes is remembered elsewhere: partitions may restart apart
+//!    - fate: no other partition depends on state that a crash loses, so partitions may restart independently
 //!
 //! 3. cohash: partition coordinator, commit by req, vote by txn, ack by txn, inquire by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `commit` by req, `vote` by txn, `ack` by txn, `inquire`
 //!      by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: `active` is lost in a crash, so the partitions of an instance share fate
 //!
 //! 4. cohash: partition broadcaster, begin_to_broadcaster by txn, decided_to_broadcaster by txn
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, place, clock, draws, pure,
-//!      answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, place, clock, draws, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `begin_to_broadcaster` by txn, `decided_to_broadcaster`
 //!      by txn
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: the role shares fate already, and so do its partitions
+//!    - fate: the role already shares fate, so its partitions do too
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
-//! - each partition tells the application beside it of its own `applied`, in no order with those of others
+//! - each partition delivers its own `applied` events to its local application, unordered relative to other
+//!   partitions
 
 anabranch::protocol! {
     /// Two-phase commit, presumed abort: only yes votes and commit decisions reach the disk.

@@ -1,26 +1,27 @@
 //! `workflows`: workflows_base, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Derivation:
+//! Steps, each with the preconditions that were checked:
 //!
 //! 1. cohash: partition shard, launch by key, run by key, signal by key, cancel by key, retry by key, show by
 //!    key, work by lane, advance.done by key, advance.failed by key, outside.done by key, outside.failed by key,
 //!    meet.done by lane, meet.failed by lane, begin by key, post by key, stop by key, touch by place, touched by
 //!    key, release by place, withdraw by place, vouch by key
-//!    - owed: what every cut owes (heads, stream, once, event-driven, ends, start, calls, place, clock, draws,
-//!      block, pure, answers)
-//!    - agree: all atoms of a rule that must meet are routed alike
+//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
+//!      ends, start, calls, place, clock, draws, block, pure, answers)
+//!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
-//!    - group: groups of aggregates determine the key
+//!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `launch` by key, `run` by key, `signal` by key, `cancel`
 //!      by key, `retry` by key, `show` by key, `work` by lane, `advance.done` by key, `advance.failed` by key,
 //!      `outside.done` by key, `outside.failed` by key, `meet.done` by lane, `meet.failed` by lane, `begin` by
 //!      key, `post` by key, `stop` by key, `touch` by place, `touched` by key, `release` by place, `withdraw` by
 //!      place, `vouch` by key
-//!    - machine: there is no machine
+//!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
-//!    - fate: `under_way` is lost in a crash; partitions restart apart all the same, since the plan says so
+//!    - fate: `under_way` is lost in a crash; partitions still restart independently, because the plan assumes
+//!      `crashes`
 //!
-//! Taken on trust:
+//! Assumptions (not checked from the rules):
 //!
 //! - `Arc::unwrap_or_clone` is pure, and does not panic
 //! - `Run::of` is pure, and does not panic
@@ -36,11 +37,12 @@
 //! - `is_child` is pure, and does not panic
 //! - `parent` is pure, and does not panic
 //! - `which` is pure, and does not panic
-//! - nothing rests on an order of times that `shard` has read for inputs that are routed by different values:
-//!   each partition has its own clock
-//! - a crash of `shard` may take what is volatile of some keys, and `start` come for these, while the others go
-//!   on
-//! - `reply work(req, turns) <~ meet.done(_, req, turns)` answers a request once, or always alike
+//! - nothing depends on the order of clock readings that `shard` takes for inputs with different keys: each
+//!   partition has its own clock
+//! - it is acceptable that a crash of `shard` loses the volatile state of only some keys, and `start` fires for
+//!   those while the others continue
+//! - `reply work(req, turns) <~ meet.done(_, req, turns)` answers a request only once, or always with the same
+//!   response
 
 anabranch::protocol! {
     /// Functions whose effects are those of one run, and the rows that they share.

@@ -33,6 +33,7 @@ fn two_phase_commit() {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn multi_paxos() {
     let p = shipped("multi_paxos");
     for role in ["proposer", "acceptor", "replica"] {
@@ -55,6 +56,7 @@ fn told(p: &Protocol, role: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn explain_tries_every_rewrite() {
     let acceptor = told(&shipped("multi_paxos"), "acceptor");
     assert!(

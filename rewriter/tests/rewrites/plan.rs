@@ -86,6 +86,7 @@ fn chosen(text: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn a_plan_is_found() {
     assert_eq!(
         chosen(include_str!("../../../protocols/multi_paxos/src/lib.rs"))[..3],

@@ -187,6 +187,7 @@ fn fracture(rng: &mut Rng, history: &mut History) {
 
 /// Five hundred transactions over ten registers, good: decided, and soon.
 #[test]
+#[ignore = "slow; CI runs it"]
 fn long_histories_are_decided() {
     for lists in [true, false] {
         let (mut rng, mut state, mut next) = (Rng(11), State::new(), 0);
