@@ -72,7 +72,8 @@ fn failure(deployment: &Deployment, seat: Seat, message: impl Display) -> Comman
 }
 
 fn no_data(deployment: &Deployment, seat: Seat) -> CommandError {
-    let help = "name the nodes that have data on this machine: `anabranch migrate DEPLOYMENT.toml NODE...`";
+    let help = "use the deployment file that wrote the data, with the same instances and partitions; if this node's \
+                data is on another machine, name the nodes of this one: `anabranch migrate DEPLOYMENT.toml NODE...`";
     let directory = deployment.node_dir(seat);
     failure(deployment, seat, format!("there is no data in {}\n  help: {help}", directory.display()))
 }
@@ -153,6 +154,18 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
             let message = format!("{} is not a node of this deployment\n  help: {help}", path.display());
             return Err(CommandError::usage(message));
         }
+    }
+    // Where all nodes run on this machine, each has a directory here, whether or not it was selected.
+    let is_local =
+        deployment.roles.iter().flat_map(|role| &role.addresses).all(|address| address.ip().is_loopback());
+    let layout = deployment.layout();
+    let mut seats = nodes(deployment, None)?.into_iter().filter_map(|node| layout.seat(node));
+    if let Some(seat) = seats.find(|seat| is_local && !deployment.node_dir(*seat).is_dir()) {
+        return Err(CommandError::usage(format!(
+            "{} does not exist, so this deployment may have more nodes than the one that wrote the data\n  \
+             help: {help}; if this node has lost its disk, create the directory empty and name the other nodes",
+            deployment.node_dir(seat).display()
+        )));
     }
     Ok(())
 }

@@ -312,6 +312,20 @@ mod refusal {
         sample.assert_refused("participant.2: there is no data");
     }
 
+    /// Empty acceptors would change the majorities.
+    #[test]
+    fn of_more_nodes_than_wrote_the_data() {
+        let sample = Sample::format2("multi_paxos");
+        sample.edit(FILE, |text| {
+            text.replace("[roles.acceptor]\ninstances = 3", "[roles.acceptor]\ninstances = 5")
+        });
+        let before = sample.nodes();
+        let output = sample.output(&["migrate", FILE, "acceptor.0"]);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("acceptor.3 does not exist"), "{error}");
+        assert!(sample.nodes() == before, "a refused migration changed files");
+    }
+
     #[test]
     fn of_the_directory_of_another_node() {
         let sample = Sample::format2("two_pc");

@@ -759,7 +759,7 @@ fn one_kind_of_request_may_wait() {
     // Nobody waits who asks for this.
     let given = |arg| [&line("look")[..], &["--arg", arg]].concat();
     check(&given("n=0"), 0);
-    assert!(check(&given("n=x"), 2).contains("is no u64"));
+    assert!(check(&given("n=x"), 2).contains("is not a valid u64"));
     assert!(check(&given("m=0"), 2).contains("no request has an argument `m`"));
 }
 

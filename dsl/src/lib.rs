@@ -1,5 +1,5 @@
 //! The Anabranch language under one name: the front end of `anabranch-lang`, the code generator of
-//! `anabranch-codegen` (feature `codegen`), and dataflow graphs.
+//! `anabranch-codegen`, and dataflow graphs.
 //!
 //! ```
 //! let outcome = anabranch_dsl::parse_str("protocol p; role n; request ping() -> () at n; at n { reply ping(req) <~ ping(req); }");
@@ -11,7 +11,6 @@
 
 pub mod graph;
 
-#[cfg(feature = "codegen")]
 pub use anabranch_codegen as codegen;
 pub use anabranch_lang::{
     Files, Outcome, diag, expand, ir, keys, parse_file, parse_file_with, parse_protocol, parse_protocol_with,
