@@ -222,6 +222,7 @@ fn new_refuses_what_cannot_work() {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     let dir = folder("trusted_key");
     // That the base stops for another reason, and sooner, hides nothing.

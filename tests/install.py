@@ -41,7 +41,6 @@ def index_entry(package: Package, crate: Path) -> dict[str, Any]:
             "kind": dependency["kind"] or "normal",
         }
         for dependency in package["dependencies"]
-        if dependency["kind"] != "dev"
     ]
     return {
         "name": package["name"],

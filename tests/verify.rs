@@ -159,6 +159,7 @@ fn sessions_are_not_forgotten_while_clients_repeat() {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn a_run_lasts_until_all_clients_have_given_up() {
     let line = ["verify", "counting", "--seeds", "60", "--faults", "none", "--may-wait", "wait"];
     assert!(!said(&anabranch(&line)).contains("violated"));
@@ -920,6 +921,7 @@ fn names_that_nothing_imports_are_mistakes_and_pictures_replace_no_rules() {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn comparisons_match_or_do_not() {
     let said = check(&["verify", "sound", "--against", "sound"], 0);
     assert!(said.contains("matched"), "{said}");

@@ -88,7 +88,7 @@ pub fn parse_str_with(text: &str, files: Files) -> Outcome {
     }
 }
 
-/// Reads text that a program wrote, such as [`print`](crate::print::print)'s. Nobody would read warnings about it, and looking
+/// Reads text that a program wrote, such as [`print()`]'s. Nobody would read warnings about it, and looking
 /// for them takes most of the time.
 ///
 /// # Errors

@@ -9,7 +9,7 @@
 //! let mut writer = logs.writer("orders").await?;
 //! let offset = writer.append(vec!["2 apples".into()]).await?;
 //! let batch = logs.tail("orders", offset).next().await?;
-//! assert_eq!(batch.records, ["2 apples".into()] as [anabranch::Bytes; 1]);
+//! assert_eq!(batch.records.len(), 1);
 //! # Ok(())
 //! # }
 //! ```

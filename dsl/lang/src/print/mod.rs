@@ -3,7 +3,8 @@
 //! Canonical text is what is hashed, stored and emitted. It is a function of the IR alone (spans and the
 //! layout of the source do not matter), reads like a program written by hand, and parsing it gives the IR
 //! again in the numbering of [`normalize`]. A relation declared by its first rule stays so, its types left
-//! to inference; where a rewrite has changed the rules that inference looked at, [`settle`] writes them down.
+//! to inference; where a rewrite has changed the rules that inference looked at,
+//! [`settle`](crate::driver::settle) writes them down.
 //!
 //! Read next: [`order`] for what stands where, [`rule`] and [`decl`] for single statements. Spaces and line
 //! breaks are the formatter's ([`crate::fmt`]).
