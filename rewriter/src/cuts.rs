@@ -23,6 +23,7 @@ pub const DECOUPLINGS: &[(&str, Decoupling, Costs)] = &[
     (crate::functional::NAME, crate::functional::functional, Costs::Nothing),
     (crate::monotone::NAME, crate::monotone::monotone, Costs::Nothing),
     (crate::echo::NAME, crate::echo::echo, Costs::Nothing),
+    (crate::in_order::NAME, crate::in_order::in_order, Costs::Nothing),
     (crate::state_machine::NAME, crate::state_machine::state_machine, Costs::Partitions),
     (crate::asymmetric::NAME, crate::asymmetric::asymmetric, Costs::Time),
 ];

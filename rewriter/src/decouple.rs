@@ -109,8 +109,7 @@ impl Decoupling {
             carried(s)?;
         }
         let shown = (self.argue)(s, cone, cut)?;
-        let (owed, mut assumptions) = obligations::answers(&cutting, self.name)?;
-        let mut established = vec![owed];
+        let (mut established, mut assumptions) = obligations::answers(&cutting, self.name)?;
         if self.carries != Carries::Nothing {
             let because = "facts cross the split in one direction only".into();
             established.push(self.evidence("independent", because, Vec::new()));

@@ -20,7 +20,8 @@
 //! ```
 //!
 //! Decoupling moves some rules of a role into a part ([`Cut`]): [`independent()`], [`functional()`], [`monotone()`],
-//! [`echo()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`]. The result is an ordinary protocol,
+//! [`echo()`], [`in_order()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`] and [`hoist`].
+//! The result is an ordinary protocol,
 //! whose source locations are those of its canonical text. Each rewrite checks all of its preconditions again.
 //!
 //! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
@@ -39,6 +40,8 @@ pub mod dependencies;
 pub mod echo;
 pub mod explain;
 pub mod functional;
+pub mod hoist;
+pub mod in_order;
 pub mod independent;
 pub mod keys;
 pub mod monotone;
@@ -56,6 +59,7 @@ pub use cut::{BadHead, Cut, Moved};
 pub use cuts::{Explained, cuts, explain_role};
 pub use echo::echo;
 pub use functional::functional;
+pub use in_order::in_order;
 pub use independent::independent;
 pub use monotone::monotone;
 pub use naming::{Naming, naming};

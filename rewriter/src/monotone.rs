@@ -85,7 +85,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 /// State may cross as insertions if it only grows, row by row, from nothing.
-fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Against> {
+pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Against> {
     match growing.relation(rel)? {
         Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
             let message = format!(

@@ -142,6 +142,19 @@ pub fn constant(n: u64) -> Expr {
     made(tokens, Vec::new(), None)
 }
 
+/// An expression without columns.
+pub(crate) fn closed(text: &str) -> Option<Expr> {
+    Some(made(text.parse().ok()?, Vec::new(), None))
+}
+
+/// A routing as it is written into a protocol. A number without a suffix would be an `i32` there.
+pub(crate) fn typed(routing: &Routing) -> Routing {
+    let Routing::By(e) = routing else { return routing.clone() };
+    let number = syn::parse2::<syn::LitInt>(e.tokens.0.clone()).ok().filter(|n| n.suffix().is_empty());
+    let number = number.and_then(|n| closed(&format!("{}u64", n.base10_parse::<u64>().ok()?)));
+    Routing::By(number.unwrap_or_else(|| e.clone()))
+}
+
 fn made(tokens: TokenStream, vars: Vec<String>, var: Option<String>) -> Expr {
     let place = Place(Span::call_site());
     Expr { leaf: LeafId(0), tokens: Tokens(tokens), holes: Vec::new(), vars, var, place }

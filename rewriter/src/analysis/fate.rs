@@ -267,7 +267,7 @@ enum Durability {
 }
 
 /// What is stored of the state that a relation is, or is a view of.
-fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
+pub(crate) fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
     let (mut seen, mut todo, mut out) = (BTreeSet::new(), vec![rel], Vec::new());
     while let Some(rel) = todo.pop() {
         if s.is_static(rel) || !seen.insert(rel) {

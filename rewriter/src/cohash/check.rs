@@ -110,7 +110,7 @@ pub(crate) fn check(
     let mut justification = meet(uses, routings)?;
     let refuse = |why: Against| why.refuse(super::NAME);
     let (owed, assumed) = obligations::answers(cutting, super::NAME).map_err(refuse)?;
-    justification.established.insert(0, owed);
+    justification.established.splice(0..0, owed);
     justification.assumptions.extend(assumed);
     let role = || uses.p.role(uses.role).name.clone();
     if uses.assume.clocks && cutting.runs.keys().any(|id| cutting.effects[id.index()].clock.is_some()) {
@@ -756,7 +756,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
         routings.inputs(p).into_iter().map(|(name, text)| format!("`{name}` {text}")).collect();
     let reasons: Vec<String> = grounds.reasons.into_iter().collect();
     let because = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join(", ")) };
-    let established = vec![
+    let mut established = vec![
         Evidence {
             item: item("agree"),
             because: format!("all joined atoms of a rule are routed to the same partition{because}"),
@@ -785,9 +785,13 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
         },
         Evidence { item: item("fate"), because: fate(uses), rules: Vec::new() },
     ];
+    if routings.0.values().any(|routing| matches!(routing, Routing::By(e) if e.vars.is_empty())) {
+        let because = "an input that meets only one constant key is routed by that constant".into();
+        established.push(Evidence { item: item("constant"), because, rules: Vec::new() });
+    }
     let role = &p.role(uses.role).name;
     // The published name, where more than equal columns was needed.
-    let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !needs_request(e));
+    let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !e.vars.is_empty() && !needs_request(e));
     let dependent = routings.0.values().any(columns) || because.contains("every row of");
     let name = if dependent { "dependencies" } else { "cohash" };
     let mut assumptions = grounds.assumptions;

@@ -7,7 +7,7 @@
 
 use super::uses::Uses;
 use crate::keys::{Mode, Term, Using};
-use crate::routing::{Key, Routings, constant, find, is_input, is_written, over_columns, routable};
+use crate::routing::{Key, Routings, closed, constant, find, is_input, is_written, over_columns, routable};
 use anabranch_lang::ir::{Protocol, RelId, RelationKind, Routing};
 use std::collections::BTreeMap;
 
@@ -90,6 +90,7 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
         keys: &start.keys,
         wide: false,
         using: Using::Columns,
+        constants: false,
         trail,
         step: 0,
     };
@@ -111,6 +112,8 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
             spread.wide = true;
         } else if !open.is_empty() && spread.using == Using::Columns {
             spread.using = Using::Arguments;
+        } else if !open.is_empty() && !spread.constants {
+            spread.constants = true;
         } else {
             break;
         }
@@ -152,8 +155,10 @@ struct Spread<'t> {
     keys: &'t [String],
     /// Also to heads that need no routing.
     wide: bool,
-    /// Last of all, what has a `Req` and no key lies where its request came.
+    /// Then what has a `Req` and no key lies where its request came.
     using: Using,
+    /// Last of all, what meets one constant key is routed by that constant.
+    constants: bool,
     trail: &'t mut Trail,
     step: usize,
 }
@@ -251,6 +256,11 @@ impl Spread<'_> {
             alternatives.sort_by_key(|a| !self.keys.contains(a));
             if let Some(choice) = self.choose(alternatives.len())
                 && let Some(expr) = over_columns(relation, &alternatives[choice])
+            {
+                self.routings.0.insert(rel, Routing::By(expr));
+            } else if self.constants
+                && relation.is_event()
+                && let Some(expr) = closure.express_constant(key).as_deref().and_then(closed)
             {
                 self.routings.0.insert(rel, Routing::By(expr));
             }

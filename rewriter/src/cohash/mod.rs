@@ -39,14 +39,16 @@ pub(crate) mod ghosts;
 pub(crate) mod infer;
 pub(crate) mod near;
 pub(crate) mod ordered;
+pub(crate) mod params;
 pub(crate) mod uses;
 
 pub use near::{Near, near};
 
+use crate::analysis::walk;
 use crate::obligations::Cutting;
 use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
-use anabranch_lang::ir::{Protocol, RelId, Relation, RoleId, Routing};
+use anabranch_lang::ir::{Expr, Head, Hole, Protocol, RelId, Relation, RoleId, Routing};
 use infer::Start;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -77,9 +79,12 @@ pub fn cohash_by(p: &Protocol, role: RoleId, key: &str) -> Outcome {
 
 /// The same, with what a plan assumes. Rules that lie apart from all with the key may go by other columns: `run, row`.
 pub fn assuming(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
-    let mut uses = Uses { assume, ..Uses::of(p, role) };
-    let start = start(p, &uses, key)?;
-    finish(p, &mut uses, &start)
+    let by = |p: &Protocol, key: &str| {
+        let mut uses = Uses { assume, ..Uses::of(p, role) };
+        let start = start(p, &uses, key)?;
+        finish(p, &mut uses, &start)
+    };
+    by(p, key).or_else(|refusal| params::with_fixed(p, role, key, by).unwrap_or(Err(refusal)))
 }
 
 fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>> {
@@ -188,7 +193,7 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
     for (rel, routing) in &routings.0 {
         let relation = &mut out.relations[rel.index()];
         if is_written(relation) {
-            relation.routing = Some(routing.clone());
+            relation.routing = Some(crate::routing::typed(routing));
         }
     }
     anabranch_lang::print::prune(&mut out);
@@ -216,7 +221,24 @@ pub struct Candidate {
 /// Keys are the names of columns that may route, and pairs of two that can. Two names that lead to the same routings
 /// are one key, under the name that clients and other roles know best.
 pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
-    keys_of(Uses::of(p, role))
+    find_keys_assuming(p, role, Assume::default())
+}
+
+/// The same, with what a plan may assume.
+pub fn find_keys_assuming(p: &Protocol, role: RoleId, assume: Assume) -> Vec<Candidate> {
+    keys_of(Uses { assume, ..Uses::of(p, role) })
+}
+
+/// What a plan must assume to partition a role by any key; nothing if no assumption suffices.
+pub(crate) fn needed_assumptions(p: &Protocol, role: RoleId) -> Assume {
+    let run = crate::obligations::Run { node: crate::obligations::Node::Partition, ticks: crate::obligations::Ticks::Own };
+    let mut cutting = Cutting::running(p, role, |_| run);
+    let options = [(false, false), (true, false), (false, true), (true, true)];
+    let suffices = |assume: &Assume| {
+        cutting.assume = *assume;
+        crate::obligations::check(&cutting).is_ok()
+    };
+    options.into_iter().map(|(clocks, crashes)| Assume { clocks, crashes }).find(suffices).unwrap_or_default()
 }
 
 fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
@@ -243,9 +265,9 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
         names.extend(finest.map(|c| c.name.clone()));
     }
     let mut out: Vec<Candidate> =
-        names.iter().filter_map(|key| candidate(p, &mut uses, &owed, key)).collect();
+        names.iter().filter_map(|key| best_candidate(p, &mut uses, &owed, key)).collect();
     // A truth value makes no key finer by much.
-    let fine = |c: &&Candidate| c.verdict.is_ok() && coarseness(p, c).0 < rank(p, "bool");
+    let fine = |c: &&Candidate| c.verdict.is_ok() && !c.key.contains('.') && coarseness(p, c).0 < rank(p, "bool");
     let can: Vec<String> = out.iter().filter(fine).map(|c| c.key.clone()).collect();
     for (i, a) in can.iter().enumerate() {
         for b in &can[i + 1..] {
@@ -286,6 +308,34 @@ fn known(p: &Protocol, role: RoleId, column: &str) -> (usize, usize) {
     (all.clone().filter(|r| is_input(r)).count(), all.count())
 }
 
+/// A column as a key. Inputs may have a column of that name from which a table's key is only computed, as in `kv[k + 1]`;
+/// then the table's column is the key.
+fn best_candidate(
+    p: &Protocol,
+    uses: &mut Uses<'_>,
+    owed: &Result<Cutting<'_>, Box<Refusal>>,
+    column: &str,
+) -> Option<Candidate> {
+    let plain = candidate(p, uses, owed, column)?;
+    if owed.is_err() || plain.verdict.is_ok() {
+        return Some(plain);
+    }
+    let is_computed = |table: &RelId| {
+        let relation = p.relation(*table);
+        let at = routable(relation).into_iter().find(|i| relation.columns[*i].name == column);
+        let computes = |args: &[Expr]| at.and_then(|i| args.get(i)).is_some_and(|e| e.var.is_none());
+        let looks_up = |hole: &Hole| matches!(hole, Hole::Lookup { rel, args, .. } if rel == table && computes(args));
+        relation.is_table()
+            && p.rules_of(uses.role).any(|(_, rule)| {
+                matches!(&rule.head, Head::Now { rel, args } | Head::Next { rel, args } if rel == table && computes(args))
+                    || walk::exprs(rule).into_iter().flat_map(walk::holes).any(looks_up)
+            })
+    };
+    let table = uses.own().find(is_computed);
+    let of_table = table.and_then(|table| candidate(p, uses, owed, &format!("{}.{column}", p.relation(table).name)));
+    Some(of_table.filter(|found| found.verdict.is_ok()).unwrap_or(plain))
+}
+
 /// What no key can help is `owed`: then the first proposal will do, to say how the role would be routed.
 fn candidate(
     p: &Protocol,
@@ -293,7 +343,7 @@ fn candidate(
     owed: &Result<Cutting<'_>, Box<Refusal>>,
     key: &str,
 ) -> Option<Candidate> {
-    let start = Start::of(p, uses, &Key { relation: None, expression: key.to_owned() })?;
+    let start = Start::of(p, uses, &Key::parse(p, uses.role, key))?;
     let mut found = None;
     let (routings, verdict) = infer::search(uses, &start, |uses, routings| {
         if let Ok(cutting) = owed {
@@ -306,7 +356,7 @@ fn candidate(
         Err(refusal) => Err(refusal.clone()),
     };
     if let Some(shed) = verdict.as_ref().err().and_then(|refusal| ghosts::shed(p, refusal)) {
-        let mut uses = Uses::of(&shed.protocol, uses.role);
+        let mut uses = Uses { assume: uses.assume, ..Uses::of(&shed.protocol, uses.role) };
         let owed = check::owed(&uses);
         let mut found = candidate(&shed.protocol, &mut uses, &owed, key)?;
         found.verdict.iter_mut().for_each(|why| why.assumptions.push(shed.said.clone()));

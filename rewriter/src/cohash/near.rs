@@ -71,7 +71,7 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
             && matches!(&r.kind, RelationKind::Request(q) if q.by.is_some_and(|by| r.columns[by].name == key))
     };
     let inputs = p.relations.iter().filter(|r| r.role == Some(role) && is_input(r)).count();
-    let everywhere = |key: &str| key != "req" && known(p, role, key).0 == inputs;
+    let everywhere = |key: &str| key != "req" && known(p, role, key).0 == inputs && is_natural(p, role, key);
     keys.sort_by_cached_key(|key| {
         Reverse((
             everywhere(key),
@@ -96,13 +96,14 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     })
 }
 
-/// Whether somebody would think of a column as a role's key: it comes with an input, and is more than a value of tables.
+/// Whether a user would think of a column as a role's key: it comes with an input, and the role's tables are organised by it.
+/// A checksum that every message carries, and that no table keeps, is no such column.
 fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
-    let place = |r: &Relation| r.columns.iter().position(|c| c.name == key).filter(|_| r.role == Some(role));
-    let mut tables =
-        p.relations.iter().filter(|r| r.is_table()).filter_map(|r| Some((place(r)?, r.key))).peekable();
-    let keys = tables.peek().is_none() || tables.any(|(place, key)| key.is_none_or(|key| place < key));
-    key != "req" && known(p, role, key).0 > 0 && keys
+    let mut tables = p.relations.iter().filter(|r| r.is_table() && r.role == Some(role)).peekable();
+    let has_key = |r: &Relation| {
+        r.columns.iter().position(|c| c.name == key).is_some_and(|place| r.key.is_none_or(|key| place < key))
+    };
+    key != "req" && known(p, role, key).0 > 0 && (tables.peek().is_none() || tables.any(has_key))
 }
 
 /// Whether a column stands before the `=>` of one of a role's tables.
@@ -160,7 +161,7 @@ pub(crate) fn blank(rule: &mut Rule) {
 }
 
 /// Whether a place lies in a rule, or in the prefix of its `on` block.
-pub(super) fn holds(rule: &Rule, at: Span) -> bool {
+pub(crate) fn holds(rule: &Rule, at: Span) -> bool {
     let begins = |place: Place| start(place.0) == start(at);
     let end = (rule.place.0.end().line, rule.place.0.end().column);
     let inside = start(rule.place.0) <= start(at) && start(at) < end;
@@ -171,6 +172,6 @@ pub(super) fn holds(rule: &Rule, at: Span) -> bool {
             || walk::exprs(rule).iter().any(|e| begins(e.place)))
 }
 
-pub(super) fn start(span: Span) -> (usize, usize) {
+pub(crate) fn start(span: Span) -> (usize, usize) {
     (span.start().line, span.start().column)
 }

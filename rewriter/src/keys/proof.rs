@@ -147,6 +147,16 @@ impl Closure<'_> {
         found.first().map(|text| (*text).clone())
     }
 
+    /// An expression without variables whose value is `t`: a number, or a call such as `String::from("root")`.
+    pub(crate) fn express_constant(&self, t: Term) -> Option<String> {
+        let texts = self.graph.classes().flat_map(|class| {
+            let texts = class.nodes.iter().filter_map(|node| node.op.as_str().strip_prefix("const "));
+            texts.filter(|text| text.starts_with('"')).map(|text| (text, Term(class.id)))
+        });
+        // A text literal has another type than its column, so it serves only as an argument.
+        self.express_value(t, &texts.collect::<Vec<_>>(), Using::Columns).filter(|text| !text.ends_with('"'))
+    }
+
     /// A Rust expression over the given names whose value is `t`, the shortest one.
     pub fn express_value(&self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
         self.expressions(names, using).remove(&self.graph.find(t.0))

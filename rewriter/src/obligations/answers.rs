@@ -27,7 +27,7 @@ use anabranch_lang::ir::{
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::resolve::types::is_everybodys;
 use proc_macro2::{TokenStream, TokenTree};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
     let p = c.p;
@@ -360,12 +360,30 @@ enum Tick {
 type Stems = (Tick, usize);
 
 fn at_once(p: &Protocol, a: &Rule, b: &Rule) -> bool {
-    let stems = |rule: &Rule| {
-        let (req, _) = answer(rule)?;
-        let mut search = Search { p, request: rule.head.relation()?, maps: true, seen: BTreeSet::new() };
-        search.rule(rule, req.var.as_ref()?)
-    };
-    stems(a).is_some_and(|t| stems(b) == Some(t))
+    stems(p, a).is_some_and(|(tick, _)| stems(p, b).is_some_and(|(other, _)| other == tick))
+}
+
+/// The tick of a rule's answers, and whether a deletion shows it only indirectly.
+fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
+    let (req, _) = answer(rule)?;
+    let request = rule.head.relation()?;
+    let mut search = Search { p, request, maps: true, indirect: false, seen: BTreeSet::new() };
+    Some((search.rule(rule, req.var.as_ref()?)?, search.indirect))
+}
+
+/// Says so if two answers of an accepted cut may change places only because of such a deletion.
+pub(super) fn exception(c: &Cutting<'_>) -> Option<(&'static str, &'static str)> {
+    let answering = || c.rules().filter(|(_, effects, _)| effects.answers.is_some());
+    let needed = answering().any(|(id, one, run)| {
+        answering().any(|(other, rival, there)| {
+            other != id
+                && one.answers == rival.answers
+                && !ordered(c, (id, run), (other, there))
+                && !equal(c.p, one.rule, rival.rule)
+                && stems(c.p, one.rule).is_some_and(|(_, indirect)| indirect)
+        })
+    });
+    needed.then_some(("one-answer", "each rule that answers a request deletes the only row that holds it"))
 }
 
 struct Search<'p> {
@@ -373,6 +391,8 @@ struct Search<'p> {
     request: RelId,
     /// Every rule on the way reads one thing that changes.
     maps: bool,
+    /// The row was reached through a timer, or its deletion has another body than the rule.
+    indirect: bool,
     seen: BTreeSet<(RelId, usize)>,
 }
 
@@ -386,12 +406,20 @@ impl Search<'_> {
         let holds = |a: &Atom, i: &usize| matches!(&a.args[*i], Pattern::Var(v) if v.name == var);
         let places: Vec<(&Atom, usize)> =
             now.flat_map(|a| (0..a.args.len()).filter(move |i| holds(a, i)).map(move |i| (a, i))).collect();
-        let found = places.iter().find_map(|(a, i)| self.event(a.rel, *i)).or_else(|| {
-            let row = places.iter().find(|(a, i)| forgotten(self.p, rule, a, *i, self.request))?;
-            Some((Tick::Forgotten(row.0.rel), 0))
-        });
+        let found = places.iter().find_map(|(a, i)| self.event(a.rel, *i));
+        let found = found.or_else(|| places.iter().find_map(|(a, _)| self.row(rule, a, var)));
         self.maps = before;
         found
+    }
+
+    /// The tick that deletes the row which an atom reads, directly or through a timer.
+    fn row(&mut self, rule: &Rule, atom: &Atom, var: &str) -> Option<Stems> {
+        let timed = awaited_row(self.p, atom);
+        let row = timed.as_ref().unwrap_or(atom);
+        let holds = |i: &usize| matches!(&row.args[*i], Pattern::Var(v) if v.name == var);
+        let delete = (0..row.args.len()).filter(holds).find_map(|i| forgotten(self.p, rule, row, i, self.request))?;
+        self.indirect |= timed.is_some() || !rule.body.starts_with(&delete.body) && implies(&rule.body, &delete.body).is_some();
+        Some((Tick::Forgotten(row.rel), 0))
     }
 
     /// The one tick in which a column of an event holds a request.
@@ -470,16 +498,48 @@ fn reads(p: &Protocol, rule: &Rule) -> usize {
     walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)).count()
 }
 
-/// Whether a rule reads the only row that remembers a request, and the same tick deletes it.
-fn forgotten(p: &Protocol, rule: &Rule, atom: &Atom, column: usize, request: RelId) -> bool {
+/// The row that a firing timer waited on, with the patterns of the timer's atom. A timer fires only while its row holds.
+fn awaited_row(p: &Protocol, fired: &Atom) -> Option<Atom> {
+    let relation = p.relation(fired.rel);
+    let RelationKind::Timer(timer) = &relation.kind else { return None };
+    let [Literal::Atom(row)] = timer.parts().0 else { return None };
+    let pattern = |of_row: &Pattern| {
+        let column = relation.columns.iter().position(|c| matches!(of_row, Pattern::Var(v) if v.name == c.name));
+        column.map_or(Pattern::Wild(row.place), |i| fired.args[i].clone())
+    };
+    (!row.negated).then(|| Atom { args: row.args.iter().map(pattern).collect(), ..row.clone() })
+}
+
+/// If a rule reads the only row that remembers a request, the rule that deletes it in the same tick.
+fn forgotten<'p>(p: &'p Protocol, rule: &Rule, atom: &Atom, column: usize, request: RelId) -> Option<&'p Rule> {
     let writers: Vec<&Rule> = walk::writers(p, atom.rel).into_iter().map(|id| &p.rules[id.index()]).collect();
     let stores: Vec<&&Rule> = writers.iter().filter(|r| !matches!(r.head, Head::Delete { .. })).collect();
-    let [store] = stores[..] else { return false };
-    let Head::Now { args, .. } = &store.head else { return false };
+    let [store] = stores[..] else { return None };
+    let Head::Now { args, .. } = &store.head else { return None };
     let var = args.get(column).and_then(|e| e.var.as_ref());
-    p.relation(atom.rel).is_table()
-        && var.is_some_and(|v| one_row(p, store, v, request, 8))
-        && writers.iter().any(|r| deletes(p, r, rule, atom))
+    let is_only = p.relation(atom.rel).is_table() && var.is_some_and(|v| one_row(p, store, v, request, 8));
+    writers.iter().copied().find(|r| is_only && deletes(p, r, rule, atom))
+}
+
+/// If every match of a body is a match of a more general one: the body's name for each variable of the latter.
+fn implies(body: &[Literal], general: &[Literal]) -> Option<BTreeMap<String, String>> {
+    let is_plain = |atom: &Atom| !atom.negated && atom.version == Version::Now;
+    let mut names = BTreeMap::new();
+    for literal in general {
+        let Literal::Atom(wanted) = literal else { return None };
+        names = body.iter().find_map(|literal| {
+            let Literal::Atom(given) = literal else { return None };
+            let mut names = names.clone();
+            let mut covers = |pair: (&Pattern, &Pattern)| match pair {
+                (Pattern::Wild(_), _) => true,
+                (Pattern::Var(a), Pattern::Var(b)) => *names.entry(a.name.clone()).or_insert(b.name.clone()) == b.name,
+                _ => false,
+            };
+            let is_same = given.rel == wanted.rel && is_plain(given) && is_plain(wanted);
+            (is_same && wanted.args.iter().zip(&given.args).all(&mut covers)).then_some(names)
+        })?;
+    }
+    Some(names)
 }
 
 /// Whether a request gives a rule one row: there is nothing but it in the body, or but an event of which that can be said.
@@ -525,6 +585,9 @@ fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
     }
     if rule.body.starts_with(&delete.body) {
         return takes(&|v| Some(v.to_owned()));
+    }
+    if implies(&rule.body, &delete.body).is_some_and(|names| takes(&|v| names.get(v).cloned())) {
+        return true;
     }
     let (Head::Now { rel: made, args: given }, [Literal::Atom(read)]) = (&rule.head, &delete.body[..]) else {
         return false;

@@ -22,7 +22,7 @@
 //! | `once` | so are messages that say `once` (or `logged`), in whole ticks: equal ones of two nodes or ticks would arrive twice |
 //! | `event-driven` | every rule that does something has an event: a node without events sleeps |
 //! | `ends` | no macro-step of the role is seen to run for ever: it would stop the other rules too |
-//! | `start` | each part has a first tick of its own: what `start` sets off stays within it and is not durable, and no rule tells that tick from others in another way. That a lost disk is noted is no harm where nothing comes before it |
+//! | `start` | each part has a first tick of its own: what `start` sets off stays within it and is not durable, and no rule tells that tick from others in another way. That a lost disk is noted is no harm where nothing comes before it. [`start`] has the argument and two exceptions |
 //! | `gone` | what hears that a client has gone runs where its request is taken, in its own ticks |
 //! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks that run at another time than they count: or time would run backwards |
 //! | `pure` | what runs late takes nothing from its tick: facts of two ticks may meet in one |
@@ -38,6 +38,7 @@
 
 mod answers;
 mod effects;
+mod start;
 
 pub(crate) use answers::commute;
 pub(crate) use effects::{Effects, all_or_nothing};
@@ -48,7 +49,7 @@ use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_lang::ir::{
-    Call, GroupId, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
+    Call, GroupId, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
     Schedule, Timer,
 };
 use anabranch_lang::print::body_text;
@@ -112,7 +113,7 @@ const OWED: &[Owed] = &[
     ("once", once),
     ("event-driven", event_driven),
     ("ends", ends),
-    ("start", start),
+    ("start", start::check),
     ("calls", calls),
     ("gone", gone),
     ("place", place),
@@ -131,7 +132,7 @@ pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Against> {
 pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
-) -> Result<(Evidence, Vec<Assumption>), Against> {
+) -> Result<(Vec<Evidence>, Vec<Assumption>), Against> {
     let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
     // Most protocols call nobody, and need not be told about it.
     let said = |name: &&str| match *name {
@@ -142,7 +143,10 @@ pub(crate) fn answers(
     };
     let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
     let because = format!("the obligations common to all splits and partitionings hold ({})", all.join(", "));
-    Ok((Evidence { item: Item { rewrite, name: "owed" }, because, rules: Vec::new() }, assumed))
+    let evidence = |name, because| Evidence { item: Item { rewrite, name }, because, rules: Vec::new() };
+    let exceptions = start::exception(c).into_iter().chain(answers::exception(c));
+    let exceptions = exceptions.map(|(name, because)| evidence(name, because.into()));
+    Ok((std::iter::once(evidence("owed", because)).chain(exceptions).collect(), assumed))
 }
 
 /// The `forget` rules that get their events late, and then read other rows than they would have.
@@ -389,97 +393,6 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
             .here("in the original this stops all rules of the role")
             .help("drive it with a timer")),
     }
-}
-
-/// A loss may be noted by a sequencer, before which partitions take nothing, or by the half that stays. Parts of a role that notes
-/// losses share fate, and so lose their disks together: the note is there whenever it was there in the original.
-fn start(c: &Cutting<'_>) -> Result<(), Against> {
-    let sequenced = c.runs.values().any(|run| run.node == Node::Partition);
-    let noted = if sequenced { Node::Moves } else { Node::Stays };
-    let tells = |(_, effects, run): (RuleId, &Effects<'_>, Run)| {
-        let harmless = effects.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
-        let of_loss = effects.reads.iter().any(|m| c.p.role(c.role).replaced == Some(m.rel));
-        effects.starts.filter(|_| !harmless).map(|place| (place, of_loss))
-    };
-    let Some((place, of_loss)) = c.rules().find_map(tells) else { return first_step(c) };
-    if of_loss {
-        let why =
-            "this runs when the role starts without its disk, and each of its nodes will start separately";
-        return Err(Against::new("start", place, why).here("read here").help(
-            "only record the loss, with `lost(unique()) <= replaced()` into a durable table that is read without `old` and `new`; keep that rule in place, or at a sequencer",
-        ));
-    }
-    Err(Against::new(
-        "start",
-        place,
-        "this also runs whenever the role starts, and each of its nodes will start separately",
-    )
-    .here("read here")
-    .help(
-        "rows that event-free rules derive from durable or constant rows are `new` at each start. Use a view if they hold forever; otherwise give the deriving rule an event: `start(_)`, a timer or a message",
-    ))
-}
-
-/// The macro-step with `start` takes nothing else, and the nodes of a role that reads it share fate. So each node's share of that step can be moved before all that the
-/// others do, if nothing of it crosses or reads the clock. A share that a crash forestalled must leave nothing to miss: nothing durable.
-fn first_step(c: &Cutting<'_>) -> Result<(), Against> {
-    let start = c.p.role(c.role).start;
-    let all: Vec<RuleId> = c.runs.keys().copied().collect();
-    let read = c.rules().find_map(|(_, effects, _)| effects.reads.iter().find(|m| m.rel == start));
-    let Some(place) = read.map(|m| m.place) else { return Ok(()) };
-    let readers = walk::readers(c.p, start);
-    for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
-        let lasts = |rel: RelId| {
-            let relation = c.p.relation(rel);
-            relation.durable
-                || relation.delivery.logged
-                || relation.delivery.ordered
-                || relation.kind.machine().is_some()
-        };
-        let effects = &c.effects[id.index()];
-        let number = |m: &walk::Mention<'_>| {
-            m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
-        };
-        // Where keys may crash apart, so may what a start makes last.
-        let written = c.p.rules[id.index()].head.relation().filter(|_| !c.assume.crashes);
-        let lasting = written.filter(|rel| lasts(*rel)).map(|rel| {
-            let name = &c.p.relation(rel).name;
-            format!("`start` leads to a change of `{name}`, which survives crashes: a crash could keep that change on one node and lose it on another")
-        });
-        let (message, there) = if let Some(lasting) = &lasting {
-            (lasting.as_str(), "this survives crashes")
-        } else if effects.clock.is_some() && c.runs[&id].node != Node::Partition {
-            (
-                "another node of the role may have answered before this one starts",
-                "this reveals when it started",
-            )
-        } else if effects.is_of_tick(c.p) && c.runs[&id].node == Node::Partition {
-            (
-                "a start is one tick for all keys, and would be one in each partition",
-                "this generates a value, numbers rows or sends `once` for the whole tick",
-            )
-        } else if effects.reads.iter().any(number) && c.runs[&id].node == Node::Partition {
-            ("each partition numbers its starts separately", "this needs one number for all keys")
-        } else if c.sequenced || c.runs[&id].node == Node::Moves || c.runs[&id].ticks != Ticks::Own {
-            (
-                "the effects of a start would happen later or on another node, and requests could overtake them",
-                "this follows from it",
-            )
-        } else {
-            continue;
-        };
-        let or = match lasting.is_some() && c.runs[&id].node == Node::Partition && !c.sequenced {
-            true => {
-                "; if each key may crash and restart independently, set `assume = [\"crashes\"]` in the plan's `cohash`"
-            }
-            false => "",
-        };
-        return Err(Against::new("start", place, message)
-            .here("read here")
-            .label(c.place(id), there)
-            .help(format!("let a timer do it, or the first message that needs it{or}")));
-    }
-    Ok(())
 }
 
 /// To the rules it is a message that the request's node sends to itself. Partitions get it [where the request went](crate::cohash).

@@ -212,7 +212,7 @@ impl<'d> Builder<'d> {
         for (rel, routing) in &self.d.routings.0 {
             let relation = &mut self.out.relations[rel.index()];
             if crate::routing::is_written(relation) {
-                relation.routing = Some(routing.clone());
+                relation.routing = Some(crate::routing::typed(routing));
             }
         }
         self.go = self.number(self.names.go.clone(), self.new);
@@ -283,7 +283,10 @@ impl<'d> Builder<'d> {
             self.out.relations.push(copy);
             let copy = RelId(self.out.relations.len() as u32 - 1);
             self.copy.insert(*rel, copy);
-            self.bring("copied", *rel, copy);
+            match is_switched(self.p, *rel) {
+                true => self.switch(*rel, copy),
+                false => self.bring("copied", *rel, copy),
+            }
         }
         for rel in &self.d.seen {
             let original = self.as_read(*rel);
@@ -291,6 +294,35 @@ impl<'d> Builder<'d> {
             let event = self.stand_in(&original, name, self.role);
             self.copy.insert(*rel, event);
         }
+    }
+
+    /// A table that is written by `<+`. The rows that a decision writes go out with it, and partitions write them by `<+` too.
+    fn switch(&mut self, table: RelId, copy: RelId) {
+        let mut like = self.p.relation(table).clone();
+        like.columns.iter_mut().for_each(|column| (column.lattice, column.first) = (None, None));
+        let names = self.free.columns(&like.columns);
+        let args = || names.iter().map(|name| variable(name)).collect::<Vec<_>>();
+        let read = |rel| atom(rel, Version::Now, names.iter().map(|name| bind(name)).collect());
+        let event = |b: &mut Self, suffix: &str, role| {
+            let name = b.free.declare(&format!("{}_{suffix}", like.name));
+            b.relation(&like, name, role, RelationKind::Event)
+        };
+        let (sequencer, partitions) = (self.new, self.role);
+        let (changed, brought) = (event(self, "changed", sequencer), event(self, "brought", partitions));
+        for id in walk::writers(self.p, table) {
+            // An event for each rule, since each may aggregate by itself.
+            let written = event(self, "written", sequencer);
+            let (Head::Now { args: given, .. } | Head::Next { args: given, .. }) = &self.p.rules[id.index()].head else {
+                continue;
+            };
+            self.out.rules[id.index()].head = Head::Now { rel: written, args: given.clone() };
+            self.push(sequencer, Head::Next { rel: table, args: args() }, vec![read(written)]);
+            self.push(sequencer, Head::Now { rel: changed, args: args() }, vec![read(written)]);
+        }
+        let start = atom(self.out.role(sequencer).start, Version::Now, vec![Pattern::Wild(like.place)]);
+        self.push(sequencer, Head::Now { rel: changed, args: args() }, vec![start, read(table)]);
+        self.push(partitions, Head::Next { rel: copy, args: args() }, vec![read(brought)]);
+        self.bring("switched", changed, brought);
     }
 
     /// Events of a decision go out with it: called when inputs that wait have their stand-ins.
@@ -563,6 +595,11 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
             aggregate.args.iter_mut().for_each(|a| lookups(a, totals, number));
         }
     }
+}
+
+/// Whether a table is written by `<+`.
+pub(super) fn is_switched(p: &Protocol, table: RelId) -> bool {
+    walk::writers(p, table).iter().any(|id| matches!(p.rules[id.index()].head, Head::Next { .. }))
 }
 
 /// Whether an edge of a copy is read.

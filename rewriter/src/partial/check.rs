@@ -1,6 +1,6 @@
 //! The precondition of partial partitioning and of sealing.
 
-use super::build::fires;
+use super::build::{fires, is_switched};
 use super::divide::{Division, Kind, driven, edge, local_head};
 use crate::analysis::rust;
 use crate::analysis::{Against, walk};
@@ -56,7 +56,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     sealed(p, role, &uses, d)?;
     let mut inner = crate::cohash::check::meet(&mut partitions, &d.routings)?;
     let (owed, assumed) = obligations::answers(&cutting, super::NAME).map_err(refuse)?;
-    inner.established.insert(0, owed);
+    inner.established.splice(0..0, owed);
     inner.assumptions.extend(assumed);
     Ok(justify(p, role, d, &mut inner))
 }
@@ -303,7 +303,8 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
 fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
-        if d.kinds[&id] == Kind::Sequencer && matches!(rule.head, Head::Next { .. } | Head::Delete { .. }) {
+        let is_deferred = matches!(rule.head, Head::Next { .. } | Head::Delete { .. });
+        if d.kinds[&id] == Kind::Sequencer && is_deferred && !only_replaces(p, rule, d) {
             return Err(refuse(
                 "partial",
                 "deferred",
@@ -311,7 +312,7 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
                 "a step of the sequencer would take two ticks",
                 "partitions apply a step atomically",
                 &[],
-                "let keyless state only grow: `<=`, lattice columns, no deletion",
+                "let keyless state only grow, or write it with `<+` alone and trigger no rule with the change; do not delete",
             ));
         }
     }
@@ -349,7 +350,18 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
     Ok(())
 }
 
-/// What partitions read of the sequencer is a copy that only grows.
+/// Whether a rule writes a table by `<+`, and no rule fires in the tick that shows the new row.
+fn only_replaces(p: &Protocol, rule: &Rule, d: &Division) -> bool {
+    let Head::Next { rel, .. } = rule.head else { return false };
+    let own: Vec<RuleId> = p.rules_of(rule.role).map(|(id, _)| id).collect();
+    let head = |id: &RuleId| &p.rules[id.index()].head;
+    let is_view = |id: &RuleId| head(id).relation().is_some_and(|h| p.relation(h).kind == RelationKind::View);
+    p.relation(rel).is_table()
+        && walk::set_off(p, &own, BTreeSet::from([rel])).iter().all(is_view)
+        && (!d.copied.contains(&rel) || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
+}
+
+/// What partitions read of the sequencer is a copy of a table.
 fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for rel in &d.copied {
         let relation = p.relation(*rel);
@@ -793,8 +805,9 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         Evidence {
             item: item("partial", "replicated"),
             because: format!(
-                "partitions read {}, which only grows, and never change it",
-                names(&mut d.copied.iter())
+                "partitions read {}, which {}, and never change it",
+                names(&mut d.copied.iter()),
+                if d.copied.iter().any(|rel| is_switched(p, *rel)) { "changes in steps" } else { "only grows" }
             ),
             rules: rules(Kind::Partition),
         },
@@ -820,6 +833,13 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         "outputs" => !d.seen.is_empty(),
         _ => true,
     });
+    if d.shared.iter().any(|rel| is_switched(p, *rel)) {
+        established.push(Evidence {
+            item: item("partial", "switched"),
+            because: "no rule fires in the tick in which a `<+` of the sequencer takes effect".into(),
+            rules: Vec::new(),
+        });
+    }
     if !d.parts.is_empty() {
         established.push(Evidence {
             item: item("sealing", "aggregate"),

@@ -8,8 +8,9 @@
 //! - `outputs`: a rule that an event of the sequencer triggers reads a row that lies in one partition, not only the absence
 //!   of such; or it is *sealed*: `sealing.aggregate` (`count`, `sum`, `min`, `max`; what is counted tells the key), `sealing.keyless`,
 //!   `sealing.head`, `sealing.trigger`, `sealing.lookup`.
-//! - `replicated`, `deferred`: what partitions read of the sequencer is in tables that only grow, and a step takes one
-//!   tick: the sequencer neither deletes, nor replaces, nor defers.
+//! - `replicated`, `deferred`: what partitions read of the sequencer is in tables, and a step takes one tick: the
+//!   sequencer neither deletes nor defers events. It may write a table by `<+` if no rule fires on the change: the second
+//!   tick is then empty, and each partition writes its copy by `<+` in the same way, before it thaws.
 //! - `view`: partitions compare with copies in rules that have an event. A copy is brought anew after a crash, and a
 //!   view over it would become new again. Nor is there a `new (..)` over a copy and what has the key, which either can make true, be the copy
 //!   only looked up.

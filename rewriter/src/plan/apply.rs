@@ -1,12 +1,14 @@
 //! Carrying out a plan.
 
+use super::origin::in_source;
 use super::{Plan, Rewrite};
 use crate::analysis::fate;
-use crate::{Justification, Outcome, Refusal, cohash, cuts, naming, partial};
+use crate::{Justification, Moved, Outcome, Refusal, cohash, cuts, hoist, naming, partial};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::print::print;
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// What a plan made of a protocol.
@@ -68,35 +70,68 @@ pub struct Stuck {
     pub refusal: Box<Refusal>,
 }
 
-/// Carries out a plan.
+/// Carries out a plan. If a step is refused only because an `on` block calculates, the arithmetic is
+/// [hoisted](crate::hoist) first, as an additional step.
 ///
 /// # Errors
 /// The first step that is refused, with the rule that prevents it.
 pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
+    let written: Vec<Rewrite> = plan.steps.iter().map(|step| step.rewrite.clone()).collect();
+    let (steps, mut protocol) = in_turn(base, &written).or_else(|stuck| {
+        let hoists = hoists(base, &written[..=stuck.step]);
+        let all = [&hoists[..], &written].concat();
+        match (!hoists.is_empty()).then(|| in_turn(base, &all)) {
+            Some(Ok(done)) => Ok(done),
+            Some(Err(later)) if later.step > stuck.step + hoists.len() || stuck.refusal.item.name == "block" => {
+                let later = in_source(base, &all, later);
+                Err(Stuck { step: later.step.saturating_sub(hoists.len()).max(stuck.step), ..later })
+            }
+            _ => Err(in_source(base, &written, stuck)),
+        }
+    })?;
+    protocol.name.clone_from(&plan.name);
+    Ok(Derivation { base: base.name.clone(), steps, protocol })
+}
+
+fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Protocol), Stuck> {
     let mut protocol = base.clone();
     let mut steps: Vec<Applied> = Vec::new();
-    for (n, step) in plan.steps.iter().enumerate() {
+    for (n, rewrite) in rewrites.iter().enumerate() {
         // What the last step gave is printed already.
         let before = steps.last().map_or_else(|| print(base), |last| last.after.clone());
         let stuck = |refusal| Stuck { step: n, text: (n > 0).then(|| before.clone()), refusal };
-        let rewritten = carry_out(&protocol, &step.rewrite).map_err(stuck)?;
+        let rewritten = carry_out(&protocol, rewrite).map_err(stuck)?;
         // Places of the next refusal are those of the text that it is shown with.
         let after = print(&rewritten.protocol);
-        protocol = anabranch_lang::reparse(&after).map_err(|errors| {
-            stuck(crate::split::no_protocol(&protocol, &errors).refuse(step.rewrite.name()))
-        })?;
-        let justification = rewritten.justification;
-        steps.push(Applied { rewrite: step.rewrite.clone(), justification, before, after });
+        protocol = anabranch_lang::reparse(&after)
+            .map_err(|errors| stuck(crate::split::no_protocol(&protocol, &errors).refuse(rewrite.name())))?;
+        steps.push(Applied { rewrite: rewrite.clone(), justification: rewritten.justification, before, after });
     }
-    let name = base.name.clone();
-    protocol.name.clone_from(&plan.name);
-    Ok(Derivation { base: name, steps, protocol })
+    Ok((steps, protocol))
+}
+
+/// For each role, a step that hoists the arithmetic of the blocks whose rules these steps name or move.
+fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
+    let heads = steps.iter().flat_map(|step| match step {
+        Rewrite::Naming(naming) => vec![naming.head.clone()],
+        Rewrite::Split(name, cut) if *name != hoist::NAME => cut.heads.iter().map(|h| h.head.clone()).collect(),
+        _ => Vec::new(),
+    });
+    let heads: BTreeSet<String> = heads.collect();
+    let of_role = |role: &Role| {
+        let calculates = heads.iter().filter(|head| !hoist::blocks(base, &role.name, head).is_empty());
+        let heads: Vec<Moved> = calculates.map(|head| Moved { head: head.clone(), rule: None }).collect();
+        (!heads.is_empty()).then(|| Rewrite::hoist(&role.name, heads))
+    };
+    base.roles.iter().filter_map(of_role).collect()
 }
 
 /// Carries out one rewrite.
 pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     let mut done = match rewrite {
         Rewrite::Naming(wanted) => naming(p, wanted),
+        // It separates no rules, so nothing below applies.
+        Rewrite::Split(hoist::NAME, cut) => return hoist::hoist(p, cut),
         Rewrite::Split(name, cut) => match cuts::named(name) {
             Some((_, split, _)) => split(p, cut),
             None => unreachable!("`{name}` is in no list of decouplings"),

@@ -5,7 +5,7 @@
 //! name = "two_pc_scaled"            # what the result is called
 //!
 //! [[step]]
-//! rewrite = "functional"            # or "independent", "monotone", "echo", "state_machine", "asymmetric"
+//! rewrite = "functional"            # or "independent", "monotone", "echo", "in_order", "state_machine", "asymmetric"
 //! role = "coordinator"              # what is split
 //! part = "requester"                # the new part
 //! move = ["prepare", "decide#0"]    # heads whose rules move; `#0`: only the first rule with that head
@@ -117,7 +117,7 @@ struct RawStep {
 /// All rewrites, in words.
 fn rewrites() -> String {
     let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
-    let all: Vec<String> = ["`naming`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
+    let all: Vec<String> = ["`naming`".into(), "`hoist`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
     format!("{} or `partial`", all.join(", "))
 }
 
@@ -155,6 +155,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     let split = cuts::named(kind);
     let allowed: &[&str] = match kind {
         "naming" => &["role", "head", "rules", "event"],
+        "hoist" => &["role", "move"],
         "cohash" => &["role", "key", "assume"],
         "partial" => &["role", "key", "sequencer"],
         _ if matches!(split, Some((.., Costs::Time))) => &["role", "part", "move", "general"],
@@ -221,10 +222,13 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             sequencer: need(raw.sequencer, "sequencer")?,
         },
         _ => {
-            let part = need(raw.part, "part")?;
+            let part = if split.is_some() { need(raw.part, "part")? } else { String::new() };
             let moved = raw.heads.unwrap_or_default();
             if moved.is_empty() {
-                let message = format!("`{kind}` needs `move`: the heads whose rules go to `{part}`");
+                let message = match split {
+                    Some(_) => format!("`{kind}` needs `move`: the heads whose rules go to `{part}`"),
+                    None => format!("`{kind}` needs `move`: the heads that a later step will move"),
+                };
                 return Err(PlanError::at(raw.rewrite.span(), message));
             }
             let mut heads = Vec::new();
@@ -236,7 +240,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
                 heads.push(parsed);
             }
             let general = raw.general.is_some_and(Spanned::into_inner);
-            let (name, ..) = split.expect("other kinds are dealt with above");
+            let name = split.map_or(crate::hoist::NAME, |(name, ..)| name);
             Rewrite::Split(name, Cut { role, part, heads, general, force: false })
         }
     };
@@ -269,7 +273,10 @@ pub fn write(plan: &Plan) -> String {
             }
             Rewrite::Split(name, cut) => {
                 let heads: Vec<String> = cut.heads.iter().map(|h| quote(&h.to_string())).collect();
-                let _ = writeln!(out, "part = {}\nmove = [{}]", quote(&cut.part), heads.join(", "));
+                if !cut.part.is_empty() {
+                    let _ = writeln!(out, "part = {}", quote(&cut.part));
+                }
+                let _ = writeln!(out, "move = [{}]", heads.join(", "));
                 if cut.general && matches!(cuts::named(name), Some((.., Costs::Time))) {
                     let _ = writeln!(out, "general = true");
                 }

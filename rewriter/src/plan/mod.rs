@@ -1,14 +1,21 @@
 //! Plans: an ordered list of rewrites with their arguments, and what comes of it.
 //!
-//! [`file`](mod@file) reads `plan.toml`, [`apply`] carries a plan out step by step, [`emit`](mod@emit) writes the result
-//! as Rust and as a deployment, [`auto`](mod@auto) finds a plan where none is given. A cost-based optimizer would stand beside `auto`:
-//! it too makes a [`Plan`], which is all that the rest needs.
+//! [`file`](mod@file) reads `plan.toml`, [`apply`] carries a plan out step by step, and [`emit`](mod@emit) writes the result
+//! as Rust and as a deployment. [`search`] finds a plan for a [`profile`] and a budget of nodes; [`auto`](mod@auto) does so
+//! from the rules alone.
 
+mod allocate;
 mod apply;
 pub mod auto;
+mod columns;
+mod cost;
 pub mod diff;
 pub mod emit;
 pub mod file;
+mod moves;
+mod origin;
+pub mod profile;
+pub mod search;
 pub(crate) mod traffic;
 
 pub use apply::{Applied, Derivation, Stuck, apply, carry_out};
@@ -53,7 +60,8 @@ pub struct Step {
 pub enum Rewrite {
     /// Gives what rules send an event of its own.
     Naming(crate::Naming),
-    /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]).
+    /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]). The name
+    /// [`crate::hoist::NAME`] only prepares the cut.
     Split(&'static str, crate::Cut),
     /// Partitions a role by a key.
     Cohash {
@@ -79,6 +87,11 @@ impl Rewrite {
     /// Partitions a role by a key, and assumes nothing.
     pub fn cohash(role: &str, key: &str) -> Rewrite {
         Rewrite::Cohash { role: role.into(), key: key.into(), assume: Default::default() }
+    }
+    /// Hoists the arithmetic of a role's blocks that have these heads.
+    pub fn hoist(role: &str, heads: Vec<crate::Moved>) -> Rewrite {
+        let cut = crate::Cut { role: role.into(), part: String::new(), heads, general: false, force: false };
+        Rewrite::Split(crate::hoist::NAME, cut)
     }
     /// The rewrite's name, as plans write it.
     pub fn name(&self) -> &'static str {

@@ -1,13 +1,13 @@
-//! What a role has to do for a request, as far as the rules tell: messages that it sends and takes, and calls of the
-//! user's functions, each counted as one. By that [`auto`](super::auto) chooses among cuts.
+//! What a role has to do for a request, as far as the rules tell: messages that it sends and receives, and calls of the
+//! user's functions. `explain` ranks cuts by it, and it stands in for a measured [`Profile`].
 //!
-//! One request of each kind is reckoned with, each by itself, for what five kinds lead to is done five times, and each has one
-//! answer. What timers alone set off is rare, and does not count. How often a rule fires, how large a message is
-//! and what a function costs are not known here; measuring is left to an optimizer with costs.
+//! Each kind of request is followed separately, and has one response. What only timers trigger is rare, and does not count.
 
+use super::profile::{Input, Profile};
 use super::auto::INSTANCES;
 use crate::Cut;
 use crate::analysis::{local_head, sides, walk};
+use crate::routing::is_input;
 use anabranch_lang::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,11 +65,44 @@ fn answers(rule: &Rule) -> Option<RelId> {
 impl<'p> Traffic<'p> {
     /// Follows all requests.
     pub fn of(p: &'p Protocol) -> Traffic<'p> {
+        Traffic::with_instances(p, p.permitted_instances(&Default::default(), |_| INSTANCES))
+    }
+
+    /// The same for given numbers of instances.
+    pub fn with_instances(p: &'p Protocol, instances: BTreeMap<String, u32>) -> Traffic<'p> {
         let all = (0..p.relations.len() as u32).map(RelId);
         let requests = all.filter(|r| matches!(p.relation(*r).kind, RelationKind::Request(_)));
         let requests = requests.map(|request| Asked::of(p, request)).collect();
-        let instances = p.permitted_instances(&Default::default(), |_| INSTANCES);
         Traffic { p, requests, statics: sides::statics(p), instances }
+    }
+
+    /// The firings and inputs of an average request.
+    pub fn profile(&self) -> Profile {
+        let p = self.p;
+        let mean = |count: &dyn Fn(&Asked) -> f64| {
+            vec![self.requests.iter().map(count).sum::<f64>() / self.requests.len().max(1) as f64]
+        };
+        let firings = p.rules.iter().map(|rule| mean(&|asked| self.firings(rule, asked))).collect();
+        let inputs = (0..).map(RelId).zip(&p.relations).filter(|(_, relation)| is_input(relation));
+        let inputs = inputs.map(|(rel, relation)| {
+            let received = mean(&|asked| if asked.live.contains(&rel) { self.arriving(rel, asked) as f64 } else { 0.0 });
+            (relation.name.clone(), Input { received, columns: Vec::new() })
+        });
+        Profile { firings, inputs: inputs.collect(), ..Profile::default() }
+    }
+
+    fn firings(&self, rule: &Rule, asked: &Asked) -> f64 {
+        let p = self.p;
+        if !asked.fires(p, rule) {
+            return 0.0;
+        }
+        if answers(rule).is_some() {
+            return 1.0 / p.rules.iter().filter(|other| answers(other).is_some() && asked.fires(p, other)).count() as f64;
+        }
+        let messages = walk::mentions(rule).into_iter().filter(|m| m.drives(p) && is_input(p.relation(m.rel)));
+        let matches = messages.map(|m| self.arriving(m.rel, asked)).max().unwrap_or(1);
+        let to = rule.head.relation().and_then(|rel| p.relation(rel).role).filter(|_| broadcasts(p, rule));
+        (matches * to.map_or(1, |role| self.instances(role))) as f64
     }
 
     /// How much a cut takes off its role, less what must cross.
@@ -172,7 +205,7 @@ pub fn broadcasts(p: &Protocol, rule: &Rule) -> bool {
 }
 
 /// Calls of functions that the user wrote: constructors and associated functions cost next to nothing.
-fn calls(e: &Expr) -> i64 {
+pub fn calls(e: &Expr) -> i64 {
     crate::analysis::rust::functions(e)
         .iter()
         .filter(|name| !name.contains("::") && !name.starts_with(char::is_uppercase))

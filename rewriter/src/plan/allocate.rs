@@ -1,0 +1,108 @@
+//! Divides a budget of nodes among roles, so that the busiest node has the least to do.
+
+/// Nanoseconds per operation for each other node that a node exchanges batches with: a read and a write for each batch.
+const PEER: f64 = 4.0;
+/// A role is given spare nodes while it has this share of the bottleneck's load, since the model may underestimate it.
+const CLOSE: f64 = 0.75;
+/// The load that remains with one more partition must be below this share.
+const WORTHWHILE: f64 = 0.99;
+
+/// A role or part, with the work of its busiest instance.
+#[derive(Clone, Debug)]
+pub(super) struct Demand {
+    pub instances: u32,
+    pub ns: f64,
+    /// The roles that it exchanges messages with, and with how many of their instances.
+    pub peers: Vec<(usize, u32)>,
+    /// `None` if it cannot be partitioned.
+    pub sharding: Option<Sharding>,
+}
+
+/// How well a role's work divides among partitions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sharding {
+    /// The share of the work that belongs to the most frequent key.
+    pub commonest: f64,
+    /// With a sequencer: the nanoseconds that its steps cost each node of the instance.
+    pub steps_ns: Option<f64>,
+    /// Whether the protocol has the sequencer even with one partition.
+    pub is_built: bool,
+}
+
+/// Gating each input costs a partition this factor, if the role has a sequencer.
+const GATED: f64 = 1.2;
+
+impl Demand {
+    fn steps_ns(&self, partitions: u32) -> Option<f64> {
+        self.sharding.filter(|sharding| sharding.is_built || partitions > 1)?.steps_ns
+    }
+
+    /// Its nodes, sequencers included.
+    pub fn nodes(&self, partitions: u32) -> u32 {
+        self.instances.saturating_mul(partitions + u32::from(self.steps_ns(partitions).is_some()))
+    }
+}
+
+/// The nanoseconds per operation of the busiest node of each role.
+pub(super) fn costs(demands: &[Demand], partitions: &[u32]) -> Vec<f64> {
+    let cost = |(demand, n): (&Demand, &u32)| {
+        let commonest = demand.sharding.map_or(1.0, |sharding| sharding.commonest);
+        let share = commonest + (1.0 - commonest) / f64::from(*n);
+        let peers: u32 = demand.peers.iter().map(|(role, instances)| instances * partitions[*role]).sum();
+        let ns = share * (demand.ns + PEER * f64::from(peers));
+        demand.steps_ns(*n).map_or(ns, |steps| ns * GATED + steps)
+    };
+    demands.iter().zip(partitions).map(cost).collect()
+}
+
+pub(super) fn nodes(demands: &[Demand], partitions: &[u32]) -> u32 {
+    demands.iter().zip(partitions).fold(0, |sum, (demand, n)| sum.saturating_add(demand.nodes(*n)))
+}
+
+/// Partitions per instance of each role. `None` if one node for each instance already exceeds the budget.
+pub(super) fn allocate(demands: &[Demand], budget: u32) -> Option<Vec<u32>> {
+    let mut partitions = vec![1; demands.len()];
+    if nodes(demands, &partitions) > budget {
+        return None;
+    }
+    loop {
+        let before = costs(demands, &partitions);
+        let mut order: Vec<usize> = (0..demands.len()).collect();
+        order.sort_by(|a, b| before[*b].total_cmp(&before[*a]));
+        let highest = order.first().map_or(0.0, |role| before[*role]);
+        let close = order.into_iter().take_while(|role| before[*role] >= CLOSE * highest);
+        let mut options = close.filter(|role| demands[*role].sharding.is_some()).filter_map(|role| {
+            let mut more = partitions.clone();
+            more[role] += 1;
+            (nodes(demands, &more) <= budget && costs(demands, &more)[role] < WORTHWHILE * before[role]).then_some(more)
+        });
+        match options.next() {
+            Some(more) => partitions = more,
+            None => return Some(partitions),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn demand(instances: u32, ns: f64, commonest: Option<f64>) -> Demand {
+        let sharding = commonest.map(|commonest| Sharding { commonest, steps_ns: None, is_built: false });
+        Demand { instances, ns, peers: Vec::new(), sharding }
+    }
+
+    #[test]
+    fn every_instance_counts_against_the_budget() {
+        let demands = [demand(1, 900.0, Some(0.0)), demand(3, 300.0, Some(0.0))];
+        assert_eq!(allocate(&demands, 12), Some(vec![6, 2]));
+        assert_eq!(allocate(&demands, 4), Some(vec![1, 1]));
+        assert_eq!(allocate(&demands, 3), None);
+    }
+
+    #[test]
+    fn nodes_that_cannot_raise_throughput_stay_unused() {
+        assert_eq!(allocate(&[demand(1, 400.0, None), demand(1, 800.0, Some(0.0))], 100), Some(vec![1, 3]));
+        assert_eq!(allocate(&[demand(1, 400.0, Some(1.0))], 100), Some(vec![1]));
+    }
+}

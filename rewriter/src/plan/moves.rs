@@ -1,0 +1,255 @@
+//! The rewrites that the [`search`](super::search) may take next, with their results remembered.
+
+use super::allocate::Sharding;
+use super::cost::{Load, Model};
+use super::origin::{carry_out_tagged, origin};
+use super::traffic::broadcasts;
+use super::Rewrite;
+use crate::analysis::{Side, Sides, Way, walk};
+use crate::cohash::{self, Assume};
+use crate::routing::{Routings, is_input, over_columns};
+use crate::{Assumption, Cut, Moved, Naming, cuts, explain, hoist};
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, Routing};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+/// How many cuts of a role are checked, those that take the most work off it first.
+const CUTS_TRIED: usize = 24;
+/// How many accepted splits are enough.
+const SPLITS_KEPT: usize = 6;
+/// How many keys are tried with a sequencer.
+const SEQUENCED_KEYS: usize = 3;
+/// A key does not spread if one value has this share of the inputs.
+pub(super) const SKEWED: f64 = 0.75;
+/// Nanoseconds for one step of a sequencer, in which all partitions wait for three rounds of messages.
+const STEP: f64 = 30_000.0;
+
+/// A protocol that splits made of the original.
+pub(super) struct State {
+    pub p: Protocol,
+    /// The splits, each with what it assumes.
+    pub steps: Vec<(Rewrite, Vec<Assumption>)>,
+    pub load: Load,
+}
+
+/// A way to partition a role.
+#[derive(Clone, Debug)]
+pub(super) struct Key {
+    pub step: Rewrite,
+    pub assumptions: Vec<Assumption>,
+    pub sharding: Sharding,
+}
+
+/// By the steps so far, and a role.
+type Splits = HashMap<(String, RoleId), Rc<[Rc<State>]>>;
+
+pub(super) struct Moves<'a> {
+    pub model: Model<'a>,
+    splits: RefCell<Splits>,
+    /// By the rules of a role, which splits of other roles do not change.
+    keys: RefCell<HashMap<String, Rc<[Key]>>>,
+}
+
+impl<'a> Moves<'a> {
+    pub fn new(model: Model<'a>) -> Moves<'a> {
+        Moves { model, splits: RefCell::default(), keys: RefCell::default() }
+    }
+
+    /// The state after further steps, if all of them are accepted.
+    pub fn after(&self, state: &State, steps: &[Rewrite]) -> Option<State> {
+        let (mut p, mut taken) = (None, state.steps.clone());
+        for step in steps {
+            let done = carry_out_tagged(p.as_ref().unwrap_or(&state.p), step).ok()?;
+            taken.push((step.clone(), done.justification.assumptions));
+            p = Some(done.protocol);
+        }
+        let p = p.unwrap_or_else(|| state.p.clone());
+        Some(State { load: self.model.load(&p), p, steps: taken })
+    }
+
+    /// The accepted splits of a role.
+    pub fn splits(&self, state: &State, role: RoleId) -> Rc<[Rc<State>]> {
+        let key = (format!("{:?}", state.steps), role);
+        if let Some(known) = self.splits.borrow().get(&key) {
+            return known.clone();
+        }
+        let accepted = promising_cuts(state, role).into_iter().take(CUTS_TRIED).filter_map(|(_, options)| {
+            options.iter().find_map(|steps| self.after(state, steps)).map(Rc::new)
+        });
+        let found: Rc<[Rc<State>]> = accepted.take(SPLITS_KEPT).collect();
+        self.splits.borrow_mut().insert(key, found.clone());
+        found
+    }
+
+    /// The accepted partitionings of a role whose keys spread, the best first.
+    pub fn keys(&self, state: &State, role: RoleId) -> Rc<[Key]> {
+        let p = &state.p;
+        let rules = p.rules_of(role).map(|(_, rule)| {
+            let reads: Vec<&str> = walk::mentions(rule).iter().map(|m| &*p.relation(m.rel).name).collect();
+            format!("{:?} {:?} {reads:?}", origin(rule), rule.head.relation().map(|rel| &p.relation(rel).name))
+        });
+        let key = format!("{} {}: {}", p.role(role).name, p.role(role).shares_fate, rules.collect::<String>());
+        if let Some(known) = self.keys.borrow().get(&key) {
+            return known.clone();
+        }
+        let mut found = self.find_keys(state, role);
+        found.retain(|key| key.sharding.commonest < SKEWED);
+        // Small differences are sampling noise; `find_keys` has put the finest key first.
+        found.sort_by_key(|key| (key.sharding.steps_ns.is_some(), (key.sharding.commonest * 50.0) as u32));
+        self.keys.borrow_mut().entry(key).or_insert(found.into()).clone()
+    }
+
+    fn find_keys(&self, state: &State, role: RoleId) -> Vec<Key> {
+        let (p, name) = (&state.p, &state.p.role(role).name);
+        if p.role(role).partitioned || p.role(role).sequencer || p.machines.iter().any(|m| m.role == role) {
+            return Vec::new();
+        }
+        let assume = cohash::needed_assumptions(p, role);
+        let cohashed = |key: &str| Rewrite::Cohash { role: name.clone(), key: key.into(), assume };
+        let (mut found, mut refused) = (Vec::new(), Vec::new());
+        for candidate in cohash::find_keys_assuming(p, role, assume) {
+            match candidate.verdict {
+                Ok(why) => {
+                    let routings = candidate.routings.0.iter().map(|(rel, routing)| (*rel, routing));
+                    let commonest = state.load.commonest(&self.model, p, routings);
+                    let sharding = Sharding { commonest, steps_ns: None, is_built: false };
+                    found.push(Key { step: cohashed(&candidate.key), assumptions: why.assumptions, sharding });
+                }
+                Err(_) => refused.extend(std::iter::once(candidate.key).chain(candidate.also)),
+            }
+        }
+        if found.iter().any(|key| key.sharding.commonest < SKEWED) && assume == Assume::default() {
+            return found;
+        }
+        if cohash::params::may_help(p, role) {
+            let tables = || p.relations.iter().filter(|r| r.role == Some(role) && r.is_table());
+            let stored = refused.iter().filter(|key| tables().any(|table| table.columns.iter().any(|c| c.name == **key)));
+            found.extend(stored.take(SEQUENCED_KEYS).find_map(|key| self.key(state, cohashed(key))));
+        }
+        let mut columns: Vec<(f64, String)> = refused.into_iter().map(|key| (self.skew(state, role, &key), key)).collect();
+        columns.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let sequencer = explain::sequencer(p, name);
+        let sequenced = |(_, key)| self.key(state, Rewrite::Partial { role: name.clone(), key, sequencer: sequencer.clone() });
+        found.extend(columns.into_iter().filter(|(skew, _)| *skew < SKEWED).take(SEQUENCED_KEYS).find_map(sequenced));
+        found
+    }
+
+    /// The share of a role's inputs that lack a column, or have its most frequent value.
+    fn skew(&self, state: &State, role: RoleId, column: &str) -> f64 {
+        let by = |rel: RelId| (rel, over_columns(state.p.relation(rel), column).map_or(Routing::All, Routing::By));
+        let routings: Vec<(RelId, Routing)> = inputs(&state.p, role).map(by).collect();
+        state.load.commonest(&self.model, &state.p, routings.iter().map(|(rel, routing)| (*rel, routing)))
+    }
+
+    /// How a partitioning step divides the work of its role. `None` if the step is refused.
+    pub fn key(&self, state: &State, step: Rewrite) -> Option<Key> {
+        let done = super::carry_out(&state.p, &step).ok()?;
+        let (p, after) = (&state.p, &done.protocol);
+        let named = |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));
+        let (role, written) = (named(p)?, Routings::written(after, named(after)?));
+        let routing = |rel: RelId| written.0.iter().find(|(other, _)| after.relation(**other).name == p.relation(rel).name);
+        let commonest = state.load.commonest(&self.model, p, inputs(p, role).filter_map(|rel| Some((rel, routing(rel)?.1))));
+        let mut steps_ns = None;
+        if let Rewrite::Partial { key, .. } = &step {
+            let sequenced: Vec<RelId> = inputs(p, role).filter(|rel| routing(*rel).is_none()).collect();
+            // Without a profile, an input that lacks the key is taken to be rare, and one that has it to be frequent.
+            let is_frequent = |rel: &&RelId| {
+                self.model.profile.is_measured() || key != "req" && over_columns(p.relation(**rel), key).is_some()
+            };
+            let is_noticed = |rel: &&RelId| {
+                let now = format!("{}_now", p.relation(**rel).name);
+                after.relations.iter().any(|relation| relation.name.starts_with(&now))
+            };
+            let cost = |rel: &RelId| state.load.rates[rel.index()] * if is_noticed(&rel) { STEP } else { state.load.roles[role.index()] };
+            steps_ns = Some(sequenced.iter().filter(is_frequent).map(cost).sum());
+        }
+        let sharding = Sharding { commonest, steps_ns, is_built: false };
+        Some(Key { step, assumptions: done.justification.assumptions, sharding })
+    }
+}
+
+fn inputs(p: &Protocol, role: RoleId) -> impl Iterator<Item = RelId> {
+    let all = (0..p.relations.len() as u32).map(RelId);
+    all.filter(move |rel| p.relation(*rel).role == Some(role) && is_input(p.relation(*rel)))
+}
+
+/// The cuts of a role, each with the nanoseconds that it may save and the sequences of steps that may carry it out.
+fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> {
+    let (p, load, name) = (&state.p, &state.load, &state.p.role(role).name);
+    let (names, total) = (Names::of(p), load.roles[role.index()]);
+    let mut found = Vec::new();
+    for mut cut in senders(p, role).into_iter().chain(cuts::cuts(p, name)) {
+        (cut.part, cut.general) = (names.clone().declare(stem(&cut.part)), false);
+        let Ok(sides) = Sides::of(p, &cut, Side::Stays) else { continue };
+        if sides.crossings.iter().any(|crossing| crossing.to == Side::Stays) {
+            continue;
+        }
+        let moved_inputs = sides.relations.iter().filter(|(_, side)| **side == Side::Moves);
+        let moved: f64 = sides.rules_on(Side::Moves).map(|id| load.rules[id.index()]).sum::<f64>()
+            + moved_inputs.map(|(rel, _)| load.inputs[rel.index()]).sum::<f64>();
+        let has_state = sides.crossings.iter().any(|crossing| crossing.way == Way::Level);
+        let decouplings: &[&str] = match (sides.crossings.len(), has_state) {
+            (0, _) => &[crate::independent::NAME],
+            (1, true) => &[crate::in_order::NAME, crate::monotone::NAME],
+            (_, true) => &[crate::monotone::NAME],
+            (_, false) => &[crate::functional::NAME, crate::monotone::NAME, crate::echo::NAME, crate::state_machine::NAME],
+        };
+        let split = |name: &'static str| Rewrite::Split(name, cut.clone());
+        let mut options: Vec<Vec<Rewrite>> = decouplings.iter().map(|name| vec![split(name)]).collect();
+        if let [moved] = &cut.heads[..]
+            && sides.rules_on(Side::Moves).all(|id| is_output(&sides.rule(id).head))
+        {
+            let event = names.clone().declare(&format!("{}_due", moved.head));
+            let (head, rules) = (moved.head.clone(), moved.rule.into_iter().collect());
+            options.push(vec![Rewrite::Naming(Naming { role: name.clone(), head, rules, event }), split(crate::functional::NAME)]);
+        }
+        let calculating = cut.heads.iter().filter(|moved| !hoist::blocks(p, name, &moved.head).is_empty());
+        let calculating: Vec<Moved> = calculating.map(|moved| Moved { rule: None, ..moved.clone() }).collect();
+        if !calculating.is_empty() {
+            let hoist = [Rewrite::hoist(name, calculating)];
+            options.extend(options.clone().into_iter().map(|steps| [&hoist[..], &steps].concat()));
+        }
+        // A part with little work may hold the state that keeps the rest from being partitioned.
+        let has_own_state = sides.relations.iter().any(|(rel, side)| *side == Side::Moves && p.relation(*rel).is_table());
+        let is_loose = has_own_state && sides.crossings.len() <= 1;
+        let saving = if is_loose { moved.max(total / 4.0) } else { moved };
+        if saving > total / 25.0 {
+            found.push((saving, options));
+        }
+    }
+    found.sort_by(|a, b| b.0.total_cmp(&a.0));
+    found
+}
+
+fn is_output(head: &Head) -> bool {
+    matches!(head, Head::Send { .. } | Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. })
+}
+
+/// For each event that triggers a broadcast, the cut of all outputs that read only this event. Then the event crosses once.
+fn senders(p: &Protocol, role: RoleId) -> Vec<Cut> {
+    let statics = crate::analysis::sides::statics(p);
+    let outputs = || p.rules_of(role).map(|(_, rule)| rule).filter(|rule| is_output(&rule.head));
+    let mut by_event: BTreeMap<RelId, (bool, Vec<Moved>)> = BTreeMap::new();
+    for rule in outputs() {
+        let reads: Vec<_> = walk::mentions(rule).into_iter().filter(|m| !statics.contains(&m.rel)).collect();
+        let ([event], Some(head)) = (&reads[..], rule.head.relation()) else { continue };
+        let alike: Vec<_> = outputs().filter(|other| other.head.relation() == Some(head)).collect();
+        let number = alike.iter().position(|other| std::ptr::eq(*other, rule)).filter(|_| alike.len() > 1);
+        let group = by_event.entry(event.rel).or_default();
+        group.0 |= broadcasts(p, rule);
+        group.1.push(Moved { head: p.relation(head).name.clone(), rule: number });
+    }
+    let role = &p.role(role).name;
+    let cut = |(_, heads): (bool, Vec<Moved>)| {
+        Cut { role: role.clone(), part: format!("{role}_{}", heads[0].head), heads, general: false, force: false }
+    };
+    by_event.into_values().filter(|(broadcasts, _)| *broadcasts).map(cut).collect()
+}
+
+/// A candidate's name without the number that tells it from other candidates.
+fn stem(part: &str) -> &str {
+    let number = |tail: &str| tail.bytes().all(|b| b.is_ascii_digit());
+    part.rsplit_once('_').filter(|(_, tail)| number(tail)).map_or(part, |(stem, _)| stem)
+}

@@ -1,0 +1,80 @@
+//! Which rule of the user's source a rule of a rewritten protocol came from.
+//!
+//! Every step prints its result and parses it again, so spans are lost. Doc comments survive. A tagged copy of the original
+//! has the number of each rule as its only comment.
+
+use super::{Rewrite, Stuck, carry_out};
+use crate::Outcome;
+use crate::cohash::near::{holds, start};
+use anabranch_lang::ir::{Place, Protocol, Rule};
+use proc_macro2::Span;
+
+const TAG: &str = " rule ";
+
+/// A copy of a protocol whose rules keep their numbers through rewrites.
+pub(super) fn tagged(base: &Protocol) -> Protocol {
+    let mut copy = base.clone();
+    let tag = |number: usize| vec![format!("{TAG}{number}")];
+    copy.rules.iter_mut().enumerate().for_each(|(number, rule)| rule.docs = tag(number));
+    // A rule that declares its head is printed with the comment of that relation.
+    for relation in &mut copy.relations {
+        relation.docs = relation.declared_by.map(|rule| tag(rule.index())).unwrap_or_default();
+    }
+    copy
+}
+
+/// The number of the original rule; `None` for a rule that a rewrite generated.
+pub(super) fn origin(rule: &Rule) -> Option<usize> {
+    rule.docs.iter().find_map(|line| line.trim().strip_prefix(TAG.trim_start())?.parse().ok())
+}
+
+/// Carries out a rewrite on a tagged protocol. After `naming`, the rule that declares the new event keeps its number.
+pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
+    let mut done = carry_out(p, rewrite)?;
+    let (Rewrite::Naming(naming), after) = (rewrite, &mut done.protocol) else { return Ok(done) };
+    let is_lost = |rule: &&Rule| origin(rule).is_some() && after.rules.iter().all(|other| origin(other) != origin(rule));
+    let lost = p.rules.iter().find(is_lost);
+    let event = after.relations.iter_mut().find(|relation| relation.name == naming.event);
+    if let Some((lost, event)) = lost.zip(event)
+        && let Some(rule) = event.declared_by
+    {
+        event.docs.clone_from(&lost.docs);
+        after.rules[rule.index()].docs.clone_from(&lost.docs);
+    }
+    Ok(done)
+}
+
+/// Moves the places of a refusal to the user's source. It stays as it is if it points at generated text.
+pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: Stuck) -> Stuck {
+    let relocated = || {
+        let then = |p, step| carry_out_tagged(&p, step).ok().map(|done| done.protocol);
+        let p = steps[..stuck.step].iter().try_fold(tagged(base), then)?;
+        let mut refusal = carry_out(&p, &steps[stuck.step]).err()?;
+        let diagnostic = &mut refusal.diagnostic;
+        diagnostic.primary.0 = source_of(base, &p, diagnostic.primary.0)?;
+        let labels = std::mem::take(&mut diagnostic.labels).into_iter();
+        diagnostic.labels = labels.filter_map(|(span, text)| Some((source_of(base, &p, span)?, text))).collect();
+        Some(Stuck { step: stuck.step, text: None, refusal })
+    };
+    stuck.text.as_ref().and_then(|_| relocated()).unwrap_or(stuck)
+}
+
+fn source_of(base: &Protocol, p: &Protocol, span: Span) -> Option<Span> {
+    let is_at = |place: Place| start(place.0) == start(span);
+    let head = |p: &Protocol, rule: &Rule| rule.head.relation().map(|rel| p.relation(rel).name.clone());
+    let of_rule = || {
+        let rule = p.rules.iter().find(|rule| holds(rule, span))?;
+        let original = origin(rule).and_then(|number| base.rules.get(number));
+        Some(original.or_else(|| base.rules.iter().find(|other| head(base, other) == head(p, rule)))?.place)
+    };
+    let of_relation = || {
+        let relation = p.relations.iter().find(|relation| is_at(relation.place))?;
+        Some(base.relations.iter().find(|other| other.name == relation.name)?.place)
+    };
+    let of_role = || {
+        let role = p.roles.iter().find(|role| is_at(role.place))?;
+        let whole = role.part_of.map_or(role, |whole| p.role(whole));
+        Some(base.roles.iter().find(|other| other.name == whole.name)?.place)
+    };
+    of_rule().or_else(of_role).or_else(of_relation).map(|place| place.0)
+}

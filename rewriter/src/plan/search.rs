@@ -1,0 +1,380 @@
+//! Searches for the plan with the highest predicted throughput under a budget of nodes.
+//!
+//! A beam search over splits. Each candidate is completed by partitioning every role that has a key which spreads, and by
+//! dividing the budget among the roles. Only roles that then limit the throughput, and cannot be partitioned, are split
+//! further: partitions share all of a role's work, while a split adds messages. The asymmetric rewrite is never chosen,
+//! because responses would wait for a further round trip.
+
+use super::allocate::{self, Demand, Sharding};
+use super::auto::PARTITIONS;
+use super::cost::{Model, family, roles};
+use super::moves::{Key, Moves, State};
+use super::origin::{origin, tagged};
+use super::profile::Profile;
+use super::{Plan, Rewrite, Step, apply};
+use crate::Assumption;
+use crate::routing::Routings;
+use anabranch_lang::ir::{Head, Protocol, RoleId, RuleId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// How many candidates are extended in each round.
+const BEAM: usize = 2;
+/// The most splits in a plan.
+const DEPTH: usize = 6;
+/// What a split must gain to be worth its latency and its nodes.
+const SPLIT_PENALTY: f64 = 1.06;
+/// The least predicted gain for which a plan is proposed.
+pub const LEAST_GAIN: f64 = 1.1;
+
+/// A kind of assumption that only the user can make.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum Grant {
+    /// A key identifies one row for all time.
+    Keys,
+    /// Nothing depends on how soon a timer fires.
+    Timers,
+    /// A `forget` rule may see its event late.
+    Forget,
+    /// Partitions may have clocks of their own.
+    Clocks,
+    /// Partitions may crash separately.
+    Crashes,
+}
+
+impl Grant {
+    /// All of them, with the words that `--assume` takes.
+    pub const ALL: [(Grant, &'static str); 5] = [
+        (Grant::Keys, "keys"),
+        (Grant::Timers, "timers"),
+        (Grant::Forget, "forget"),
+        (Grant::Clocks, "clocks"),
+        (Grant::Crashes, "crashes"),
+    ];
+
+    /// The grant that an assumption needs, if any.
+    pub fn of(assumption: &Assumption) -> Option<Grant> {
+        match assumption {
+            Assumption::Key { .. } => Some(Grant::Keys),
+            Assumption::Timer { .. } => Some(Grant::Timers),
+            Assumption::Late { .. } => Some(Grant::Forget),
+            Assumption::Clocks { .. } => Some(Grant::Clocks),
+            Assumption::Crashes { .. } => Some(Grant::Crashes),
+            _ => None,
+        }
+    }
+
+    /// Its word for `--assume`.
+    pub fn word(self) -> &'static str {
+        Grant::ALL[self as usize].1
+    }
+}
+
+/// What a plan must keep to.
+#[derive(Clone, Debug, Default)]
+pub struct Limits {
+    /// The budget. Without one, every role that can be partitioned gets [`PARTITIONS`] partitions.
+    pub nodes: Option<u32>,
+    /// The assumptions that it may make.
+    pub grants: BTreeSet<Grant>,
+    /// Steps that it must not take, because a comparison has refuted them.
+    pub refuted_steps: Vec<Rewrite>,
+    /// Assumptions that a run has contradicted.
+    pub refuted_assumptions: Vec<Assumption>,
+}
+
+/// The numbers of nodes of the original's deployment.
+#[derive(Clone, Debug, Default)]
+pub struct Sizes {
+    /// By role that is no part.
+    pub instances: BTreeMap<String, u32>,
+    /// By role that is already partitioned; 1 if absent.
+    pub partitions: BTreeMap<String, u32>,
+}
+
+/// What the cost model expects of a deployment.
+#[derive(Clone, Debug)]
+pub struct Prediction {
+    /// The throughput relative to the original's, with a machine for each node.
+    pub gain: f64,
+    /// All nodes, sequencers included.
+    pub nodes: u32,
+    /// Each role and part, but no sequencer.
+    pub roles: Vec<RoleCost>,
+    /// The index of the role that limits the throughput.
+    pub bottleneck: usize,
+}
+
+/// A role in a [`Prediction`].
+#[derive(Clone, Debug)]
+pub struct RoleCost {
+    /// Its name.
+    pub role: String,
+    /// Partitions per instance; `None` if it is not partitioned.
+    pub partitions: Option<u32>,
+    /// Nanoseconds per operation at its busiest node.
+    pub ns: f64,
+    /// Its most expensive rule, in the original protocol.
+    pub costliest: Option<RuleId>,
+}
+
+/// The result of a search.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// The best plan. It has no steps if nothing gains.
+    pub plan: Plan,
+    /// What is expected of it.
+    pub prediction: Prediction,
+    /// What its steps assume.
+    pub assumptions: BTreeSet<Assumption>,
+    /// For each step that was passed over for want of grants, those grants.
+    pub withheld: BTreeSet<BTreeSet<Grant>>,
+}
+
+/// A protocol prepared for a [`Search`].
+#[derive(Debug)]
+pub struct Subject {
+    base: Protocol,
+    tagged: Protocol,
+    profile: Profile,
+    sizes: Sizes,
+}
+
+impl Subject {
+    /// The profile's rules are numbered as in `base`.
+    pub fn new(base: &Protocol, profile: Profile, sizes: Sizes) -> Subject {
+        Subject { base: base.clone(), tagged: tagged(base), profile, sizes }
+    }
+}
+
+/// Searches that share what they have checked, so that repeating one with other limits is quick.
+pub struct Search<'a> {
+    subject: &'a Subject,
+    moves: Moves<'a>,
+    start: Rc<State>,
+}
+
+/// A state, completed by partitioning.
+struct Candidate {
+    state: Rc<State>,
+    keys: Vec<Option<Key>>,
+    demands: Vec<Demand>,
+    partitions: Vec<u32>,
+    costs: Vec<f64>,
+}
+
+impl<'a> Search<'a> {
+    /// Calibrates the cost model.
+    pub fn new(subject: &'a Subject) -> Search<'a> {
+        let model = Model::new(&subject.tagged, &subject.profile, &subject.sizes.instances);
+        let start = State { load: model.load(&subject.tagged), p: subject.tagged.clone(), steps: Vec::new() };
+        Search { subject, moves: Moves::new(model), start: Rc::new(start) }
+    }
+
+    /// The original as it is deployed.
+    pub fn original(&self) -> Prediction {
+        self.prediction(&self.unchanged())
+    }
+
+    /// The best plan within the limits.
+    pub fn best(&self, limits: &Limits) -> Found {
+        let mut withheld = BTreeSet::new();
+        let mut all = Vec::from_iter(self.complete(self.start.clone(), limits, &mut withheld).map(Rc::new));
+        let (mut beam, mut idle_rounds) = (all.clone(), 0);
+        for _ in 0..DEPTH {
+            let mut next = Vec::new();
+            for (parent, role) in beam.iter().flat_map(|parent| parent.stuck().into_iter().map(move |role| (parent, role))) {
+                for state in self.moves.splits(&parent.state, role).iter() {
+                    let mut new = state.steps[parent.state.steps.len()..].iter();
+                    if new.all(|(step, assumptions)| limits.permit(step, assumptions, &mut withheld)) {
+                        next.extend(self.complete(state.clone(), limits, &mut withheld).map(Rc::new));
+                    }
+                }
+            }
+            next.sort_by(|a, b| a.pressure().total_cmp(&b.pressure()));
+            // The same splits in another order.
+            next.dedup_by(|a, b| (a.pressure() - b.pressure()).abs() < 1e-6);
+            let least = all.iter().map(|c| c.pressure()).fold(f64::INFINITY, f64::min);
+            idle_rounds = if next.first().is_some_and(|c| c.pressure() < 0.97 * least) { 0 } else { idle_rounds + 1 };
+            beam = next.iter().take(BEAM).cloned().collect();
+            all.extend(next);
+            if idle_rounds == 2 {
+                break;
+            }
+        }
+        all.sort_by(|a, b| a.score().total_cmp(&b.score()));
+        let gaining = all.iter().filter(|candidate| self.prediction(candidate).gain >= LEAST_GAIN);
+        // Keys were checked for each role separately; only the whole plan shows whether they go together.
+        let mut accepted = gaining.filter_map(|candidate| {
+            let plan = self.plan(candidate);
+            let steps = apply(&self.subject.base, &plan).ok()?.steps;
+            let assumptions = steps.into_iter().flat_map(|step| step.justification.assumptions);
+            let assumptions: BTreeSet<Assumption> = assumptions.collect();
+            let is_granted = assumptions.iter().filter_map(Grant::of).all(|grant| limits.grants.contains(&grant));
+            is_granted.then(|| (plan, self.prediction(candidate), assumptions))
+        });
+        let unchanged = || (self.plan(&self.unchanged()), self.original(), BTreeSet::new());
+        let (plan, prediction, assumptions) = accepted.next().unwrap_or_else(unchanged);
+        Found { plan, prediction, assumptions, withheld }
+    }
+
+    /// What is expected of a plan: with its own numbers of partitions, then with the best numbers for each budget that is large
+    /// enough. `None` if the model cannot follow the plan.
+    pub fn predict(&self, plan: &Plan, budgets: &[u32]) -> Option<(Prediction, Vec<Prediction>)> {
+        let steps = apply(&self.subject.base, plan).ok()?.steps.into_iter().map(|step| step.rewrite);
+        let (partitionings, splits): (Vec<Rewrite>, Vec<Rewrite>) =
+            steps.partition(|step| matches!(step, Rewrite::Cohash { .. } | Rewrite::Partial { .. }));
+        let state = Rc::new(self.moves.after(&self.start, &splits)?);
+        let mut keys = vec![None; state.p.roles.len()];
+        for step in partitionings {
+            let role = state.p.roles.iter().position(|role| role.name == step.role())?;
+            let key = self.moves.key(&state, step)?;
+            keys[role] = Some(Key { sharding: Sharding { is_built: true, ..key.sharding }, ..key });
+        }
+        let demands = self.demands(&state, &keys);
+        let planned = state.p.roles.iter().zip(&demands).map(|(role, demand)| {
+            let partitions = plan.roles.get(&role.name).and_then(|size| size.partitions);
+            demand.sharding.map_or(1, |_| partitions.unwrap_or(PARTITIONS))
+        });
+        let with = |partitions| self.prediction(&Candidate::new(state.clone(), keys.clone(), demands.clone(), partitions));
+        let others = budgets.iter().filter_map(|budget| allocate::allocate(&demands, *budget));
+        Some((with(planned.collect()), others.map(with).collect()))
+    }
+
+    fn unchanged(&self) -> Candidate {
+        let (state, deployed) = (self.start.clone(), &self.subject.sizes.partitions);
+        let keys = vec![None; state.p.roles.len()];
+        let partitions = state.p.roles.iter().map(|role| deployed.get(&role.name).copied().unwrap_or(1)).collect();
+        let demands = self.demands(&state, &keys);
+        Candidate::new(state, keys, demands, partitions)
+    }
+
+    fn complete(&self, state: Rc<State>, limits: &Limits, withheld: &mut BTreeSet<BTreeSet<Grant>>) -> Option<Candidate> {
+        let key = |role| {
+            let keys = self.moves.keys(&state, role);
+            keys.iter().find(|key| limits.permit(&key.step, &key.assumptions, withheld)).cloned()
+        };
+        let mut keys: Vec<Option<Key>> = roles(&state.p).map(key).collect();
+        let demands = self.demands(&state, &keys);
+        let partitions = match limits.nodes {
+            Some(budget) => allocate::allocate(&demands, budget)?,
+            None => {
+                let all = |n: u32| Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, |_| n)));
+                let (whole, divided) = (allocate::costs(&demands, &all(1)), allocate::costs(&demands, &all(PARTITIONS)));
+                whole.iter().zip(divided).map(|(whole, divided)| if divided < *whole { PARTITIONS } else { 1 }).collect()
+            }
+        };
+        keys.iter_mut().zip(&partitions).filter(|(_, n)| **n == 1).for_each(|(key, _)| *key = None);
+        Some(Candidate::new(state, keys, demands, partitions))
+    }
+
+    fn demands(&self, state: &State, keys: &[Option<Key>]) -> Vec<Demand> {
+        let (p, model) = (&state.p, &self.moves.model);
+        let instances = |role| model.instances.get(family(p, role)).copied().unwrap_or(1);
+        let mut peers = vec![BTreeMap::new(); p.roles.len()];
+        for (rule, _) in p.rules.iter().zip(&state.load.firings).filter(|(_, firings)| **firings > 0.01) {
+            let Head::Send { rel, to, .. } = &rule.head else { continue };
+            let Some(receiver) = p.relation(*rel).role else { continue };
+            let is_local = to.tokens.0.to_string() == "me";
+            for (one, other) in [(rule.role, receiver), (receiver, rule.role)] {
+                let known: &mut u32 = peers[one.index()].entry(other.index()).or_default();
+                *known = (*known).max(if is_local { 1 } else { instances(other) });
+            }
+        }
+        let demand = |(role, peers): (RoleId, BTreeMap<usize, u32>)| {
+            let as_written = p.role(role).partitioned.then(|| {
+                let routings = Routings::written(p, role);
+                let commonest = state.load.commonest(model, p, routings.0.iter().map(|(rel, by)| (*rel, by)));
+                Sharding { commonest, steps_ns: None, is_built: true }
+            });
+            let sharding = as_written.or(keys[role.index()].as_ref().map(|key| key.sharding));
+            Demand { instances: instances(role), ns: state.load.roles[role.index()], peers: peers.into_iter().collect(), sharding }
+        };
+        roles(p).zip(peers).map(demand).collect()
+    }
+
+    fn prediction(&self, candidate: &Candidate) -> Prediction {
+        let Candidate { state, keys, demands, partitions, costs } = candidate;
+        let role = |id: RoleId| RoleCost {
+            role: state.p.role(id).name.clone(),
+            partitions: (state.p.role(id).partitioned || keys[id.index()].is_some()).then_some(partitions[id.index()]),
+            ns: costs[id.index()],
+            costliest: state.load.costliest(&state.p, id).and_then(|rule| origin(&state.p.rules[rule.index()])).map(|n| RuleId(n as u32)),
+        };
+        Prediction {
+            gain: self.unchanged().highest().max(1e-9) / candidate.highest().max(1e-9),
+            nodes: allocate::nodes(demands, partitions),
+            roles: roles(&state.p).map(role).collect(),
+            bottleneck: costs.iter().position(|ns| *ns >= candidate.highest()).unwrap_or(0),
+        }
+    }
+
+    fn plan(&self, candidate: &Candidate) -> Plan {
+        let name = &self.subject.base.name;
+        let mut plan = Plan { protocol: Some(name.clone()), name: format!("{name}_scaled"), ..Plan::default() };
+        let splits = candidate.state.steps.iter().map(|(step, _)| step);
+        let steps = splits.chain(candidate.keys.iter().flatten().map(|key| &key.step));
+        plan.steps = steps.map(|step| Step { rewrite: step.clone(), place: 0..0 }).collect();
+        for (role, instances) in &self.subject.sizes.instances {
+            plan.roles.entry(role.clone()).or_default().instances = Some(*instances);
+        }
+        for role in self.prediction(candidate).roles.into_iter().filter(|role| role.partitions.is_some()) {
+            plan.roles.entry(role.role).or_default().partitions = role.partitions;
+        }
+        plan
+    }
+}
+
+impl Limits {
+    /// Whether a step may be taken. Notes the grants that it lacks.
+    fn permit(&self, step: &Rewrite, assumptions: &[Assumption], withheld: &mut BTreeSet<BTreeSet<Grant>>) -> bool {
+        // A part's name depends on the steps before it.
+        let is_same = |refuted: &Rewrite| match (refuted, step) {
+            (Rewrite::Split(a, one), Rewrite::Split(b, other)) => a == b && one.heads == other.heads,
+            _ => refuted == step,
+        };
+        if self.refuted_steps.iter().any(is_same) || assumptions.iter().any(|a| self.refuted_assumptions.contains(a)) {
+            return false;
+        }
+        let lacking: BTreeSet<Grant> = assumptions.iter().filter_map(Grant::of).filter(|g| !self.grants.contains(g)).collect();
+        let is_permitted = lacking.is_empty();
+        withheld.extend((!is_permitted).then_some(lacking));
+        is_permitted
+    }
+}
+
+impl Candidate {
+    fn new(state: Rc<State>, keys: Vec<Option<Key>>, demands: Vec<Demand>, partitions: Vec<u32>) -> Candidate {
+        Candidate { costs: allocate::costs(&demands, &partitions), state, keys, demands, partitions }
+    }
+
+    fn highest(&self) -> f64 {
+        self.costs.iter().copied().fold(0.0, f64::max)
+    }
+
+    /// Lower is better.
+    fn score(&self) -> f64 {
+        let splits = self.state.p.roles.iter().filter(|role| role.part_of.is_some()).count();
+        self.highest() * SPLIT_PENALTY.powi(splits as i32)
+    }
+
+    /// Like [`Candidate::highest`], but it also falls when only one of two equal bottlenecks is relieved.
+    fn pressure(&self) -> f64 {
+        self.costs.iter().map(|ns| ns.powi(4)).sum::<f64>().powf(0.25)
+    }
+
+    /// The busiest roles, as far as more partitions would not relieve them.
+    fn stuck(&self) -> Vec<RoleId> {
+        let is_stuck = |role: &RoleId| {
+            let divides = |sharding: Sharding| sharding.commonest < 0.2 && sharding.steps_ns.is_none_or(|ns| ns < self.highest() / 4.0);
+            self.costs[role.index()] >= 0.8 * self.highest()
+                && !self.state.p.role(*role).partitioned
+                && !self.demands[role.index()].sharding.is_some_and(divides)
+        };
+        let mut stuck: Vec<RoleId> = roles(&self.state.p).filter(is_stuck).collect();
+        stuck.sort_by(|a, b| self.costs[b.index()].total_cmp(&self.costs[a.index()]));
+        stuck.truncate(2);
+        stuck
+    }
+}
