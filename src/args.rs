@@ -233,7 +233,7 @@ pub struct Rewrite {
     /// The plan to apply: a list of rewrites with their arguments
     #[arg(long, value_name = "PLAN.toml", conflicts_with = "auto")]
     pub plan: Option<PathBuf>,
-    /// Find a plan: apply every possible split, and partition by the finest possible key
+    /// Search for a plan, with costs estimated from the rules; `scale` measures them instead
     #[arg(long)]
     pub auto: bool,
     /// Directory for NAME.rs and the deployment file NAME.toml; without it, nothing is written
@@ -1062,4 +1062,65 @@ pub struct ReadAtomic {
     /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
+}
+
+/// Find, check, build and measure the best deployment of a protocol for a number of machines
+///
+/// Profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
+/// protocol, its plan, a deployment, a crate that runs it, and a report. Your own files are not changed.
+#[derive(Parser, Debug)]
+#[command(name = "scale")]
+#[non_exhaustive]
+pub struct Scale {
+    /// A Rust file of your crate with a `protocol!` block
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The number of machines; each runs one node
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_NODES))]
+    pub nodes: u32,
+    /// The requests to measure with; by default the first request and those that share an argument with it
+    #[arg(long, value_name = "FILE")]
+    pub workload: Option<PathBuf>,
+    /// Kinds of assumptions that the plan may make; the report says what each would gain
+    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ["keys", "timers", "forget", "clocks", "crashes"])]
+    pub assume: Vec<String>,
+    /// Directory for the results; a plan in it is kept
+    #[arg(long, value_name = "DIR", default_value = "scaled")]
+    pub out: PathBuf,
+    /// Search again, although --out has a plan; data stored under the old plan cannot be used
+    #[arg(long)]
+    pub replan: bool,
+    /// The protocol to use, if the file has several
+    #[arg(long, value_name = "NAME")]
+    pub protocol: Option<String>,
+    /// The original's deployment file, whose settings are kept; by default the crate's deployment.toml
+    #[arg(long, value_name = "FILE")]
+    pub deployment: Option<PathBuf>,
+    /// How thoroughly to compare the result with the original protocol
+    #[arg(long, value_enum, default_value_t)]
+    pub check: Effort,
+}
+
+/// `scale` runs all nodes on one machine.
+const MOST_NODES: i64 = 200;
+
+// Further options of `rewrite`.
+#[derive(Parser, Debug)]
+#[cfg_attr(not(feature = "tools"), allow(dead_code))]
+pub(crate) struct MoreRewrite {
+    /// With --auto: the number of machines; without it, each role that has a key gets three partitions
+    #[arg(long, value_name = "N", requires = "auto", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub nodes: Option<u32>,
+    /// Also print the preconditions that were checked for each step
+    #[arg(long)]
+    pub preconditions: bool,
+}
+
+// Further options of `bench`.
+#[derive(Parser, Debug)]
+#[cfg_attr(not(feature = "tools"), allow(dead_code))]
+pub(crate) struct MoreBench {
+    /// A file with a mix of requests, the distributions of their arguments, instances and durability
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "arg", "payload"])]
+    pub workload: Option<PathBuf>,
 }

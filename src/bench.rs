@@ -1,28 +1,31 @@
 //! `anabranch bench`: deployments on loopback under closed-loop load; a base against its scaled forms.
 
 use crate::Protocols;
-use crate::args::{Bench, Format};
+use crate::args::{Bench, Format, MoreBench};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{CommandError, Exit, Result};
+use crate::scale::Scratch;
 use anabranch::core::count;
 use anabranch::core::node::Protocol;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, Durability};
 use anabranch::launch::Cluster;
 use anabranch_measure::interleave::measure;
 use anabranch_measure::{
-    Comparison, Deployed, Plan, Report, Saturated, Shape, Share, Slice, Target, Workload, comparisons,
-    saturated,
+    Comparison, Deployed, Gain, Plan, Report, Saturated, Shape, Share, Slice, Target, Workload, WorkloadFile,
+    comparisons, gain, gains, saturated,
 };
 use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Runs the command.
-pub fn run(args: &Bench, protocols: &Protocols) -> Result {
+pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     if !(args.duration > 0.0 && args.duration < 1e6) || args.clients.contains(&0) || args.clients.is_empty() {
         return Err(CommandError::usage(
             "`--clients` and `--duration` must be positive, and the duration less than 1000000 seconds",
@@ -36,17 +39,23 @@ pub fn run(args: &Bench, protocols: &Protocols) -> Result {
         }
         named_protocols.push(named(protocols, name)?);
     }
-    let deployments = deployments(args, protocols, &named_protocols)?;
+    let rules = rules_of(named_protocols[0], &Default::default()).map_err(CommandError::failure)?;
+    let workload =
+        more.workload.as_deref().map(|path| crate::scale::read_workload(path, &rules)).transpose()?;
+    let data = Scratch::new(std::env::temp_dir().join(format!("anabranch-bench-{}", std::process::id())));
+    let deployments = deployments(args, protocols, &named_protocols, workload.as_ref(), data.path())?;
     let mut running = Vec::new();
     for (protocol, deployment) in named_protocols.into_iter().zip(deployments) {
-        running.push(start(args, protocol, deployment)?);
+        running.push(start(args, workload.as_ref(), protocol, deployment)?);
     }
     let found = match slice {
         Some(slice) => saturate(args, slice, &mut running).map(|found| {
             let all = serde_json::to_value(&found).expect("figures are plain data");
             (found.text(), all)
         }),
-        None => load(args, &mut running).map(|report| compared(args, &report)),
+        None => {
+            load(args, &mut running).and_then(|report| Ok(compared(args, &report, &gain(args, &running)?)))
+        }
     };
     for Running { cluster, target, .. } in running {
         drop(target);
@@ -68,12 +77,12 @@ fn share(text: &str) -> Result<Slice> {
 const LEGEND: &str = "
 op/s      operations completed per second, with all nodes sharing this machine's cores
 busiest   the bottleneck: the node that uses the most CPU time per operation (its µs/op)
-limit/s   estimated op/s with one machine per node: what the busiest node could do on a dedicated core
+limit/s   what the busiest node could do on a dedicated core, at this number of clients
 batch     operations per tick (op/tick); larger batches are cheaper, so scaled protocols also run with more clients
 ";
 
 /// All runs, and the base beside each scaled form: as text, and as one document.
-fn compared(args: &Bench, report: &Report) -> (String, Value) {
+fn compared(args: &Bench, report: &Report, gains: &[Gain]) -> (String, Value) {
     let scaled = args.protocols[1..].iter();
     let compared: Vec<Comparison> =
         scaled.flat_map(|scaled| comparisons(report, &args.protocols[0], scaled)).collect();
@@ -83,12 +92,21 @@ fn compared(args: &Bench, report: &Report) -> (String, Value) {
         text += &format!("\n{}", comparison.text());
     }
     text += LEGEND;
-    if report.runs.iter().any(|run| 2 * (run.refused + run.unknown) > run.operations) {
-        text += "\nwarning: most operations were refused or got no response, so these figures do not measure \
-            useful work\n  \
-            help: choose a valid request with `--request NAME --arg NAME=VALUE`\n";
+    if !gains.is_empty() {
+        text += &format!("\n{}", gain::table(gains));
     }
-    (text, json!({ "runs": runs, "comparisons": compared }))
+    (text, json!({ "runs": runs, "comparisons": compared, "gains": gains }))
+}
+
+/// The gain of each scaled protocol, if there is any.
+fn gain(args: &Bench, running: &[Running]) -> Result<Vec<Gain>> {
+    if running.len() < 2 {
+        return Ok(Vec::new());
+    }
+    let targets: Vec<&Deployed> = running.iter().map(|one| &one.target).collect();
+    let begin =
+        |round| eprintln!("gain with a machine for each node: round {round} of {}", args.rounds.max(1));
+    gains(&targets, args.rounds, Duration::from_secs_f64(args.duration / 4.0), begin).map_err(failure)
 }
 
 /// Prints, and writes what is asked for.
@@ -115,7 +133,12 @@ struct Running {
     partitions: u32,
 }
 
-fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) -> Result<Running> {
+fn start(
+    args: &Bench,
+    file: Option<&WorkloadFile>,
+    protocol: &'static dyn Protocol,
+    deployment: Deployment,
+) -> Result<Running> {
     let shape = Shape { payload: args.payload, ..Shape::default() };
     let named = |arg: &String| {
         let wrong = || CommandError::usage(format!("--arg {arg}: write NAME=VALUE"));
@@ -126,8 +149,11 @@ fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) 
     let fixed = args.arg.iter().map(named).collect::<Result<Vec<_>>>()?;
     let mix: Vec<Share> =
         args.request.iter().map(|r| Share { request: r.clone(), weight: 1, fixed: fixed.clone() }).collect();
-    let workload = Workload::new(protocol, &deployment.layout(), &mix, &shape)
-        .map_err(|e| CommandError::usage(format!("{}: {e}", protocol.name())))?;
+    let workload = match file {
+        Some(file) => file.workload(protocol, &deployment.layout()),
+        None => Workload::new(protocol, &deployment.layout(), &mix, &shape),
+    };
+    let workload = workload.map_err(|e| CommandError::usage(format!("{}: {e}", protocol.name())))?;
     let sizes: Vec<String> = deployment
         .roles
         .iter()
@@ -137,9 +163,9 @@ fn start(args: &Bench, protocol: &'static dyn Protocol, deployment: Deployment) 
         })
         .collect();
     eprintln!("{}: {}, durability {:?}", protocol.name(), sizes.join(", "), deployment.durability);
-    if let (None, Some(first)) = (&args.request, protocol.requests().first()) {
+    if let (None, None, Some(first)) = (file, &args.request, protocol.requests().first()) {
         eprintln!(
-            "  clients send `{}` with random arguments; change this with `--request` and `--arg`",
+            "  clients send `{}` with random arguments; change this with `--request` and `--arg`, or `--workload`",
             first.name
         );
     }
@@ -161,6 +187,8 @@ fn deployments(
     args: &Bench,
     protocols: &Protocols,
     measured: &[&'static dyn Protocol],
+    workload: Option<&WorkloadFile>,
+    data: &Path,
 ) -> Result<Vec<Deployment>> {
     let mut found: Vec<Option<Deployment>> = measured.iter().map(|_| None).collect();
     for path in &args.deployment {
@@ -182,7 +210,18 @@ fn deployments(
     for (protocol, given) in measured.iter().zip(found) {
         let deployment = match given {
             Some(deployment) => deployment,
-            None => default_deployment(*protocol, out.first(), &partitions)?,
+            None => {
+                let instances = workload.map(WorkloadFile::instances).unwrap_or_default();
+                let mut deployment = default_deployment(*protocol, out.first(), &instances, &partitions)?;
+                // In the usual place, nodes would find the data of a real deployment.
+                deployment.data_dir = data.join(protocol.name());
+                deployment.durability = match workload.and_then(WorkloadFile::durability) {
+                    Some("group-commit") => Durability::GroupCommit,
+                    Some("speculative") => Durability::Speculative,
+                    _ => deployment.durability,
+                };
+                deployment
+            }
         };
         out.push(deployment);
     }
@@ -221,6 +260,7 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
 fn default_deployment(
     protocol: &dyn Protocol,
     base: Option<&Deployment>,
+    instances: &BTreeMap<String, u32>,
     partitions: &[(Option<String>, u32)],
 ) -> Result<Deployment> {
     let (requests, infos) = (protocol.requests(), protocol.role_infos());
@@ -233,11 +273,9 @@ fn default_deployment(
     };
     let wanted: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
     let rules = rules_of(protocol, &Default::default()).map_err(CommandError::failure)?;
-    let permitted = rules.permitted_instances(&Default::default(), |role| wanted[role.index()]);
+    let permitted = rules.permitted_instances(instances, |role| wanted[role.index()]);
     let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
-    // Nothing is written there. In the usual place, nodes would find the folders of a real deployment, and warn of them.
-    deployment.data_dir = std::env::temp_dir().join("anabranch-bench");
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
         for (name, n) in partitions {
             if name.as_ref().is_none_or(|name| *name == role.name) {
@@ -339,6 +377,12 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         let name = format!("{number}. {}, {}", target.name(), count(clients, "client"));
         BAR.get().iter().for_each(|bar| bar.set_message(name.clone()));
         let run = report.runs.push_mut(measure(target, clients, &plan).map_err(failure)?);
+        let failed = run.refused + run.unknown;
+        if 2 * failed > run.operations {
+            let (name, answered) = (&run.target, run.operations - failed);
+            let message = gain::mostly_failed(name, answered, run.refused, run.unknown);
+            return Err(CommandError::failure(message + ", or `--request NAME --arg NAME=VALUE`"));
+        }
         let tell = || eprintln!("{name}: {:.0} op/s", run.throughput);
         BAR.get().map_or_else(tell, |bar| bar.suspend(tell));
     }

@@ -35,6 +35,18 @@ pub fn run(args: &Check) -> Result {
                 Format::Json => println!("{}", to_json(file, &text, report)),
             }
         }
+        if let Some(message) = crate::rewrite::header::stale(file, &text) {
+            warnings += 1;
+            let at = Diagnostic::warning(
+                "stale",
+                found.checked.first().map_or_else(Default::default, |p| p.place).0,
+                message,
+            );
+            match args.format {
+                Format::Text => eprintln!("warning[stale]: {}\n", at.message),
+                Format::Json => println!("{}", diagnostic_json(file, &text, &at)),
+            }
+        }
         for costly in found.checked.iter().flat_map(plan::cost::costly) {
             notes += 1;
             note(file, &text, &costly, args.format);

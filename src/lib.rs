@@ -15,7 +15,7 @@
 //!
 //! | Feature | Adds |
 //! |---|---|
-//! | `tools` | `check`, `verify`, `rewrite`, `bench` and the other subcommands that a node does not need |
+//! | `tools` | `check`, `verify`, `scale`, `rewrite`, `bench` and the other subcommands that a node does not need |
 //! | `protocols` (default) | `tools`, the library's protocols and its services |
 //! | `tls` (default) | encrypted connections and `certify` |
 //! | `postgres`, `s3` | storage engines for `read-atomic` |
@@ -59,6 +59,8 @@ mod rescale;
 #[cfg(feature = "tools")]
 mod rewrite;
 #[cfg(feature = "tools")]
+mod scale;
+#[cfg(feature = "tools")]
 mod source;
 mod status;
 mod target;
@@ -68,9 +70,11 @@ mod verify;
 mod workflows;
 
 use anabranch::core::node::Protocol;
-use args::{Arguments, Command, Migrate, Tool};
-use clap::{CommandFactory, FromArgMatches, Subcommand};
+use args::{Arguments, Command, Migrate, MoreBench, MoreRewrite, Scale, Tool};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
+#[cfg(feature = "tools")]
+use scale::run as scale;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -98,12 +102,12 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
     let matches = verbs().get_matches_from(line);
-    let preconditions = matches.subcommand_matches("rewrite").is_some_and(|m| m.get_flag("preconditions"));
-    let outcome = match matches.subcommand_matches("migrate") {
-        Some(given) => Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols)),
-        None => {
-            Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, preconditions))
+    let outcome = match matches.subcommand() {
+        Some(("migrate", given)) => {
+            Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols))
         }
+        Some(("scale", given)) => Scale::from_arg_matches(given).map(|args| scale(&args)),
+        _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, &matches)),
     };
     match outcome.unwrap_or_else(|e| e.exit()) {
         Ok(exit) => exit.into(),
@@ -116,14 +120,14 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
 
 /// The command line. Its help marks the verbs that are not built in.
 fn verbs() -> clap::Command {
-    // Not a field of `args::Rewrite`: a new field would break users' struct literals.
-    let preconditions = clap::Arg::new("preconditions")
-        .long("preconditions")
-        .action(clap::ArgAction::SetTrue)
-        .help("Also print the preconditions that were checked for each step");
-    let command = Arguments::command().mut_subcommand("rewrite", |rewrite| rewrite.arg(preconditions));
-    command.subcommand(Migrate::command()).mut_subcommands(|verb| {
-        if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
+    // These are not part of `Arguments`: a new field or variant there would break users' struct literals and matches.
+    let with = |command: clap::Command, name: &str, more: clap::Command| {
+        command.mut_subcommand(name, |verb| verb.args(more.get_arguments()))
+    };
+    let command = with(Arguments::command(), "rewrite", MoreRewrite::command());
+    let command = with(command, "bench", MoreBench::command());
+    command.subcommands([Scale::command(), Migrate::command()]).mut_subcommands(|verb| {
+        if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) && verb.get_name() != "scale" {
             return verb;
         }
         let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
@@ -144,7 +148,7 @@ fn end_with_the_reader() {
     }));
 }
 
-fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Result {
+fn dispatch(command: Command, protocols: &Protocols, matches: &ArgMatches) -> Result {
     match command {
         Command::New(args) => new::run(&args),
         Command::Node(args) => node::run(&args, protocols),
@@ -169,26 +173,40 @@ fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Res
         Command::Kv(args) => kv::run(&args),
         #[cfg(feature = "protocols")]
         Command::ReadAtomic(args) => read_atomic::run(&args),
-        Command::Tool(tool) => use_tool(tool, protocols, preconditions),
+        Command::Tool(tool) => use_tool(tool, protocols, matches),
     }
 }
 
 #[cfg(feature = "tools")]
-fn use_tool(tool: Tool, protocols: &Protocols, preconditions: bool) -> Result {
+fn use_tool(tool: Tool, protocols: &Protocols, matches: &ArgMatches) -> Result {
+    fn more<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
+        let given = matches.subcommand().map_or(matches, |(_, given)| given);
+        T::from_arg_matches(given).map_err(|error| CommandError::usage(error.to_string()))
+    }
     match tool {
         Tool::Check(args) => check::run(&args),
         Tool::Fmt(args) => fmt::run(&args),
         Tool::Graph(args) => graph::run(&args),
         Tool::Explain(args) => explain::run(&args),
-        Tool::Rewrite(args) => rewrite::run(&args, preconditions),
+        Tool::Rewrite(args) => rewrite::run(&args, &more(matches)?),
         Tool::Verify(args) => verify::run(&args, protocols),
         Tool::Replay(args) => replay::run(&args, protocols),
-        Tool::Bench(args) => bench::run(&args, protocols),
+        Tool::Bench(args) => bench::run(&args, &more(matches)?, protocols),
     }
 }
 
 #[cfg(not(feature = "tools"))]
-fn use_tool(_: Tool, _: &Protocols, _: bool) -> Result {
+fn use_tool(_: Tool, _: &Protocols, _: &ArgMatches) -> Result {
+    without_tools()
+}
+
+#[cfg(not(feature = "tools"))]
+fn scale(_: &Scale) -> Result {
+    without_tools()
+}
+
+#[cfg(not(feature = "tools"))]
+fn without_tools() -> Result {
     Err(CommandError::usage(
         "this subcommand is not built into this program, because nodes do not need it\n  \
          help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \

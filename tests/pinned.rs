@@ -29,7 +29,7 @@ fn help_of(command: &clap::Command, path: &[&str], out: &mut String) {
 fn help() {
     let mut text = String::new();
     let command = <anabranch_cli::args::Arguments as clap::CommandFactory>::command();
-    help_of(&command.subcommand(clap::Command::new("migrate")), &[], &mut text);
+    help_of(&command.subcommands(["scale", "migrate"].map(clap::Command::new)), &[], &mut text);
     insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
         insta::assert_snapshot!("help", text);
     });

@@ -57,7 +57,11 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
     volatile(s, entries)?;
     let (entries, view) = (s.name(entries), s.name(gate.view));
     let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
-    shown.say("cursor", format!("the part reads `{entries}` only at its cursor, where it has one row"), &[reader]);
+    shown.say(
+        "cursor",
+        format!("the part reads `{entries}` only at its cursor, where it has one row"),
+        &[reader],
+    );
     shown.say("steps", format!("all effects of the part follow from `new {view}`"), &rules);
     Ok(shown)
 }
@@ -101,7 +105,8 @@ fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Against> 
             && s.side(atom.rel) == Some(Side::Moves)
             && relation.columns.iter().all(|column| column.lattice.is_none())
     };
-    let positions: Vec<&str> = atoms().filter(is_cursor).flat_map(|atom| &atom.args).filter_map(variable).collect();
+    let positions: Vec<&str> =
+        atoms().filter(is_cursor).flat_map(|atom| &atom.args).filter_map(variable).collect();
     let is_plain_view = s.relation(*view).kind == RelationKind::View
         && walk::writers(s.p, *view) == [reader]
         && !walk::aggregates(rule)
@@ -116,7 +121,9 @@ fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Against> 
         let message = format!("`{}` may have two rows for one `{}`", s.name(entries), names.join("`, `"));
         return Err(Against::new("one-entry", entry.place, message)
             .here("the part would execute whichever arrives first")
-            .help("derive it from a table that has these columns as its key, and whose rows are never replaced"));
+            .help(
+                "derive it from a table that has these columns as its key, and whose rows are never replaced",
+            ));
     }
     Ok(Gate { view: *view, cursor })
 }
@@ -132,9 +139,13 @@ fn variable(pattern: &Pattern) -> Option<&str> {
 fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     let refuse = |place, here: &str| {
-        Against::new("steps", place, "this may run between two steps of the executor, or notice when one is late")
-            .here(here)
-            .help(format!("trigger all rules of the part with `new {}(..)`", s.name(gate.view)))
+        Against::new(
+            "steps",
+            place,
+            "this may run between two steps of the executor, or notice when one is late",
+        )
+        .here(here)
+        .help(format!("trigger all rules of the part with `new {}(..)`", s.name(gate.view)))
     };
     for m in s.reads(id) {
         let relation = s.relation(m.rel);
@@ -142,7 +153,9 @@ fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Against> {
         let allowed = match m.form {
             _ if m.joined => false,
             _ if relation.is_event() => relation.kind == RelationKind::Event && relation.call.is_none(),
-            Form::Atom { version: Version::New, .. } => m.rel == gate.view && m.atom.is_some_and(names_cursor),
+            Form::Atom { version: Version::New, .. } => {
+                m.rel == gate.view && m.atom.is_some_and(names_cursor)
+            }
             Form::Atom { version: Version::Old, .. } => relation.is_table(),
             _ => relation.is_table() || relation.kind == RelationKind::View,
         };

@@ -165,12 +165,47 @@ pub fn equip(
     Box::leak(Box::new(Equipped { protocol, functions }))
 }
 
+/// Gives a scaled protocol the functions of its original, which is the protocol of that name in a list.
+pub fn equip_like(
+    scaled: &'static dyn Protocol,
+    original: &str,
+    protocols: &[&'static dyn Protocol],
+) -> &'static dyn Protocol {
+    match protocols.iter().copied().filter(|p| p.name() == original).find_map(|p| p.functions()) {
+        Some(functions) => {
+            Box::leak(Box::new(Equipped { protocol: scaled, functions: Box::new(Borrowed(functions)) }))
+        }
+        None => scaled,
+    }
+}
+
 /// What prevents a protocol's calls from being carried out.
 pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
     let calls = protocol.calls();
     match protocol.functions() {
         Some(functions) => functions.check(&calls),
         None => Registry(Vec::new()).check(&calls),
+    }
+}
+
+/// The functions of another protocol.
+struct Borrowed(&'static dyn Functions);
+
+impl Functions for Borrowed {
+    fn check(&self, calls: &[CallInfo]) -> Vec<String> {
+        self.0.check(calls)
+    }
+    fn call(&self, name: &str, id: u128, args: &[u8]) -> Called {
+        self.0.call(name, id, args)
+    }
+    fn bounds(&self, name: &str) -> CallBounds {
+        self.0.bounds(name)
+    }
+    fn model(&self, name: &str, args: &[u8]) -> Option<Result<Vec<u8>, String>> {
+        self.0.model(name, args)
+    }
+    fn inside(&self, name: &str) -> Option<Schema> {
+        self.0.inside(name)
     }
 }
 

@@ -18,7 +18,7 @@ const SIZE: (f64, f64) = (330.0, 200.0);
 const AROUND: (f64, f64) = (70.0, 50.0);
 
 /// The marks of an axis that reaches this far: up to five steps of 1, 2 or 5 with zeros.
-fn marks(most: f64) -> Vec<f64> {
+pub(crate) fn marks(most: f64) -> Vec<f64> {
     let unit = 10_f64.powf((most / 5.0).log10().floor());
     let step = [1.0, 2.0, 5.0, 10.0].map(|n| n * unit).into_iter().find(|step| step * 5.0 >= most);
     let step = step.unwrap_or(10.0 * unit);
@@ -26,7 +26,7 @@ fn marks(most: f64) -> Vec<f64> {
 }
 
 /// A mark's number, without what rounding left.
-fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     let text = format!("{value:.4}");
     text.trim_end_matches('0').trim_end_matches('.').to_string()
 }

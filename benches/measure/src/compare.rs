@@ -195,8 +195,8 @@ impl Comparison {
         }
         let _ = writeln!(
             out,
-            "  {:wide$} {:>7} {:>8.2}× {:>9}  {:16} {:>9} {:>8.2}× {:>9} {:>9.2}×",
-            "ratio", "", self.throughput, "", "", "", self.allowed, "", self.total_cpu
+            "  {:wide$} {:>7} {:>8.2}× {:>9}  {:16} {:>9} {:>9} {:>9} {:>9.2}×",
+            "ratio", "", self.throughput, "", "", "", "", "", self.total_cpu
         );
         let _ = writeln!(
             out,

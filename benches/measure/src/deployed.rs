@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const NODE: &str = "deployed-node";
 /// Logical clients of one session: machines remember no more of its requests.
-const SESSION: usize = REMEMBERED as usize;
+pub(crate) const SESSION: usize = REMEMBERED as usize;
 
 /// How long nodes that live may take to answer a greeting.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub struct Deployed {
     name: String,
     protocol: Arc<dyn Protocol>,
     deployment: Deployment,
-    workload: Workload,
+    pub(crate) workload: Workload,
     nodes: Vec<(NodeProcess, Control)>,
     /// Stops the nodes when it goes.
     cluster: Option<Cluster>,
@@ -59,15 +59,25 @@ impl Deployed {
     /// Starts a process per node and loads it with the protocol's first request. The nodes are this program
     /// again: it must call [`maybe_node`] first.
     pub fn launch(name: &str, protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<Deployed> {
+        let workload = Workload::new(protocol.as_ref(), &deployment.layout(), &[], &Shape::default());
+        let options = LaunchOptions::this_program(&[NODE])?;
+        Deployed::launch_with(name, protocol, deployment, workload.map_err(Error::other)?, options)
+    }
+
+    /// Starts a process per node with the given command, and loads it with a workload.
+    pub fn launch_with(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        workload: Workload,
+        options: LaunchOptions,
+    ) -> Result<Deployed> {
         if !cfg!(target_os = "linux") {
             return Err(Error::other("measuring needs Linux: the CPU time of nodes is read from /proc"));
         }
-        let options = LaunchOptions::this_program(&[NODE])?;
         let cluster =
             Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
         let deployment = cluster.deployment().clone();
-        let workload = Workload::new(protocol.as_ref(), &deployment.layout(), &[], &Shape::default())
-            .map_err(Error::other)?;
         let mut deployed = Deployed::new(name, protocol, deployment, workload)?;
         deployed.cluster = Some(cluster);
         Ok(deployed)
@@ -75,7 +85,7 @@ impl Deployed {
 
     /// A session with the nodes. One that is slow, since it has a small share of a CPU and much to do, is waited for as long
     /// as its process lives.
-    fn session(&self) -> Result<LoadClient> {
+    pub(crate) fn session(&self) -> Result<LoadClient> {
         let until = Instant::now() + PATIENCE;
         loop {
             match LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default()) {
@@ -88,6 +98,11 @@ impl Deployed {
                 other => return other.map_err(Error::other),
             }
         }
+    }
+
+    /// Its deployment, with the addresses that it runs at.
+    pub fn deployment(&self) -> &Deployment {
+        &self.deployment
     }
 
     /// Stops the nodes, if they were launched here.
@@ -159,7 +174,7 @@ impl Target for Deployed {
     }
 }
 
-fn outcome(completion: &Completion) -> Outcome {
+pub(crate) fn outcome(completion: &Completion) -> Outcome {
     match &completion.outcome {
         Ok(_) => Outcome::Answered,
         Err(CallError::Refused(_)) => Outcome::Refused,

@@ -1,28 +1,32 @@
 //! Measuring deployments: closed-loop load, latency, CPU time per operation of every node, ratios; and open-loop load ([`mod@open`]).
 //!
-//! A [`Target`] is a running deployment that can be loaded; [`interleave()`] loads several in turn, so that what
-//! disturbs the machine disturbs all of them; [`report`] takes medians and prints, [`mod@compare`] sets a
-//! scaled program against its base, [`mod@saturated`] does so with a share of a CPU for each node. Remote hosts are left
-//! out: a node's CPU time is read from this machine's `/proc`.
+//! A [`Target`] is a running deployment that can be loaded. [`interleave()`] loads several in turn, so that whatever
+//! disturbs the machine disturbs all of them, and [`report`] takes medians. [`gain`] estimates the throughput of a scaled
+//! protocol with a machine for each node. A node's CPU time is read from this machine's `/proc`.
 
 pub mod chart;
 pub mod compare;
 #[cfg_attr(not(target_os = "linux"), path = "cores_unsupported.rs")]
 pub mod cores;
 pub mod deployed;
+pub mod gain;
 pub mod interleave;
 pub mod load;
 pub mod open;
+pub mod page;
 pub mod process;
 pub mod random;
 pub mod recorder;
 pub mod report;
 pub mod saturated;
 pub mod slice;
+mod turns;
 pub mod workload;
+pub mod workload_file;
 
 pub use compare::{Comparison, comparisons};
 pub use deployed::Deployed;
+pub use gain::{Gain, gains};
 pub use interleave::{Plan, interleave};
 pub use load::{Outcome, closed_loop};
 pub use open::{Arrivals, curve, open_loop};
@@ -32,6 +36,7 @@ pub use report::{Measurement, NodeFigures, Report};
 pub use saturated::{Saturated, saturated};
 pub use slice::Slice;
 pub use workload::{Shape, Share, Workload, WorkloadError};
+pub use workload_file::WorkloadFile;
 
 use std::collections::BTreeMap;
 

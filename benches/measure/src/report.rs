@@ -21,7 +21,7 @@ pub struct Measurement {
     pub refused: u64,
     /// Of these, with unknown outcome.
     pub unknown: u64,
-    /// Operations per second.
+    /// Answered operations per second. Figures per operation also count only these.
     pub throughput: f64,
     /// Latencies in microseconds.
     pub latency_us: Latency,
@@ -83,7 +83,7 @@ impl Measurement {
     /// Takes a finished recorder's figures together with a target's counters before and after.
     pub fn of(target: String, r: &Recorder, before: &Counters, after: &Counters) -> Measurement {
         let operations = r.operations();
-        let ops = operations.max(1) as f64;
+        let ops = r.answered.max(1) as f64;
         let us = |q: f64| r.latency.value_at_quantile(q) as f64 / 1000.0;
         let seconds = r.measured.as_secs_f64();
         let nodes: Vec<NodeFigures> = r
@@ -129,7 +129,7 @@ impl Measurement {
             operations,
             refused: r.refused,
             unknown: r.unknown,
-            throughput: operations as f64 / seconds.max(1e-9),
+            throughput: r.answered as f64 / seconds.max(1e-9),
             latency_us: Latency {
                 mean: r.latency.mean() / 1000.0,
                 p50: us(0.5),

@@ -50,6 +50,8 @@ pub struct Cx<'a> {
     pub buffered: RefCell<BTreeSet<RelIx>>,
     /// Locals that stand before the outermost loop of the pipeline at hand.
     pub hoisted: RefCell<TokenStream>,
+    /// Present if the code is generated with probes.
+    pub probes: Option<&'a super::probes::Written>,
     next: Cell<usize>,
 }
 
@@ -76,6 +78,7 @@ impl<'a> Cx<'a> {
             blamed: Cell::new(None),
             buffered: RefCell::default(),
             hoisted: RefCell::default(),
+            probes: None,
             next: Cell::new(0),
         }
     }

@@ -1,24 +1,30 @@
 //! What the macro does: read, check, plan, generate; after a mistake, report it and leave a stub.
 
-use super::{Options, expand, stub};
+use super::{Options, expand_with, probes, stub};
 use anabranch_lang::diag::{Diagnostic, Severity};
 use anabranch_lang::ir;
 use proc_macro2::{TokenStream, TokenTree};
 
 /// Expands the inside of a `protocol!` invocation, which may name files of modules.
 pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream {
+    let (input, probed) = probes::requested(&input).map_or((input, false), |rest| (rest, true));
     let outcome = anabranch_lang::driver::parse_without_warnings(input.clone(), files);
-    code_or_errors(input, outcome, &Options::default())
+    code_or_errors(input, outcome, &Options::default(), probed)
 }
 
 /// Like [`protocol`], with options and without module files. Kept for programs of release 9982fdd5.
 #[doc(hidden)]
 pub fn protocol_with(input: TokenStream, options: &Options) -> TokenStream {
-    code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options)
+    code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options, false)
 }
 
 /// The generated code of a parsed protocol, or its errors and a stub.
-fn code_or_errors(input: TokenStream, outcome: anabranch_lang::Outcome, options: &Options) -> TokenStream {
+fn code_or_errors(
+    input: TokenStream,
+    outcome: anabranch_lang::Outcome,
+    options: &Options,
+    probed: bool,
+) -> TokenStream {
     let failed = |errors: &[Diagnostic]| {
         let reports =
             errors.iter().filter(|d| d.severity == Severity::Error).map(Diagnostic::to_compile_error);
@@ -30,7 +36,7 @@ fn code_or_errors(input: TokenStream, outcome: anabranch_lang::Outcome, options:
         tokens
     };
     let Some(protocol) = outcome.protocol else { return failed(&outcome.diagnostics) };
-    match generate(&protocol, options) {
+    match generate_with(&protocol, options, probed) {
         Ok(tokens) => tokens,
         Err(errors) => failed(&errors),
     }
@@ -38,6 +44,14 @@ fn code_or_errors(input: TokenStream, outcome: anabranch_lang::Outcome, options:
 
 /// Plans and generates a checked protocol, in plain rules ([`anabranch_lang::expand`]).
 pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStream, Vec<Diagnostic>> {
+    generate_with(protocol, options, false)
+}
+
+fn generate_with(
+    protocol: &ir::Protocol,
+    options: &Options,
+    probed: bool,
+) -> Result<TokenStream, Vec<Diagnostic>> {
     let (mut plain, origins) = anabranch_lang::expand::expand_traced(protocol)?;
     // Expansion prints and parses the rules, so their places must be restored for error messages.
     for (id, rule) in (0..).map(ir::RuleId).zip(&mut plain.rules) {
@@ -49,7 +63,14 @@ pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStrea
     let plans: Vec<_> = (0..protocol.roles.len() as u32)
         .map(|role| anabranch_lang::plan::lower::lower(protocol, ir::RoleId(role)))
         .collect();
-    expand(protocol, &plans, &anabranch_lang::print::print(protocol), options)
+    let written: Vec<_> = (0..protocol.rules.len() as u32).map(|id| origins.of(ir::RuleId(id))).collect();
+    expand_with(
+        protocol,
+        &plans,
+        &anabranch_lang::print::print(protocol),
+        options,
+        probed.then_some(&written),
+    )
 }
 
 /// A role with the one that it is a part of.

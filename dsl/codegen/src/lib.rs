@@ -22,6 +22,7 @@ mod joint;
 mod leaves;
 mod node;
 mod pipeline;
+mod probes;
 mod routing;
 mod sole;
 mod state;
@@ -60,11 +61,22 @@ pub fn expand(
     text: &str,
     options: &Options,
 ) -> Result<TokenStream, Vec<Diagnostic>> {
+    expand_with(protocol, plans, text, options, None)
+}
+
+fn expand_with(
+    protocol: &Protocol,
+    plans: &[RolePlan],
+    text: &str,
+    options: &Options,
+    probes: Option<&probes::Written>,
+) -> Result<TokenStream, Vec<Diagnostic>> {
     let core = &options.core;
     let mut nodes = quote!();
     let mut errors = Vec::new();
     for plan in plans {
-        let cx = Cx::new(protocol, plan);
+        let mut cx = Cx::new(protocol, plan);
+        cx.probes = probes;
         nodes.extend(cx.node());
         errors.extend(cx.errors.into_inner());
     }

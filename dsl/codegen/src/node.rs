@@ -47,7 +47,7 @@ impl Cx<'_> {
         let timers = self.timers();
         let clears = self.clears();
         let keys = self.check_keys();
-        let idle = self.idle(&keys);
+        let (idle, sampled) = (self.idle(&keys), self.sampled());
         let scheduled = self.all().filter(|rel| self.scheduled(*rel) && !self.is_table(*rel));
         let scheduled = scheduled.map(|rel| self.keyed_next(rel));
         let new = self.construct();
@@ -164,6 +164,7 @@ impl Cx<'_> {
                     #keys
                     #(#scheduled)*
                     if self.__trace { self.__collect(); }
+                    #sampled
                     self.__lost.settle();
                     self.__after(__args)?;
                     self.__lost.settle();

@@ -90,7 +90,7 @@ impl Cx<'_> {
                 return broadcast;
             }
             let distinct = self.gives_distinct(p, tail, 8);
-            let fired = fired(tail);
+            let fired = self.fired(tail);
             let emit = self.attempt(|| self.emit(&p.vars, tail, mode, distinct));
             let body = self.ops(&p.vars, &tail.ops, &columns, quote!(#fired #emit));
             quote!({ #body })
@@ -375,7 +375,7 @@ impl Cx<'_> {
         if args.iter().any(|a| slots(a).contains(to)) {
             return None;
         }
-        let fired = fired(tail);
+        let fired = self.fired(tail);
         let send = self.attempt(|| self.send_all(&p.vars, *rel, args));
         let body = self.ops(&p.vars, before, start, quote!(#fired #send));
         Some(quote!({ #body }))
@@ -413,12 +413,6 @@ fn take_invariant(plan: &RolePlan, p: &mut Pipeline) -> Vec<Op> {
         Op::If(_) | Op::Let(..) | Op::For(..) => false,
     };
     ops.extract_if(..plain, is_invariant).collect()
-}
-
-/// Notes that a rule gives something, for traces: a store without a question costs next to nothing.
-pub(super) fn fired(tail: &Tail) -> Option<TokenStream> {
-    let rule = tail.rule?.index();
-    Some(quote!(self.__fired[#rule] = true;))
 }
 
 /// The slots that an expression uses.

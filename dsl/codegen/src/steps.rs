@@ -29,9 +29,12 @@ impl Cx<'_> {
                 self.buffered.borrow_mut().clear();
                 let body = |p: &Pipeline| match self.deletes_late(p) {
                     None => match self.has_rows(p) {
-                        Some(has_rows) => {
-                            self.when(has_rows, self.pipeline(p, Mode::Step), true, &mut methods)
-                        }
+                        Some(has_rows) => self.when(
+                            has_rows,
+                            self.timed_pipeline(p, self.pipeline(p, Mode::Step)),
+                            true,
+                            &mut methods,
+                        ),
                         None => {
                             let (body, chains) = (self.pipeline(p, Mode::Step), self.fill_chains());
                             quote!(#chains #body)
@@ -39,7 +42,7 @@ impl Cx<'_> {
                     },
                     // Deletions that wait in their events need no step.
                     Some(late) => {
-                        let (events, fired) = (event_field(late.event), super::pipeline::fired(&p.tails[0]));
+                        let (events, fired) = (event_field(late.event), self.fired(&p.tails[0]));
                         quote!(if !self.#events.is_empty() { #fired })
                     }
                 };
@@ -67,6 +70,7 @@ impl Cx<'_> {
             Step::Answers(m) => self.answers(*m),
             Step::Fixpoint(f) => self.fixpoint(f),
         };
+        let body = self.timed_step(step, body);
         let (chains, locals) = (self.fill_chains(), self.locals(&body));
         methods.extend(quote! {
             #[inline]

@@ -231,7 +231,10 @@ pub fn find_keys_assuming(p: &Protocol, role: RoleId, assume: Assume) -> Vec<Can
 
 /// What a plan must assume to partition a role by any key; nothing if no assumption suffices.
 pub(crate) fn needed_assumptions(p: &Protocol, role: RoleId) -> Assume {
-    let run = crate::obligations::Run { node: crate::obligations::Node::Partition, ticks: crate::obligations::Ticks::Own };
+    let run = crate::obligations::Run {
+        node: crate::obligations::Node::Partition,
+        ticks: crate::obligations::Ticks::Own,
+    };
     let mut cutting = Cutting::running(p, role, |_| run);
     let options = [(false, false), (true, false), (false, true), (true, true)];
     let suffices = |assume: &Assume| {
@@ -267,7 +270,8 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
     let mut out: Vec<Candidate> =
         names.iter().filter_map(|key| best_candidate(p, &mut uses, &owed, key)).collect();
     // A truth value makes no key finer by much.
-    let fine = |c: &&Candidate| c.verdict.is_ok() && !c.key.contains('.') && coarseness(p, c).0 < rank(p, "bool");
+    let fine =
+        |c: &&Candidate| c.verdict.is_ok() && !c.key.contains('.') && coarseness(p, c).0 < rank(p, "bool");
     let can: Vec<String> = out.iter().filter(fine).map(|c| c.key.clone()).collect();
     for (i, a) in can.iter().enumerate() {
         for b in &can[i + 1..] {
@@ -324,7 +328,8 @@ fn best_candidate(
         let relation = p.relation(*table);
         let at = routable(relation).into_iter().find(|i| relation.columns[*i].name == column);
         let computes = |args: &[Expr]| at.and_then(|i| args.get(i)).is_some_and(|e| e.var.is_none());
-        let looks_up = |hole: &Hole| matches!(hole, Hole::Lookup { rel, args, .. } if rel == table && computes(args));
+        let looks_up =
+            |hole: &Hole| matches!(hole, Hole::Lookup { rel, args, .. } if rel == table && computes(args));
         relation.is_table()
             && p.rules_of(uses.role).any(|(_, rule)| {
                 matches!(&rule.head, Head::Now { rel, args } | Head::Next { rel, args } if rel == table && computes(args))
@@ -332,7 +337,8 @@ fn best_candidate(
             })
     };
     let table = uses.own().find(is_computed);
-    let of_table = table.and_then(|table| candidate(p, uses, owed, &format!("{}.{column}", p.relation(table).name)));
+    let of_table =
+        table.and_then(|table| candidate(p, uses, owed, &format!("{}.{column}", p.relation(table).name)));
     Some(of_table.filter(|found| found.verdict.is_ok()).unwrap_or(plain))
 }
 

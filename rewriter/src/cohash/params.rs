@@ -27,15 +27,18 @@ impl<'p> Fixed<'p> {
     /// Replaces the param where it is an operand. Closures and blocks may bind its name, so they are left alone.
     fn replace(&self, tokens: &TokenStream) -> TokenStream {
         let trees = Vec::from_iter(tokens.clone());
-        let is_among = |tree: Option<&TokenTree>, signs: &str| {
-            matches!(tree, Some(TokenTree::Punct(sign)) if signs.contains(sign.as_char()))
-        };
-        if trees.iter().any(|tree| is_among(Some(tree), "|") || matches!(tree, TokenTree::Ident(word) if word == "let")) {
+        let is_among = |tree: Option<&TokenTree>, signs: &str| matches!(tree, Some(TokenTree::Punct(sign)) if signs.contains(sign.as_char()));
+        if trees
+            .iter()
+            .any(|tree| is_among(Some(tree), "|") || matches!(tree, TokenTree::Ident(word) if word == "let"))
+        {
             return tokens.clone();
         }
         let replaced = trees.iter().enumerate().map(|(i, tree)| {
             let (before, after) = (i.checked_sub(1).map(|i| &trees[i]), trees.get(i + 1));
-            let is_name = !is_among(before, ".:") && !is_among(after, ".:!") && !matches!(after, Some(TokenTree::Group(_)));
+            let is_name = !is_among(before, ".:")
+                && !is_among(after, ".:!")
+                && !matches!(after, Some(TokenTree::Group(_)));
             let is_operand = is_name && (is_among(before, "+-*/%") || is_among(after, "+-*/%"));
             match tree {
                 TokenTree::Ident(name) if *name == self.param.name && is_operand => self.value.clone(),
@@ -97,12 +100,16 @@ pub(super) fn with_fixed(
         let mut done = partition(&text, &format!("{relation}{}", crate::routing::spaced(&expression)))?;
         done.justification.established.push(Evidence {
             item: Item { rewrite: super::NAME, name: "param" },
-            because: format!("the routing depends on a param, so deployments require {}", conditions.join(", ")),
+            because: format!(
+                "the routing depends on a param, so deployments require {}",
+                conditions.join(", ")
+            ),
             rules: Vec::new(),
         });
         Ok(done)
     };
-    let (mut named, others): (Vec<_>, Vec<_>) = operands(p, role).partition(|fixed| fixed.occurs_in(&expression));
+    let (mut named, others): (Vec<_>, Vec<_>) =
+        operands(p, role).partition(|fixed| fixed.occurs_in(&expression));
     if !named.is_empty() {
         return Some(attempt(&mut named));
     }

@@ -417,8 +417,10 @@ impl Search<'_> {
         let timed = awaited_row(self.p, atom);
         let row = timed.as_ref().unwrap_or(atom);
         let holds = |i: &usize| matches!(&row.args[*i], Pattern::Var(v) if v.name == var);
-        let delete = (0..row.args.len()).filter(holds).find_map(|i| forgotten(self.p, rule, row, i, self.request))?;
-        self.indirect |= timed.is_some() || !rule.body.starts_with(&delete.body) && implies(&rule.body, &delete.body).is_some();
+        let delete =
+            (0..row.args.len()).filter(holds).find_map(|i| forgotten(self.p, rule, row, i, self.request))?;
+        self.indirect |= timed.is_some()
+            || !rule.body.starts_with(&delete.body) && implies(&rule.body, &delete.body).is_some();
         Some((Tick::Forgotten(row.rel), 0))
     }
 
@@ -504,14 +506,21 @@ fn awaited_row(p: &Protocol, fired: &Atom) -> Option<Atom> {
     let RelationKind::Timer(timer) = &relation.kind else { return None };
     let [Literal::Atom(row)] = timer.parts().0 else { return None };
     let pattern = |of_row: &Pattern| {
-        let column = relation.columns.iter().position(|c| matches!(of_row, Pattern::Var(v) if v.name == c.name));
+        let column =
+            relation.columns.iter().position(|c| matches!(of_row, Pattern::Var(v) if v.name == c.name));
         column.map_or(Pattern::Wild(row.place), |i| fired.args[i].clone())
     };
     (!row.negated).then(|| Atom { args: row.args.iter().map(pattern).collect(), ..row.clone() })
 }
 
 /// If a rule reads the only row that remembers a request, the rule that deletes it in the same tick.
-fn forgotten<'p>(p: &'p Protocol, rule: &Rule, atom: &Atom, column: usize, request: RelId) -> Option<&'p Rule> {
+fn forgotten<'p>(
+    p: &'p Protocol,
+    rule: &Rule,
+    atom: &Atom,
+    column: usize,
+    request: RelId,
+) -> Option<&'p Rule> {
     let writers: Vec<&Rule> = walk::writers(p, atom.rel).into_iter().map(|id| &p.rules[id.index()]).collect();
     let stores: Vec<&&Rule> = writers.iter().filter(|r| !matches!(r.head, Head::Delete { .. })).collect();
     let [store] = stores[..] else { return None };
@@ -532,7 +541,9 @@ fn implies(body: &[Literal], general: &[Literal]) -> Option<BTreeMap<String, Str
             let mut names = names.clone();
             let mut covers = |pair: (&Pattern, &Pattern)| match pair {
                 (Pattern::Wild(_), _) => true,
-                (Pattern::Var(a), Pattern::Var(b)) => *names.entry(a.name.clone()).or_insert(b.name.clone()) == b.name,
+                (Pattern::Var(a), Pattern::Var(b)) => {
+                    *names.entry(a.name.clone()).or_insert(b.name.clone()) == b.name
+                }
                 _ => false,
             };
             let is_same = given.rel == wanted.rel && is_plain(given) && is_plain(wanted);

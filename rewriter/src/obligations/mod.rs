@@ -49,8 +49,7 @@ use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
 use anabranch_lang::ir::{
-    Call, GroupId, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId,
-    Schedule, Timer,
+    Call, GroupId, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Schedule, Timer,
 };
 use anabranch_lang::print::body_text;
 use anabranch_lang::resolve::typed::{Known, typed};

@@ -13,7 +13,9 @@
 use super::{Cutting, Effects, Node, Run, Ticks};
 use crate::analysis::{Against, walk};
 use crate::routing::is_input;
-use anabranch_lang::ir::{Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version};
+use anabranch_lang::ir::{
+    Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version,
+};
 use std::collections::BTreeSet;
 
 /// The exceptions that a check may use.
@@ -32,8 +34,12 @@ pub(super) fn exception(c: &Cutting<'_>) -> Option<(&'static str, &'static str)>
     let holds = |seeds| first_tick(c, Exceptions { passive: false, seeds }).is_ok();
     match (holds(false), is_passive(c)) {
         (true, _) => None,
-        (false, true) => Some(("passive", "the new part has no inputs, so it does nothing before the role starts")),
-        (false, false) => Some(("seed", "`start` writes only durable rows that a later start would also write")),
+        (false, true) => {
+            Some(("passive", "the new part has no inputs, so it does nothing before the role starts"))
+        }
+        (false, false) => {
+            Some(("seed", "`start` writes only durable rows that a later start would also write"))
+        }
     }
 }
 
@@ -98,8 +104,8 @@ fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
         effects.starts.filter(|_| !harmless).map(|place| (place, of_loss))
     };
     let Some((place, of_loss)) = c.rules().find_map(tells) else {
- return if exceptions.passive { Ok(()) } else { first_step(c, exceptions.seeds) };
- };
+        return if exceptions.passive { Ok(()) } else { first_step(c, exceptions.seeds) };
+    };
     if of_loss {
         let why =
             "this runs when the role starts without its disk, and each of its nodes will start separately";

@@ -312,7 +312,9 @@ impl<'d> Builder<'d> {
         for id in walk::writers(self.p, table) {
             // An event for each rule, since each may aggregate by itself.
             let written = event(self, "written", sequencer);
-            let (Head::Now { args: given, .. } | Head::Next { args: given, .. }) = &self.p.rules[id.index()].head else {
+            let (Head::Now { args: given, .. } | Head::Next { args: given, .. }) =
+                &self.p.rules[id.index()].head
+            else {
                 continue;
             };
             self.out.rules[id.index()].head = Head::Now { rel: written, args: given.clone() };

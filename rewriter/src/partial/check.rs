@@ -358,7 +358,8 @@ fn only_replaces(p: &Protocol, rule: &Rule, d: &Division) -> bool {
     let is_view = |id: &RuleId| head(id).relation().is_some_and(|h| p.relation(h).kind == RelationKind::View);
     p.relation(rel).is_table()
         && walk::set_off(p, &own, BTreeSet::from([rel])).iter().all(is_view)
-        && (!d.copied.contains(&rel) || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
+        && (!d.copied.contains(&rel)
+            || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
 }
 
 /// What partitions read of the sequencer is a copy of a table.
@@ -807,7 +808,11 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             because: format!(
                 "partitions read {}, which {}, and never change it",
                 names(&mut d.copied.iter()),
-                if d.copied.iter().any(|rel| is_switched(p, *rel)) { "changes in steps" } else { "only grows" }
+                if d.copied.iter().any(|rel| is_switched(p, *rel)) {
+                    "changes in steps"
+                } else {
+                    "only grows"
+                }
             ),
             rules: rules(Kind::Partition),
         },

@@ -74,7 +74,8 @@ pub(super) fn allocate(demands: &[Demand], budget: u32) -> Option<Vec<u32>> {
         let mut options = close.filter(|role| demands[*role].sharding.is_some()).filter_map(|role| {
             let mut more = partitions.clone();
             more[role] += 1;
-            (nodes(demands, &more) <= budget && costs(demands, &more)[role] < WORTHWHILE * before[role]).then_some(more)
+            (nodes(demands, &more) <= budget && costs(demands, &more)[role] < WORTHWHILE * before[role])
+                .then_some(more)
         });
         match options.next() {
             Some(more) => partitions = more,

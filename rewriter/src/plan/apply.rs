@@ -82,7 +82,9 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
         let all = [&hoists[..], &written].concat();
         match (!hoists.is_empty()).then(|| in_turn(base, &all)) {
             Some(Ok(done)) => Ok(done),
-            Some(Err(later)) if later.step > stuck.step + hoists.len() || stuck.refusal.item.name == "block" => {
+            Some(Err(later))
+                if later.step > stuck.step + hoists.len() || stuck.refusal.item.name == "block" =>
+            {
                 let later = in_source(base, &all, later);
                 Err(Stuck { step: later.step.saturating_sub(hoists.len()).max(stuck.step), ..later })
             }
@@ -105,7 +107,12 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
         let after = print(&rewritten.protocol);
         protocol = anabranch_lang::reparse(&after)
             .map_err(|errors| stuck(crate::split::no_protocol(&protocol, &errors).refuse(rewrite.name())))?;
-        steps.push(Applied { rewrite: rewrite.clone(), justification: rewritten.justification, before, after });
+        steps.push(Applied {
+            rewrite: rewrite.clone(),
+            justification: rewritten.justification,
+            before,
+            after,
+        });
     }
     Ok((steps, protocol))
 }
@@ -114,7 +121,9 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
 fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     let heads = steps.iter().flat_map(|step| match step {
         Rewrite::Naming(naming) => vec![naming.head.clone()],
-        Rewrite::Split(name, cut) if *name != hoist::NAME => cut.heads.iter().map(|h| h.head.clone()).collect(),
+        Rewrite::Split(name, cut) if *name != hoist::NAME => {
+            cut.heads.iter().map(|h| h.head.clone()).collect()
+        }
         _ => Vec::new(),
     });
     let heads: BTreeSet<String> = heads.collect();

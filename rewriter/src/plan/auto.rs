@@ -16,7 +16,8 @@ pub const INSTANCES: u32 = 3;
 /// Chooses a plan without a budget, and without assumptions that only the user can make. It has no steps if nothing gains.
 pub fn choose(base: &Protocol) -> Plan {
     let instances = instances(base, &BTreeMap::new());
-    let subject = Subject::new(base, Profile::estimate(base, &instances), Sizes { instances, ..Sizes::default() });
+    let subject =
+        Subject::new(base, Profile::estimate(base, &instances), Sizes { instances, ..Sizes::default() });
     Search::new(&subject).best(&Limits::default()).plan
 }
 

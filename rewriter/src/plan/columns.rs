@@ -5,7 +5,9 @@
 use super::profile::{Profile, Values};
 use crate::analysis::walk;
 use anabranch_lang::ir::query::{atoms, head_exprs};
-use anabranch_lang::ir::{AggregateFn, Expr, Head, Hole, Literal, Protocol, RelId, RelationKind, Routing, Rule, RuleId};
+use anabranch_lang::ir::{
+    AggregateFn, Expr, Head, Hole, Literal, Protocol, RelId, RelationKind, Routing, Rule, RuleId,
+};
 use anabranch_lang::resolve::types::INTEGERS;
 use std::collections::BTreeMap;
 
@@ -71,7 +73,11 @@ impl<'a> Columns<'a> {
             RelationKind::Timer(timer) => self.variable(&timer.rows, &relation.columns[i].name),
             _ => self.written(rel, i),
         };
-        found.map(|values| if INTEGERS.contains(&&*ty) { Values { bytes: DISTINCT.bytes, ..values } } else { values })
+        found.map(
+            |values| {
+                if INTEGERS.contains(&&*ty) { Values { bytes: DISTINCT.bytes, ..values } } else { values }
+            },
+        )
     }
 
     /// The mean over the rules that write a column, weighted by their firings.
@@ -124,7 +130,10 @@ impl<'a> Columns<'a> {
         if parts.is_empty() {
             return Some(CONSTANT);
         }
-        let joined = |a: Values, b: Values| Values { commonest: a.commonest.min(b.commonest), bytes: a.bytes + b.bytes };
+        let joined = |a: Values, b: Values| Values {
+            commonest: a.commonest.min(b.commonest),
+            bytes: a.bytes + b.bytes,
+        };
         parts.into_iter().flatten().reduce(joined)
     }
 

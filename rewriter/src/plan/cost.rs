@@ -77,7 +77,9 @@ impl<'a> Model<'a> {
         let work = model.work(base);
         for whole in instances.keys().filter(|_| profile.is_measured()) {
             let roles = || roles(base).filter(|role| family(base, *role) == whole);
-            let cpu = |i| -> f64 { roles().filter_map(|r| profile.cpu_ns.get(&base.role(r).name)).map(|ns| at(ns, i)).sum() };
+            let cpu = |i| -> f64 {
+                roles().filter_map(|r| profile.cpu_ns.get(&base.role(r).name)).map(|ns| at(ns, i)).sum()
+            };
             let busiest = (0..work.len()).max_by(|a, b| cpu(*a).total_cmp(&cpu(*b))).unwrap_or(0);
             let parts = roles().map(|role| work[busiest].of_role(base, role));
             let (measured, weights) = parts.fold((0.0, 0.0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
@@ -93,11 +95,13 @@ impl<'a> Model<'a> {
         let scale = |role| self.scale.get(family(p, role)).copied().unwrap_or(1.0);
         let total = |role, (measured, weights): (f64, f64)| measured + scale(role) * weights;
         let ns = |role, i: usize| total(role, work[i].of_role(p, role));
-        let busiest = |role| (0..work.len()).max_by(|a, b| ns(role, *a).total_cmp(&ns(role, *b))).unwrap_or(0);
+        let busiest =
+            |role| (0..work.len()).max_by(|a, b| ns(role, *a).total_cmp(&ns(role, *b))).unwrap_or(0);
         let busiest: Vec<usize> = roles(p).map(busiest).collect();
         let of = |role: RoleId| &work[busiest[role.index()]];
         let rules = || p.rules.iter().enumerate();
-        let relations = || p.relations.iter().enumerate().map(|(i, relation)| (i, relation.role.unwrap_or(RoleId(0))));
+        let relations =
+            || p.relations.iter().enumerate().map(|(i, relation)| (i, relation.role.unwrap_or(RoleId(0))));
         Load {
             roles: roles(p).map(|role| ns(role, busiest[role.index()])).collect(),
             rules: rules().map(|(i, rule)| total(rule.role, of(rule.role).rules[i])).collect(),
@@ -118,11 +122,18 @@ impl<'a> Model<'a> {
         let work = |((firings, rates), times): ((Vec<f64>, Vec<f64>), &Times)| {
             let rule = |(i, rule): (usize, &Rule)| {
                 let own = origin(rule).map_or(firings[i] * FIRING / 2.0, |number| times.rules[number]);
-                let called = |text: &String| times.calls.get(&(family(p, rule.role).to_owned(), text.clone()));
-                (own + calls[i].iter().filter_map(called).sum::<f64>(), firings[i] * self.head_weight(p, rule, &bytes))
+                let called =
+                    |text: &String| times.calls.get(&(family(p, rule.role).to_owned(), text.clone()));
+                (
+                    own + calls[i].iter().filter_map(called).sum::<f64>(),
+                    firings[i] * self.head_weight(p, rule, &bytes),
+                )
             };
             let input = |(i, rate): (usize, &f64)| rate * input_weight(p, RelId(i as u32), bytes[i]);
-            let (rules, inputs) = (p.rules.iter().enumerate().map(rule).collect(), rates.iter().enumerate().map(input).collect());
+            let (rules, inputs) = (
+                p.rules.iter().enumerate().map(rule).collect(),
+                rates.iter().enumerate().map(input).collect(),
+            );
             Work { firings, rates, rules, inputs }
         };
         counts.into_iter().zip(&self.times).map(work).collect()
@@ -160,16 +171,23 @@ impl Times {
             texts[rule].iter().for_each(|text| add_call(rule, text, firings(rule) * CALL));
         }
         for timed in &profile.timed {
-            let (ns, fired) = (at(&timed.ns, instance), timed.rules.iter().map(|rule| firings(*rule)).sum::<f64>());
-            let called: Vec<_> = timed.rules.iter().flat_map(|rule| texts[*rule].iter().map(|text| (*rule, text))).collect();
+            let (ns, fired) =
+                (at(&timed.ns, instance), timed.rules.iter().map(|rule| firings(*rule)).sum::<f64>());
+            let called: Vec<_> =
+                timed.rules.iter().flat_map(|rule| texts[*rule].iter().map(|text| (*rule, text))).collect();
             let own = if called.is_empty() { ns } else { ns.min(fired * FIRING) };
             called.iter().for_each(|(rule, text)| add_call(*rule, text, (ns - own) / called.len() as f64));
             for rule in &timed.rules {
-                times.rules[*rule] += own * if fired > 0.0 { firings(*rule) / fired } else { 1.0 / timed.rules.len() as f64 };
+                times.rules[*rule] +=
+                    own * if fired > 0.0 { firings(*rule) / fired } else { 1.0 / timed.rules.len() as f64 };
             }
         }
         // Equal expressions in several rules share their time.
-        let all: Vec<_> = texts.iter().enumerate().flat_map(|(rule, all)| all.iter().map(move |text| key(rule, text))).collect();
+        let all: Vec<_> = texts
+            .iter()
+            .enumerate()
+            .flat_map(|(rule, all)| all.iter().map(move |text| key(rule, text)))
+            .collect();
         for (call, ns) in &mut times.calls {
             *ns /= all.iter().filter(|other| *other == call).count() as f64;
         }
@@ -180,9 +198,12 @@ impl Times {
 impl Work {
     /// Measured nanoseconds, and weights.
     fn of_role(&self, p: &Protocol, role: RoleId) -> (f64, f64) {
-        let received = p.relations.iter().zip(&self.inputs).filter(|(relation, _)| relation.role == Some(role));
+        let received =
+            p.relations.iter().zip(&self.inputs).filter(|(relation, _)| relation.role == Some(role));
         let rules = p.rules_of(role).map(|(id, _)| self.rules[id.index()]);
-        rules.fold((0.0, received.map(|(_, weight)| weight).sum()), |sum, rule| (sum.0 + rule.0, sum.1 + rule.1))
+        rules.fold((0.0, received.map(|(_, weight)| weight).sum()), |sum, rule| {
+            (sum.0 + rule.0, sum.1 + rule.1)
+        })
     }
 }
 
@@ -196,7 +217,8 @@ struct Flow<'a> {
 
 impl<'a> Flow<'a> {
     fn of(model: &'a Model<'a>, p: &'a Protocol) -> Flow<'a> {
-        let driver = |rule| (walk::mentions(rule).iter().find(|m| m.drives(p)).map(|m| m.rel), model.fan_out(p, rule));
+        let driver =
+            |rule| (walk::mentions(rule).iter().find(|m| m.drives(p)).map(|m| m.rel), model.fan_out(p, rule));
         Flow { model, p, drivers: p.rules.iter().map(driver).collect() }
     }
 
@@ -223,7 +245,11 @@ impl<'a> Flow<'a> {
             }
             for (rel, relation) in p.relations.iter().enumerate().filter(|(_, relation)| is_input(relation)) {
                 // A view that is never stored counts no firings, but the rules that its changes trigger do.
-                let readers = self.drivers.iter().zip(&profiled).filter(|((driver, _), _)| *driver == Some(RelId(rel as u32)));
+                let readers = self
+                    .drivers
+                    .iter()
+                    .zip(&profiled)
+                    .filter(|((driver, _), _)| *driver == Some(RelId(rel as u32)));
                 let needed = readers.filter_map(|((_, fan_out), firings)| Some((*firings)? / fan_out));
                 rates[rel] = match profile.inputs.get(&relation.name) {
                     Some(input) => at(&input.received, instance),
@@ -236,7 +262,8 @@ impl<'a> Flow<'a> {
                 let sent = rule.head.relation().filter(|rel| is_input(p.relation(*rel)));
                 let rate = driver.map_or(0.0, |rel| rates[rel.index()]) * fan_out;
                 let is_new = |rel: &RelId| !profile.inputs.contains_key(&p.relation(*rel).name);
-                firings[i] = if rate > 0.0 { rate } else { sent.filter(is_new).map_or(0.0, |rel| rates[rel.index()]) };
+                firings[i] =
+                    if rate > 0.0 { rate } else { sent.filter(is_new).map_or(0.0, |rel| rates[rel.index()]) };
             }
         }
         (firings, rates)
@@ -245,7 +272,12 @@ impl<'a> Flow<'a> {
 
 impl Load {
     /// The share of a role's inputs that go to one partition under these routings, however many partitions there are.
-    pub fn commonest<'r>(&self, model: &Model<'_>, p: &Protocol, routings: impl Iterator<Item = (RelId, &'r Routing)>) -> f64 {
+    pub fn commonest<'r>(
+        &self,
+        model: &Model<'_>,
+        p: &Protocol,
+        routings: impl Iterator<Item = (RelId, &'r Routing)>,
+    ) -> f64 {
         let mut columns = Columns::new(p, model.profile, &self.firings);
         let (mut skewed, mut all) = (0.0, 0.0);
         for (rel, routing) in routings.filter(|(rel, _)| is_input(p.relation(*rel))) {
@@ -280,7 +312,8 @@ fn buffering(p: &Protocol, message: RelId) -> f64 {
 fn call_texts(p: &Protocol) -> Vec<Vec<String>> {
     let mut blocks = BTreeSet::new();
     let of_rule = |rule: &Rule| {
-        let shared = rule.on.filter(|(block, _)| !blocks.insert((rule.role, *block))).map_or(0, |(_, prefix)| prefix);
+        let shared =
+            rule.on.filter(|(block, _)| !blocks.insert((rule.role, *block))).map_or(0, |(_, prefix)| prefix);
         let exprs = walk::body_exprs(&rule.body[shared..]).into_iter();
         let exprs = exprs.chain(anabranch_lang::ir::query::head_exprs(&rule.head));
         exprs.filter(|e| calls(e) > 0).map(|e| e.tokens.0.to_string()).collect()

@@ -117,7 +117,8 @@ struct RawStep {
 /// All rewrites, in words.
 fn rewrites() -> String {
     let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
-    let all: Vec<String> = ["`naming`".into(), "`hoist`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
+    let all: Vec<String> =
+        ["`naming`".into(), "`hoist`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
     format!("{} or `partial`", all.join(", "))
 }
 

@@ -1,10 +1,10 @@
 //! The rewrites that the [`search`](super::search) may take next, with their results remembered.
 
+use super::Rewrite;
 use super::allocate::Sharding;
 use super::cost::{Load, Model};
 use super::origin::{carry_out_tagged, origin};
 use super::traffic::broadcasts;
-use super::Rewrite;
 use crate::analysis::{Side, Sides, Way, walk};
 use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns};
@@ -88,9 +88,14 @@ impl<'a> Moves<'a> {
         let p = &state.p;
         let rules = p.rules_of(role).map(|(_, rule)| {
             let reads: Vec<&str> = walk::mentions(rule).iter().map(|m| &*p.relation(m.rel).name).collect();
-            format!("{:?} {:?} {reads:?}", origin(rule), rule.head.relation().map(|rel| &p.relation(rel).name))
+            format!(
+                "{:?} {:?} {reads:?}",
+                origin(rule),
+                rule.head.relation().map(|rel| &p.relation(rel).name)
+            )
         });
-        let key = format!("{} {}: {}", p.role(role).name, p.role(role).shares_fate, rules.collect::<String>());
+        let key =
+            format!("{} {}: {}", p.role(role).name, p.role(role).shares_fate, rules.collect::<String>());
         if let Some(known) = self.keys.borrow().get(&key) {
             return known.clone();
         }
@@ -115,7 +120,11 @@ impl<'a> Moves<'a> {
                     let routings = candidate.routings.0.iter().map(|(rel, routing)| (*rel, routing));
                     let commonest = state.load.commonest(&self.model, p, routings);
                     let sharding = Sharding { commonest, steps_ns: None, is_built: false };
-                    found.push(Key { step: cohashed(&candidate.key), assumptions: why.assumptions, sharding });
+                    found.push(Key {
+                        step: cohashed(&candidate.key),
+                        assumptions: why.assumptions,
+                        sharding,
+                    });
                 }
                 Err(_) => refused.extend(std::iter::once(candidate.key).chain(candidate.also)),
             }
@@ -125,20 +134,28 @@ impl<'a> Moves<'a> {
         }
         if cohash::params::may_help(p, role) {
             let tables = || p.relations.iter().filter(|r| r.role == Some(role) && r.is_table());
-            let stored = refused.iter().filter(|key| tables().any(|table| table.columns.iter().any(|c| c.name == **key)));
+            let stored = refused
+                .iter()
+                .filter(|key| tables().any(|table| table.columns.iter().any(|c| c.name == **key)));
             found.extend(stored.take(SEQUENCED_KEYS).find_map(|key| self.key(state, cohashed(key))));
         }
-        let mut columns: Vec<(f64, String)> = refused.into_iter().map(|key| (self.skew(state, role, &key), key)).collect();
+        let mut columns: Vec<(f64, String)> =
+            refused.into_iter().map(|key| (self.skew(state, role, &key), key)).collect();
         columns.sort_by(|a, b| a.0.total_cmp(&b.0));
         let sequencer = explain::sequencer(p, name);
-        let sequenced = |(_, key)| self.key(state, Rewrite::Partial { role: name.clone(), key, sequencer: sequencer.clone() });
-        found.extend(columns.into_iter().filter(|(skew, _)| *skew < SKEWED).take(SEQUENCED_KEYS).find_map(sequenced));
+        let sequenced = |(_, key)| {
+            self.key(state, Rewrite::Partial { role: name.clone(), key, sequencer: sequencer.clone() })
+        };
+        found.extend(
+            columns.into_iter().filter(|(skew, _)| *skew < SKEWED).take(SEQUENCED_KEYS).find_map(sequenced),
+        );
         found
     }
 
     /// The share of a role's inputs that lack a column, or have its most frequent value.
     fn skew(&self, state: &State, role: RoleId, column: &str) -> f64 {
-        let by = |rel: RelId| (rel, over_columns(state.p.relation(rel), column).map_or(Routing::All, Routing::By));
+        let by =
+            |rel: RelId| (rel, over_columns(state.p.relation(rel), column).map_or(Routing::All, Routing::By));
         let routings: Vec<(RelId, Routing)> = inputs(&state.p, role).map(by).collect();
         state.load.commonest(&self.model, &state.p, routings.iter().map(|(rel, routing)| (*rel, routing)))
     }
@@ -147,22 +164,33 @@ impl<'a> Moves<'a> {
     pub fn key(&self, state: &State, step: Rewrite) -> Option<Key> {
         let done = super::carry_out(&state.p, &step).ok()?;
         let (p, after) = (&state.p, &done.protocol);
-        let named = |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));
+        let named =
+            |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));
         let (role, written) = (named(p)?, Routings::written(after, named(after)?));
-        let routing = |rel: RelId| written.0.iter().find(|(other, _)| after.relation(**other).name == p.relation(rel).name);
-        let commonest = state.load.commonest(&self.model, p, inputs(p, role).filter_map(|rel| Some((rel, routing(rel)?.1))));
+        let routing = |rel: RelId| {
+            written.0.iter().find(|(other, _)| after.relation(**other).name == p.relation(rel).name)
+        };
+        let commonest = state.load.commonest(
+            &self.model,
+            p,
+            inputs(p, role).filter_map(|rel| Some((rel, routing(rel)?.1))),
+        );
         let mut steps_ns = None;
         if let Rewrite::Partial { key, .. } = &step {
             let sequenced: Vec<RelId> = inputs(p, role).filter(|rel| routing(*rel).is_none()).collect();
             // Without a profile, an input that lacks the key is taken to be rare, and one that has it to be frequent.
             let is_frequent = |rel: &&RelId| {
-                self.model.profile.is_measured() || key != "req" && over_columns(p.relation(**rel), key).is_some()
+                self.model.profile.is_measured()
+                    || key != "req" && over_columns(p.relation(**rel), key).is_some()
             };
             let is_noticed = |rel: &&RelId| {
                 let now = format!("{}_now", p.relation(**rel).name);
                 after.relations.iter().any(|relation| relation.name.starts_with(&now))
             };
-            let cost = |rel: &RelId| state.load.rates[rel.index()] * if is_noticed(&rel) { STEP } else { state.load.roles[role.index()] };
+            let cost = |rel: &RelId| {
+                state.load.rates[rel.index()]
+                    * if is_noticed(&rel) { STEP } else { state.load.roles[role.index()] }
+            };
             steps_ns = Some(sequenced.iter().filter(is_frequent).map(cost).sum());
         }
         let sharding = Sharding { commonest, steps_ns, is_built: false };
@@ -194,7 +222,12 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
             (0, _) => &[crate::independent::NAME],
             (1, true) => &[crate::in_order::NAME, crate::monotone::NAME],
             (_, true) => &[crate::monotone::NAME],
-            (_, false) => &[crate::functional::NAME, crate::monotone::NAME, crate::echo::NAME, crate::state_machine::NAME],
+            (_, false) => &[
+                crate::functional::NAME,
+                crate::monotone::NAME,
+                crate::echo::NAME,
+                crate::state_machine::NAME,
+            ],
         };
         let split = |name: &'static str| Rewrite::Split(name, cut.clone());
         let mut options: Vec<Vec<Rewrite>> = decouplings.iter().map(|name| vec![split(name)]).collect();
@@ -203,16 +236,21 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
         {
             let event = names.clone().declare(&format!("{}_due", moved.head));
             let (head, rules) = (moved.head.clone(), moved.rule.into_iter().collect());
-            options.push(vec![Rewrite::Naming(Naming { role: name.clone(), head, rules, event }), split(crate::functional::NAME)]);
+            options.push(vec![
+                Rewrite::Naming(Naming { role: name.clone(), head, rules, event }),
+                split(crate::functional::NAME),
+            ]);
         }
         let calculating = cut.heads.iter().filter(|moved| !hoist::blocks(p, name, &moved.head).is_empty());
-        let calculating: Vec<Moved> = calculating.map(|moved| Moved { rule: None, ..moved.clone() }).collect();
+        let calculating: Vec<Moved> =
+            calculating.map(|moved| Moved { rule: None, ..moved.clone() }).collect();
         if !calculating.is_empty() {
             let hoist = [Rewrite::hoist(name, calculating)];
             options.extend(options.clone().into_iter().map(|steps| [&hoist[..], &steps].concat()));
         }
         // A part with little work may hold the state that keeps the rest from being partitioned.
-        let has_own_state = sides.relations.iter().any(|(rel, side)| *side == Side::Moves && p.relation(*rel).is_table());
+        let has_own_state =
+            sides.relations.iter().any(|(rel, side)| *side == Side::Moves && p.relation(*rel).is_table());
         let is_loose = has_own_state && sides.crossings.len() <= 1;
         let saving = if is_loose { moved.max(total / 4.0) } else { moved };
         if saving > total / 25.0 {
@@ -242,8 +280,12 @@ fn senders(p: &Protocol, role: RoleId) -> Vec<Cut> {
         group.1.push(Moved { head: p.relation(head).name.clone(), rule: number });
     }
     let role = &p.role(role).name;
-    let cut = |(_, heads): (bool, Vec<Moved>)| {
-        Cut { role: role.clone(), part: format!("{role}_{}", heads[0].head), heads, general: false, force: false }
+    let cut = |(_, heads): (bool, Vec<Moved>)| Cut {
+        role: role.clone(),
+        part: format!("{role}_{}", heads[0].head),
+        heads,
+        general: false,
+        force: false,
     };
     by_event.into_values().filter(|(broadcasts, _)| *broadcasts).map(cut).collect()
 }

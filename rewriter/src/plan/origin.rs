@@ -32,7 +32,9 @@ pub(super) fn origin(rule: &Rule) -> Option<usize> {
 pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     let mut done = carry_out(p, rewrite)?;
     let (Rewrite::Naming(naming), after) = (rewrite, &mut done.protocol) else { return Ok(done) };
-    let is_lost = |rule: &&Rule| origin(rule).is_some() && after.rules.iter().all(|other| origin(other) != origin(rule));
+    let is_lost = |rule: &&Rule| {
+        origin(rule).is_some() && after.rules.iter().all(|other| origin(other) != origin(rule))
+    };
     let lost = p.rules.iter().find(is_lost);
     let event = after.relations.iter_mut().find(|relation| relation.name == naming.event);
     if let Some((lost, event)) = lost.zip(event)
@@ -53,7 +55,8 @@ pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: Stuck) -> Stu
         let diagnostic = &mut refusal.diagnostic;
         diagnostic.primary.0 = source_of(base, &p, diagnostic.primary.0)?;
         let labels = std::mem::take(&mut diagnostic.labels).into_iter();
-        diagnostic.labels = labels.filter_map(|(span, text)| Some((source_of(base, &p, span)?, text))).collect();
+        diagnostic.labels =
+            labels.filter_map(|(span, text)| Some((source_of(base, &p, span)?, text))).collect();
         Some(Stuck { step: stuck.step, text: None, refusal })
     };
     stuck.text.as_ref().and_then(|_| relocated()).unwrap_or(stuck)

@@ -71,6 +71,18 @@ impl Grant {
     }
 }
 
+/// The requests of the original that lead to a rule which reads the clock, among the rules that are now those of `role`.
+pub fn reading_the_clock(base: &Protocol, scaled: &Protocol, role: &str) -> Vec<String> {
+    let whole = roles(scaled).find(|id| scaled.role(*id).name == role).map_or(role, |id| family(scaled, id));
+    let effects = crate::obligations::Effects::of(base);
+    let readers =
+        effects.iter().filter(|effects| effects.clock.is_some() && family(base, effects.rule.role) == whole);
+    let traffic = super::traffic::Traffic::of(base);
+    Vec::from_iter(
+        readers.flat_map(|effects| traffic.requests_firing(effects.rule)).collect::<BTreeSet<String>>(),
+    )
+}
+
 /// What a plan must keep to.
 #[derive(Clone, Debug, Default)]
 pub struct Limits {
@@ -184,7 +196,9 @@ impl<'a> Search<'a> {
         let (mut beam, mut idle_rounds) = (all.clone(), 0);
         for _ in 0..DEPTH {
             let mut next = Vec::new();
-            for (parent, role) in beam.iter().flat_map(|parent| parent.stuck().into_iter().map(move |role| (parent, role))) {
+            for (parent, role) in
+                beam.iter().flat_map(|parent| parent.stuck().into_iter().map(move |role| (parent, role)))
+            {
                 for state in self.moves.splits(&parent.state, role).iter() {
                     let mut new = state.steps[parent.state.steps.len()..].iter();
                     if new.all(|(step, assumptions)| limits.permit(step, assumptions, &mut withheld)) {
@@ -196,7 +210,8 @@ impl<'a> Search<'a> {
             // The same splits in another order.
             next.dedup_by(|a, b| (a.pressure() - b.pressure()).abs() < 1e-6);
             let least = all.iter().map(|c| c.pressure()).fold(f64::INFINITY, f64::min);
-            idle_rounds = if next.first().is_some_and(|c| c.pressure() < 0.97 * least) { 0 } else { idle_rounds + 1 };
+            idle_rounds =
+                if next.first().is_some_and(|c| c.pressure() < 0.97 * least) { 0 } else { idle_rounds + 1 };
             beam = next.iter().take(BEAM).cloned().collect();
             all.extend(next);
             if idle_rounds == 2 {
@@ -211,7 +226,8 @@ impl<'a> Search<'a> {
             let steps = apply(&self.subject.base, &plan).ok()?.steps;
             let assumptions = steps.into_iter().flat_map(|step| step.justification.assumptions);
             let assumptions: BTreeSet<Assumption> = assumptions.collect();
-            let is_granted = assumptions.iter().filter_map(Grant::of).all(|grant| limits.grants.contains(&grant));
+            let is_granted =
+                assumptions.iter().filter_map(Grant::of).all(|grant| limits.grants.contains(&grant));
             is_granted.then(|| (plan, self.prediction(candidate), assumptions))
         });
         let unchanged = || (self.plan(&self.unchanged()), self.original(), BTreeSet::new());
@@ -237,7 +253,9 @@ impl<'a> Search<'a> {
             let partitions = plan.roles.get(&role.name).and_then(|size| size.partitions);
             demand.sharding.map_or(1, |_| partitions.unwrap_or(PARTITIONS))
         });
-        let with = |partitions| self.prediction(&Candidate::new(state.clone(), keys.clone(), demands.clone(), partitions));
+        let with = |partitions| {
+            self.prediction(&Candidate::new(state.clone(), keys.clone(), demands.clone(), partitions))
+        };
         let others = budgets.iter().filter_map(|budget| allocate::allocate(&demands, *budget));
         Some((with(planned.collect()), others.map(with).collect()))
     }
@@ -245,12 +263,18 @@ impl<'a> Search<'a> {
     fn unchanged(&self) -> Candidate {
         let (state, deployed) = (self.start.clone(), &self.subject.sizes.partitions);
         let keys = vec![None; state.p.roles.len()];
-        let partitions = state.p.roles.iter().map(|role| deployed.get(&role.name).copied().unwrap_or(1)).collect();
+        let partitions =
+            state.p.roles.iter().map(|role| deployed.get(&role.name).copied().unwrap_or(1)).collect();
         let demands = self.demands(&state, &keys);
         Candidate::new(state, keys, demands, partitions)
     }
 
-    fn complete(&self, state: Rc<State>, limits: &Limits, withheld: &mut BTreeSet<BTreeSet<Grant>>) -> Option<Candidate> {
+    fn complete(
+        &self,
+        state: Rc<State>,
+        limits: &Limits,
+        withheld: &mut BTreeSet<BTreeSet<Grant>>,
+    ) -> Option<Candidate> {
         let key = |role| {
             let keys = self.moves.keys(&state, role);
             keys.iter().find(|key| limits.permit(&key.step, &key.assumptions, withheld)).cloned()
@@ -260,9 +284,15 @@ impl<'a> Search<'a> {
         let partitions = match limits.nodes {
             Some(budget) => allocate::allocate(&demands, budget)?,
             None => {
-                let all = |n: u32| Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, |_| n)));
-                let (whole, divided) = (allocate::costs(&demands, &all(1)), allocate::costs(&demands, &all(PARTITIONS)));
-                whole.iter().zip(divided).map(|(whole, divided)| if divided < *whole { PARTITIONS } else { 1 }).collect()
+                let all =
+                    |n: u32| Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, |_| n)));
+                let (whole, divided) =
+                    (allocate::costs(&demands, &all(1)), allocate::costs(&demands, &all(PARTITIONS)));
+                whole
+                    .iter()
+                    .zip(divided)
+                    .map(|(whole, divided)| if divided < *whole { PARTITIONS } else { 1 })
+                    .collect()
             }
         };
         keys.iter_mut().zip(&partitions).filter(|(_, n)| **n == 1).for_each(|(key, _)| *key = None);
@@ -289,7 +319,12 @@ impl<'a> Search<'a> {
                 Sharding { commonest, steps_ns: None, is_built: true }
             });
             let sharding = as_written.or(keys[role.index()].as_ref().map(|key| key.sharding));
-            Demand { instances: instances(role), ns: state.load.roles[role.index()], peers: peers.into_iter().collect(), sharding }
+            Demand {
+                instances: instances(role),
+                ns: state.load.roles[role.index()],
+                peers: peers.into_iter().collect(),
+                sharding,
+            }
         };
         roles(p).zip(peers).map(demand).collect()
     }
@@ -298,9 +333,14 @@ impl<'a> Search<'a> {
         let Candidate { state, keys, demands, partitions, costs } = candidate;
         let role = |id: RoleId| RoleCost {
             role: state.p.role(id).name.clone(),
-            partitions: (state.p.role(id).partitioned || keys[id.index()].is_some()).then_some(partitions[id.index()]),
+            partitions: (state.p.role(id).partitioned || keys[id.index()].is_some())
+                .then_some(partitions[id.index()]),
             ns: costs[id.index()],
-            costliest: state.load.costliest(&state.p, id).and_then(|rule| origin(&state.p.rules[rule.index()])).map(|n| RuleId(n as u32)),
+            costliest: state
+                .load
+                .costliest(&state.p, id)
+                .and_then(|rule| origin(&state.p.rules[rule.index()]))
+                .map(|n| RuleId(n as u32)),
         };
         Prediction {
             gain: self.unchanged().highest().max(1e-9) / candidate.highest().max(1e-9),
@@ -312,7 +352,8 @@ impl<'a> Search<'a> {
 
     fn plan(&self, candidate: &Candidate) -> Plan {
         let name = &self.subject.base.name;
-        let mut plan = Plan { protocol: Some(name.clone()), name: format!("{name}_scaled"), ..Plan::default() };
+        let mut plan =
+            Plan { protocol: Some(name.clone()), name: format!("{name}_scaled"), ..Plan::default() };
         let splits = candidate.state.steps.iter().map(|(step, _)| step);
         let steps = splits.chain(candidate.keys.iter().flatten().map(|key| &key.step));
         plan.steps = steps.map(|step| Step { rewrite: step.clone(), place: 0..0 }).collect();
@@ -328,16 +369,24 @@ impl<'a> Search<'a> {
 
 impl Limits {
     /// Whether a step may be taken. Notes the grants that it lacks.
-    fn permit(&self, step: &Rewrite, assumptions: &[Assumption], withheld: &mut BTreeSet<BTreeSet<Grant>>) -> bool {
+    fn permit(
+        &self,
+        step: &Rewrite,
+        assumptions: &[Assumption],
+        withheld: &mut BTreeSet<BTreeSet<Grant>>,
+    ) -> bool {
         // A part's name depends on the steps before it.
         let is_same = |refuted: &Rewrite| match (refuted, step) {
             (Rewrite::Split(a, one), Rewrite::Split(b, other)) => a == b && one.heads == other.heads,
             _ => refuted == step,
         };
-        if self.refuted_steps.iter().any(is_same) || assumptions.iter().any(|a| self.refuted_assumptions.contains(a)) {
+        if self.refuted_steps.iter().any(is_same)
+            || assumptions.iter().any(|a| self.refuted_assumptions.contains(a))
+        {
             return false;
         }
-        let lacking: BTreeSet<Grant> = assumptions.iter().filter_map(Grant::of).filter(|g| !self.grants.contains(g)).collect();
+        let lacking: BTreeSet<Grant> =
+            assumptions.iter().filter_map(Grant::of).filter(|g| !self.grants.contains(g)).collect();
         let is_permitted = lacking.is_empty();
         withheld.extend((!is_permitted).then_some(lacking));
         is_permitted
@@ -345,7 +394,12 @@ impl Limits {
 }
 
 impl Candidate {
-    fn new(state: Rc<State>, keys: Vec<Option<Key>>, demands: Vec<Demand>, partitions: Vec<u32>) -> Candidate {
+    fn new(
+        state: Rc<State>,
+        keys: Vec<Option<Key>>,
+        demands: Vec<Demand>,
+        partitions: Vec<u32>,
+    ) -> Candidate {
         Candidate { costs: allocate::costs(&demands, &partitions), state, keys, demands, partitions }
     }
 
@@ -367,7 +421,9 @@ impl Candidate {
     /// The busiest roles, as far as more partitions would not relieve them.
     fn stuck(&self) -> Vec<RoleId> {
         let is_stuck = |role: &RoleId| {
-            let divides = |sharding: Sharding| sharding.commonest < 0.2 && sharding.steps_ns.is_none_or(|ns| ns < self.highest() / 4.0);
+            let divides = |sharding: Sharding| {
+                sharding.commonest < 0.2 && sharding.steps_ns.is_none_or(|ns| ns < self.highest() / 4.0)
+            };
             self.costs[role.index()] >= 0.8 * self.highest()
                 && !self.state.p.role(*role).partitioned
                 && !self.demands[role.index()].sharding.is_some_and(divides)

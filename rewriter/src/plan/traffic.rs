@@ -3,8 +3,8 @@
 //!
 //! Each kind of request is followed separately, and has one response. What only timers trigger is rare, and does not count.
 
-use super::profile::{Input, Profile};
 use super::auto::INSTANCES;
+use super::profile::{Input, Profile};
 use crate::Cut;
 use crate::analysis::{local_head, sides, walk};
 use crate::routing::is_input;
@@ -85,10 +85,17 @@ impl<'p> Traffic<'p> {
         let firings = p.rules.iter().map(|rule| mean(&|asked| self.firings(rule, asked))).collect();
         let inputs = (0..).map(RelId).zip(&p.relations).filter(|(_, relation)| is_input(relation));
         let inputs = inputs.map(|(rel, relation)| {
-            let received = mean(&|asked| if asked.live.contains(&rel) { self.arriving(rel, asked) as f64 } else { 0.0 });
+            let received =
+                mean(&|asked| if asked.live.contains(&rel) { self.arriving(rel, asked) as f64 } else { 0.0 });
             (relation.name.clone(), Input { received, columns: Vec::new() })
         });
         Profile { firings, inputs: inputs.collect(), ..Profile::default() }
+    }
+
+    /// The names of the requests that lead to a rule.
+    pub fn requests_firing(&self, rule: &Rule) -> Vec<String> {
+        let firing = self.requests.iter().filter(|asked| asked.fires(self.p, rule));
+        firing.map(|asked| self.p.relation(asked.request).name.clone()).collect()
     }
 
     fn firings(&self, rule: &Rule, asked: &Asked) -> f64 {
@@ -97,9 +104,12 @@ impl<'p> Traffic<'p> {
             return 0.0;
         }
         if answers(rule).is_some() {
-            return 1.0 / p.rules.iter().filter(|other| answers(other).is_some() && asked.fires(p, other)).count() as f64;
+            return 1.0
+                / p.rules.iter().filter(|other| answers(other).is_some() && asked.fires(p, other)).count()
+                    as f64;
         }
-        let messages = walk::mentions(rule).into_iter().filter(|m| m.drives(p) && is_input(p.relation(m.rel)));
+        let messages =
+            walk::mentions(rule).into_iter().filter(|m| m.drives(p) && is_input(p.relation(m.rel)));
         let matches = messages.map(|m| self.arriving(m.rel, asked)).max().unwrap_or(1);
         let to = rule.head.relation().and_then(|rel| p.relation(rel).role).filter(|_| broadcasts(p, rule));
         (matches * to.map_or(1, |role| self.instances(role))) as f64

@@ -1,0 +1,260 @@
+//! The gain of a scaled protocol: its throughput relative to the original's, with a machine for each node.
+//!
+//! A deployment takes as many operations per second as its busiest node can. So the gain is the ratio of the CPU times per
+//! operation of the two busiest nodes, measured at saturation. The nodes take turns on this machine, at several numbers of
+//! clients. A node's cost is its lowest over these numbers, since on its own machine its batches would grow as it got busier.
+//! All deployments are measured in every round, so that a disturbance of the machine affects them alike.
+
+use crate::report::median;
+use crate::turns::Run;
+use crate::{Deployed, Target};
+use serde::{Deserialize, Serialize};
+use std::fmt::{self, Write};
+use std::io::{Error, Result};
+use std::time::Duration;
+
+/// Operations per turn at which a node's cost is near its lowest.
+const BATCH: usize = 1024;
+/// Clients are not added beyond this latency, since retries and elections would then be measured.
+const LONGEST_LATENCY: f64 = 0.12;
+const PILOT_CLIENTS: usize = 128;
+
+/// The median and the range of a figure over the rounds.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Spread {
+    /// The median.
+    pub median: f64,
+    /// The lowest.
+    pub low: f64,
+    /// The highest.
+    pub high: f64,
+}
+
+impl Spread {
+    fn of(figures: impl Iterator<Item = f64>) -> Spread {
+        let all: Vec<f64> = figures.collect();
+        let (low, high) = all.iter().fold((f64::MAX, 0.0_f64), |(low, high), x| (low.min(*x), high.max(*x)));
+        Spread { median: median(all).unwrap_or(0.0), low, high }
+    }
+}
+
+/// As a ratio: `2.10× (1.95–2.31)`.
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.2}× ({:.2}–{:.2})", self.median, self.low, self.high)
+    }
+}
+
+/// The figures of one deployment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Gain {
+    /// The protocol.
+    pub name: String,
+    /// Its number of nodes.
+    pub nodes: usize,
+    /// Its throughput relative to the first deployment's, with a machine for each node.
+    pub gain: Spread,
+    /// Operations per second as it ran, with all nodes sharing this machine.
+    pub throughput: Spread,
+    /// Each role, in the protocol's order.
+    pub roles: Vec<RoleTime>,
+    /// The share of requests that were refused or got no response. They are not counted.
+    pub failed: f64,
+}
+
+/// The busiest node of a role.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RoleTime {
+    /// The role.
+    pub role: String,
+    /// Its number of nodes.
+    pub nodes: usize,
+    /// Microseconds of CPU time per operation of the whole deployment.
+    pub cpu_us: f64,
+}
+
+impl Gain {
+    /// The role that limits the throughput.
+    pub fn bottleneck(&self) -> &RoleTime {
+        self.roles.iter().max_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us)).expect("a deployment has a role")
+    }
+}
+
+/// Runs operations on one deployment, and keeps count of them.
+pub struct Loaded<'a> {
+    target: &'a Deployed,
+    sent: u64,
+    answered: u64,
+    /// Seconds per operation while the nodes take turns.
+    pace: f64,
+}
+
+impl<'a> Loaded<'a> {
+    /// Warms a deployment up.
+    ///
+    /// # Errors
+    /// If most requests are refused or get no response.
+    pub fn warm(target: &'a Deployed) -> Result<Loaded<'a>> {
+        let mut loaded = Loaded { target, sent: 0, answered: 0, pace: 0.0 };
+        // The first requests may fail while a leader is elected.
+        if loaded.run(PILOT_CLIENTS as u64, PILOT_CLIENTS, false).is_err() {
+            std::thread::sleep(Duration::from_secs(2));
+            loaded.run(PILOT_CLIENTS as u64, PILOT_CLIENTS, false)?;
+        }
+        let mut clients = PILOT_CLIENTS;
+        for _ in 0..2 {
+            let run = loaded.run(2 * clients as u64, clients, true)?;
+            loaded.pace = run.elapsed.as_secs_f64() / (run.answered + run.refused) as f64;
+            clients = loaded.at_most(4 * BATCH);
+        }
+        Ok(loaded)
+    }
+
+    /// The requests that were answered so far.
+    pub fn answered(&self) -> u64 {
+        self.answered
+    }
+
+    /// By node, the nanoseconds of CPU time per operation in one saturated run.
+    pub fn cpu_ns(&mut self, duration: Duration) -> Result<Vec<f64>> {
+        self.costs(self.at_most(2 * BATCH), duration)
+    }
+
+    fn at_most(&self, clients: usize) -> usize {
+        clients.min(((LONGEST_LATENCY / self.pace) as usize).max(16))
+    }
+
+    /// Whole waves of requests that take about this long.
+    fn operations(&self, clients: usize, duration: Duration) -> u64 {
+        ((duration.as_secs_f64() / self.pace) as u64 / clients as u64).max(2) * clients as u64
+    }
+
+    fn costs(&mut self, clients: usize, duration: Duration) -> Result<Vec<f64>> {
+        let run = self.run(self.operations(clients, duration), clients, true)?;
+        Ok(run.cpu_ns.iter().map(|ns| *ns as f64 / run.answered as f64).collect())
+    }
+
+    fn throughput(&mut self, duration: Duration) -> Result<f64> {
+        let clients = self.at_most(BATCH);
+        let run = self.run(self.operations(clients, duration), clients, false)?;
+        Ok(run.answered as f64 / run.elapsed.as_secs_f64().max(1e-9))
+    }
+
+    fn run(&mut self, operations: u64, clients: usize, in_turns: bool) -> Result<Run> {
+        let run = self.target.run(self.sent, operations, clients, in_turns)?;
+        let Run { answered, refused, unanswered, .. } = run;
+        self.sent += answered + refused + unanswered;
+        self.answered += answered;
+        match refused + unanswered > answered || answered == 0 {
+            true => Err(Error::other(mostly_failed(&self.target.name(), answered, refused, unanswered))),
+            false => Ok(run),
+        }
+    }
+}
+
+/// Why a workload that mostly fails is not measured.
+pub fn mostly_failed(protocol: &str, answered: u64, refused: u64, unanswered: u64) -> String {
+    format!(
+        "most requests to `{protocol}` fail, so there is nothing to measure: {answered} answered, {refused} refused, \
+         {unanswered} without a response\n  help: choose valid requests and arguments with `--workload FILE`"
+    )
+}
+
+/// Measures deployments against the first one. Each run takes about `duration`; `begin` is told the number of each round.
+pub fn gains(
+    targets: &[&Deployed],
+    rounds: usize,
+    duration: Duration,
+    mut begin: impl FnMut(usize),
+) -> Result<Vec<Gain>> {
+    let mut loaded: Vec<Loaded<'_>> =
+        targets.iter().map(|target| Loaded::warm(target)).collect::<Result<_>>()?;
+    let levels = |loaded: &Loaded<'_>| {
+        let partitions =
+            loaded.target.deployment().roles.iter().map(|role| role.partitions).max().unwrap_or(1);
+        let mut levels = [1, 4, partitions as usize].map(|batches| loaded.at_most(batches * BATCH)).to_vec();
+        levels.sort_unstable();
+        levels.dedup_by(|more, fewer| *more < *fewer + *fewer / 4);
+        levels
+    };
+    let levels: Vec<Vec<usize>> = loaded.iter().map(levels).collect();
+    // By deployment, level and round: the cost of each node.
+    let mut costs: Vec<Vec<Vec<Vec<f64>>>> =
+        levels.iter().map(|levels| vec![Vec::new(); levels.len()]).collect();
+    let mut throughputs = vec![Vec::new(); targets.len()];
+    for round in 0..rounds.max(1) {
+        begin(round + 1);
+        for (i, loaded) in loaded.iter_mut().enumerate() {
+            for (level, clients) in levels[i].iter().enumerate() {
+                costs[i][level].push(loaded.costs(*clients, duration)?);
+            }
+            throughputs[i].push(loaded.throughput(duration)?);
+        }
+    }
+    let roles: Vec<_> = targets.iter().zip(&costs).map(|(target, costs)| by_role(target, costs)).collect();
+    let busiest =
+        |target: usize, round: usize| roles[target].iter().map(|(_, ns)| ns[round]).fold(1e-9, f64::max);
+    let gain = |(i, loaded): (usize, &Loaded<'_>)| Gain {
+        name: loaded.target.name(),
+        nodes: loaded.target.nodes().len(),
+        gain: Spread::of((0..rounds.max(1)).map(|round| busiest(0, round) / busiest(i, round))),
+        throughput: Spread::of(throughputs[i].iter().copied()),
+        roles: roles[i].iter().map(|(role, _)| role.clone()).collect(),
+        failed: 1.0 - loaded.answered as f64 / loaded.sent as f64,
+    };
+    Ok(loaded.iter().enumerate().map(gain).collect())
+}
+
+/// Each role with the cost of its busiest node in each round, at the number of clients where that is lowest.
+fn by_role(target: &Deployed, levels: &[Vec<Vec<f64>>]) -> Vec<(RoleTime, Vec<f64>)> {
+    let mut first = 0;
+    let of_role = |role: &anabranch::deploy::RoleDeployment| {
+        let nodes = first..first + (role.instances * role.partitions) as usize;
+        first = nodes.end;
+        let (ns, rounds) = lowest(levels, nodes.clone());
+        (RoleTime { role: role.name.clone(), nodes: nodes.len(), cpu_us: ns / 1000.0 }, rounds)
+    };
+    target.deployment().roles.iter().map(of_role).collect()
+}
+
+/// The busiest of some nodes is chosen by its median: the highest of many noisy figures would be too high.
+fn lowest(levels: &[Vec<Vec<f64>>], nodes: std::ops::Range<usize>) -> (f64, Vec<f64>) {
+    let busiest = |rounds: &Vec<Vec<f64>>| {
+        let of_node = |node: usize| Vec::from_iter(rounds.iter().map(|costs| costs[node]));
+        let all = nodes.clone().map(of_node).map(|costs| (median(costs.clone()).unwrap_or(0.0), costs));
+        all.max_by(|a, b| a.0.total_cmp(&b.0))
+    };
+    levels.iter().filter_map(busiest).min_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default()
+}
+
+/// A table of gains.
+pub fn table(gains: &[Gain]) -> String {
+    let width = gains.iter().map(|gain| gain.name.len()).max().unwrap_or(0);
+    let mut out =
+        format!("{:width$}  nodes  {:22}  {:>11}  busiest node\n", "", "gain (range)", "op/s as run");
+    for (i, gain) in gains.iter().enumerate() {
+        let (ratio, busiest) = (if i == 0 { "1".into() } else { gain.gain.to_string() }, gain.bottleneck());
+        let Gain { name, nodes, throughput, .. } = gain;
+        let _ = write!(out, "{name:width$}  {nodes:>5}  {ratio:22}  {:>11.0}  ", throughput.median);
+        let _ = write!(out, "{}, {:.2} µs per operation", busiest.role, busiest.cpu_us);
+        if gain.failed >= 0.005 {
+            let _ = write!(out, "; {:.0}% of requests failed and are not counted", 100.0 * gain.failed);
+        }
+        out.push('\n');
+    }
+    out + "The gain is the ratio of throughputs with a machine for each node, from the CPU time of the busiest node.\n\
+           As run, all nodes shared this machine.\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_costs_what_its_busiest_node_costs_at_the_best_level() {
+        let small_batches = vec![vec![9.0, 8.0], vec![9.0, 8.0], vec![9.0, 8.0]];
+        // One disturbed round does not make node 0 the busiest.
+        let large_batches = vec![vec![2.0, 3.0], vec![7.0, 3.5], vec![2.0, 3.1]];
+        assert_eq!(lowest(&[small_batches, large_batches], 0..2), (3.1, vec![3.0, 3.5, 3.1]));
+    }
+}

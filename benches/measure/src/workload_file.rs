@@ -1,0 +1,242 @@
+//! Workload files: a mix of requests, the distributions of their arguments, and the deployment to measure.
+//!
+//! ```toml
+//! durability = "off"
+//! instances.store = 3
+//!
+//! [[request]]
+//! name = "put"
+//! weight = 9
+//! args.key = { zipf = 100000 }
+//! args.value = { payload = 100 }
+//! ```
+
+use crate::workload::{Argument, Distribution, Kind, Numbers};
+use crate::{Shape, Workload, WorkloadError};
+use anabranch_core::data::Schema;
+use anabranch_core::node::{Layout, Protocol, RequestInfo};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use toml::Spanned;
+
+const MOST_PAYLOAD: usize = 1 << 20;
+const MOST_ZIPF: u64 = 10_000_000;
+const MOST_INSTANCES: u32 = 1000;
+/// The values of `durability`, the weakest first.
+pub const DURABILITIES: [&str; 3] = ["off", "speculative", "group-commit"];
+
+/// A parsed workload file. The default is an empty file.
+#[derive(Clone, Debug, Default)]
+pub struct WorkloadFile {
+    text: String,
+    raw: Raw,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Raw {
+    durability: Option<Spanned<String>>,
+    payload: Option<Spanned<usize>>,
+    #[serde(default)]
+    instances: BTreeMap<Spanned<String>, u32>,
+    #[serde(default)]
+    request: Vec<RawRequest>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawRequest {
+    name: Spanned<String>,
+    weight: Option<u32>,
+    #[serde(default)]
+    args: BTreeMap<Spanned<String>, RawArgument>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table such as { uniform = 1000 }, { zipf = 1000 } or { constant = 7 }"
+)]
+struct RawArgument {
+    uniform: Option<u64>,
+    zipf: Option<u64>,
+    exponent: Option<f64>,
+    constant: Option<toml::Value>,
+    payload: Option<usize>,
+}
+
+impl WorkloadFile {
+    /// Reads a file's text. An error begins with its line and column.
+    pub fn parse(text: &str) -> Result<WorkloadFile, String> {
+        let mut file = WorkloadFile { text: text.to_owned(), raw: Raw::default() };
+        file.raw = toml::from_str(text).map_err(|e| file.at(e.span().unwrap_or(0..0), e.message()))?;
+        let Raw { durability, payload, instances, request } = &file.raw;
+        if let Some(durability) = durability.as_ref().filter(|d| !DURABILITIES.contains(&&**d.get_ref())) {
+            return Err(file.at(durability.span(), &format!("`durability` is one of {DURABILITIES:?}")));
+        }
+        if let Some(payload) = payload.as_ref().filter(|bytes| *bytes.get_ref() > MOST_PAYLOAD) {
+            return Err(file.at(payload.span(), &format!("`payload` is at most {MOST_PAYLOAD} bytes")));
+        }
+        if let Some((role, _)) = instances.iter().find(|(_, n)| !(1..=MOST_INSTANCES).contains(*n)) {
+            return Err(file.at(role.span(), &format!("a role has 1 to {MOST_INSTANCES} instances")));
+        }
+        for (name, argument) in request.iter().flat_map(|request| &request.args) {
+            argument.check().map_err(|problem| file.at(name.span(), &problem))?;
+        }
+        match request.first().filter(|_| request.iter().all(|request| request.weight == Some(0))) {
+            Some(first) => Err(file.at(first.name.span(), &WorkloadError::NoWeight.to_string())),
+            None => Ok(file),
+        }
+    }
+
+    /// Checks the file's names against a protocol's roles, and against its requests with their arguments.
+    pub fn check_names(&self, roles: &[&str], requests: &[(&str, Vec<&str>)]) -> Result<(), String> {
+        let known = |name: &Spanned<String>, what: &str, all: &[&str]| {
+            let found = all.iter().position(|other| other == name.get_ref());
+            let help = if all.is_empty() {
+                "there is none".into()
+            } else {
+                format!("write one of {}", all.join(", "))
+            };
+            found.ok_or_else(|| {
+                self.at(name.span(), &format!("there is no {what} `{}`\n  help: {help}", name.get_ref()))
+            })
+        };
+        self.raw.instances.keys().try_for_each(|role| known(role, "role", roles).map(drop))?;
+        let names: Vec<&str> = requests.iter().map(|(name, _)| *name).collect();
+        for request in &self.raw.request {
+            let (_, arguments) = &requests[known(&request.name, "request", &names)?];
+            request.args.keys().try_for_each(|name| known(name, "argument", arguments).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// The text that it was parsed from.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The durability to measure with, if the file sets one.
+    pub fn durability(&self) -> Option<&str> {
+        self.raw.durability.as_ref().map(|durability| &**durability.get_ref())
+    }
+
+    /// The numbers of instances that the file sets, by role.
+    pub fn instances(&self) -> BTreeMap<String, u32> {
+        self.raw.instances.iter().map(|(role, n)| (role.get_ref().clone(), *n)).collect()
+    }
+
+    /// The requests and their weights. If the file names none: the first request, and each other one that shares an
+    /// argument with it and needs no earlier response.
+    pub fn mix(&self, protocol: &dyn Protocol) -> Vec<(String, u32)> {
+        if !self.raw.request.is_empty() {
+            return self
+                .raw
+                .request
+                .iter()
+                .map(|r| (r.name.get_ref().clone(), r.weight.unwrap_or(1)))
+                .collect();
+        }
+        let requests = protocol.requests();
+        let Some((first, others)) = requests.split_first() else { return Vec::new() };
+        let is_related = |other: &&RequestInfo| {
+            other.args.iter().any(|(name, _)| first.args.iter().any(|(shared, _)| shared == name))
+                && !other
+                    .args
+                    .iter()
+                    .any(|(_, schema)| matches!(schema, Schema::Id | Schema::Req | Schema::Addr(_)))
+                && other.gone.is_none()
+        };
+        std::iter::once(first)
+            .chain(others.iter().filter(is_related))
+            .map(|r| (r.name.to_owned(), 1))
+            .collect()
+    }
+
+    /// Prepares the requests.
+    pub fn workload(&self, protocol: &dyn Protocol, layout: &Layout) -> Result<Workload, WorkloadError> {
+        let default = Shape::default();
+        let shape =
+            Shape { payload: self.raw.payload.as_ref().map_or(default.payload, |n| *n.get_ref()), ..default };
+        let kind = |(i, (request, weight)): (usize, (String, u32))| {
+            let given = self.raw.request.get(i).into_iter().flat_map(|request| &request.args);
+            let arguments =
+                given.map(|(name, argument)| (name.get_ref().clone(), argument.generator(&shape)));
+            Kind { request, weight, arguments: arguments.collect() }
+        };
+        let kinds: Vec<Kind> = self.mix(protocol).into_iter().enumerate().map(kind).collect();
+        if kinds.is_empty() {
+            return Err(WorkloadError::NoRequests);
+        }
+        // Enough requests to show most of the keys.
+        let arguments = self.raw.request.iter().flat_map(|request| request.args.values());
+        let keys =
+            arguments.filter_map(|argument| argument.uniform.or(argument.zipf)).fold(shape.keys, u64::max);
+        Workload::mixed(protocol, layout, &kinds, &shape, keys.saturating_mul(4).min(1 << 20) as usize)
+    }
+
+    fn at(&self, place: Range<usize>, message: &str) -> String {
+        let before = self.text.get(..place.start).unwrap_or_default();
+        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+        format!("{}:{column}: {message}", before.matches('\n').count() + 1)
+    }
+}
+
+impl RawArgument {
+    fn check(&self) -> Result<(), String> {
+        let RawArgument { uniform, zipf, exponent, constant, payload } = self;
+        let kinds = [uniform.is_some(), zipf.is_some(), constant.is_some()]
+            .into_iter()
+            .filter(|given| *given)
+            .count();
+        Err(match () {
+            _ if kinds > 1 => "write only one of `uniform`, `zipf` and `constant`".into(),
+            _ if constant.is_some() && payload.is_some() => "a `constant` takes no `payload`".into(),
+            _ if exponent.is_some_and(|e| zipf.is_none() || !(0.0..=10.0).contains(&e)) => {
+                "`exponent` goes with `zipf`, and is between 0 and 10".into()
+            }
+            _ if *uniform == Some(0) => "`uniform` is the number of different values, at least 1".into(),
+            _ if zipf.is_some_and(|n| !(1..=MOST_ZIPF).contains(&n)) => {
+                format!("`zipf` is the number of different values, from 1 to {MOST_ZIPF}")
+            }
+            _ if payload.is_some_and(|bytes| bytes > MOST_PAYLOAD) => {
+                format!("`payload` is at most {MOST_PAYLOAD} bytes")
+            }
+            _ => return Ok(()),
+        })
+    }
+
+    fn generator(&self, shape: &Shape) -> Argument {
+        let numbers = match (&self.constant, self.zipf) {
+            (Some(toml::Value::String(text)), _) => return Argument::Constant(text.clone()),
+            (Some(value), _) => return Argument::Constant(value.to_string()),
+            (None, Some(n)) => Numbers::zipf(n, self.exponent.unwrap_or(0.99)),
+            (None, None) => Numbers::Uniform(self.uniform.unwrap_or(shape.keys)),
+        };
+        let keyed = self.uniform.or(self.zipf).is_some();
+        Argument::Random(Distribution { numbers, text: self.payload, bytes: self.payload, keyed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_have_their_place() {
+        let error = |text: &str| {
+            let file = WorkloadFile::parse(text);
+            file.and_then(|file| file.check_names(&["store"], &[("put", vec!["key"])])).unwrap_err()
+        };
+        let put = "[[request]]\nname = 'put'\n";
+        assert!(error("durability = 'some'").starts_with("1:14: `durability` is one of"));
+        assert!(error("instances.shop = 2").starts_with("1:11: there is no role `shop`"));
+        assert!(error("[[request]]\nname = 'get'").starts_with("2:8: there is no request `get`"));
+        assert!(error(&format!("{put}weight = 0")).contains("every request has weight 0"));
+        assert!(error(&format!("{put}args.k = {{ zipf = 9 }}")).starts_with("3:6: there is no argument `k`"));
+        assert!(error(&format!("{put}args.key = {{ zipf = 0 }}")).starts_with("3:6: `zipf` is the number"));
+        assert!(error(&format!("{put}args.key = {{ zipf = 2, uniform = 2 }}")).contains("only one of"));
+        assert!(error(&format!("{put}args.key = 7")).contains("{ constant = 7 }"));
+    }
+}

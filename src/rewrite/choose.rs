@@ -1,0 +1,163 @@
+//! Takes the best plan of a search that the comparison does not refute.
+
+use super::{Comparison, Original};
+use crate::exit::{CommandError, Exit, Result};
+use anabranch_dsl::ir::RoleId;
+use anabranch_rewriter::plan::search::{Found, Grant, LEAST_GAIN, Limits, Prediction, Search, Sizes};
+use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anabranch_rewriter::{Assumption, explain};
+use std::collections::BTreeSet;
+
+/// How many plans are compared before the search gives up.
+const ATTEMPTS: usize = 6;
+
+/// A plan whose result may be written.
+pub struct Chosen {
+    pub found: Found,
+    pub derivation: Derivation,
+    /// What the comparison covered.
+    pub checked: String,
+}
+
+/// What a plan could gain with more assumptions.
+pub struct Offer {
+    pub gain: f64,
+    /// The arguments of `--assume`.
+    pub grants: String,
+    pub assumptions: Vec<Assumption>,
+}
+
+impl Offer {
+    /// Such as: 2.1× with `--assume keys`, if …
+    pub fn text(&self) -> String {
+        let assumptions: Vec<String> = self.assumptions.iter().map(ToString::to_string).collect();
+        format!(
+            "{:.1}× predicted with `--assume {}`, if {}",
+            self.gain,
+            self.grants,
+            assumptions.join("; and if ")
+        )
+    }
+}
+
+/// Refuses a budget that the original's instances exceed.
+pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()> {
+    let p = &original.base;
+    let instances = |role: RoleId| sizes.instances[&p.role(p.family(role)).name];
+    let roles = || (0..p.roles.len() as u32).map(RoleId);
+    let needed: u32 = roles().map(instances).sum();
+    let each: Vec<String> =
+        roles().map(|role| format!("{} {}", instances(role), p.role(role).name)).collect();
+    match nodes < needed {
+        true => Err(CommandError::usage(format!(
+            "`{}` already needs {needed} nodes ({}), and instances are never removed\n  help: pass a larger `--nodes`",
+            p.name,
+            each.join(", ")
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Searches, compares, and searches again without what the comparison refuted. If nothing gains, it gives the search's result
+/// as the inner error. `show` is called for each plan before it is compared.
+pub fn best(
+    original: &Original,
+    search: &Search<'_>,
+    limits: &mut Limits,
+    comparison: Comparison,
+    show: impl Fn(&Found, &Derivation),
+) -> Result<std::result::Result<Chosen, Found>> {
+    let mut attempts = 0;
+    loop {
+        let found = search.best(limits);
+        if found.prediction.gain < LEAST_GAIN {
+            return Ok(Err(found));
+        }
+        let derivation = original.derive(&found.plan)?;
+        show(&found, &derivation);
+        attempts += 1;
+        let rejected = match comparison.run(original, &derivation) {
+            Ok(checked) => return Ok(Ok(Chosen { found, derivation, checked })),
+            Err(rejected) => rejected,
+        };
+        match rejected.assumption {
+            _ if attempts == ATTEMPTS => return Err(rejected.error),
+            Some(assumption) => limits.refuted_assumptions.push(*assumption),
+            None if rejected.error.exit == Exit::Violation => {
+                let differs = |plan: &Plan| {
+                    plan::apply(&original.as_deployed(), plan)
+                        .is_ok_and(|shorter| comparison.differs(original, &shorter))
+                };
+                let steps = &found.plan.steps;
+                let first = (1..steps.len())
+                    .find(|n| differs(&Plan { steps: steps[..*n].to_vec(), ..found.plan.clone() }));
+                limits
+                    .refuted_steps
+                    .extend(steps[..first.unwrap_or(steps.len())].last().map(|step| step.rewrite.clone()));
+            }
+            None => return Err(rejected.error),
+        }
+        println!("\nThis plan is rejected: {}\nSearching for the next best plan.\n", rejected.error.message);
+    }
+}
+
+/// The grants that would raise the predicted gain, each by itself and all together.
+pub fn offers(search: &Search<'_>, limits: &Limits, found: &Found) -> Vec<Offer> {
+    let all = (!found.withheld.is_empty()).then(|| Grant::ALL.into_iter().map(|(grant, _)| grant).collect());
+    let mut offers: Vec<Offer> = Vec::new();
+    for grants in found.withheld.iter().chain(&all) {
+        let better = search.best(&Limits { grants: &limits.grants | grants, ..limits.clone() });
+        let is_new = |assumption: &Assumption| {
+            Grant::of(assumption).is_some_and(|grant| !limits.grants.contains(&grant))
+        };
+        let words: BTreeSet<&str> =
+            better.assumptions.iter().filter_map(Grant::of).map(Grant::word).collect();
+        let offer = Offer {
+            gain: better.prediction.gain,
+            grants: Vec::from_iter(words).join(","),
+            assumptions: better.assumptions.into_iter().filter(is_new).collect(),
+        };
+        let is_known = offers.iter().any(|other| other.grants == offer.grants);
+        if offer.gain >= LEAST_GAIN * found.prediction.gain && !offer.assumptions.is_empty() && !is_known {
+            offers.push(offer);
+        }
+    }
+    offers
+}
+
+/// Names the role that limits a deployment's throughput, and its most expensive rule.
+pub fn bottleneck(original: &Original, prediction: &Prediction) -> String {
+    let role = &prediction.roles[prediction.bottleneck];
+    let rule = role.costliest.map(|id| &original.base.rules[id.index()]).map(|rule| {
+        let text = anabranch_dsl::print::rule_text(&original.base, rule);
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        format!(
+            "; its most expensive rule is at {}:{}: `{text}`",
+            original.file.display(),
+            rule.place.0.start().line
+        )
+    });
+    format!("`{}` limits the throughput{}", role.role, rule.unwrap_or_default())
+}
+
+/// What `explain` says of the role that a bottleneck is, or is a part of.
+pub fn obstacles(original: &Original, prediction: &Prediction) -> String {
+    let (p, bottleneck) = (&original.base, &prediction.roles[prediction.bottleneck]);
+    let by_name = p.roles.iter().position(|role| role.name == bottleneck.role).map(|i| RoleId(i as u32));
+    let role = by_name.or(bottleneck.costliest.map(|rule| p.rules[rule.index()].role));
+    let outlooks = Vec::from_iter(role.map(|role| explain::outlook(p, role)));
+    explain::table(&p.name, &original.file.display().to_string(), &outlooks)
+}
+
+/// The error for a search in which nothing gains. The obstacles and offers are printed.
+pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
+    eprintln!("{}", obstacles(original, &found.prediction));
+    offers.iter().for_each(|offer| eprintln!("`anabranch scale` can make assumptions: {}\n", offer.text()));
+    let message = format!(
+        "no plan raises the throughput of `{}`, so nothing is written\n  {}\n  help: `anabranch explain --details {}` gives the reasons",
+        original.base.name,
+        bottleneck(original, &found.prediction),
+        original.file.display()
+    );
+    CommandError { exit: Exit::Violation, message }
+}

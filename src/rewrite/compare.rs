@@ -1,0 +1,161 @@
+//! Compares a rewritten protocol with its original, from source.
+
+use super::Original;
+use crate::args::Effort;
+use crate::exit::{CommandError, Exit};
+use crate::source;
+use anabranch_dsl::ir::{Constant, Protocol};
+use anabranch_rewriter::Assumption;
+use anabranch_rewriter::plan::Derivation;
+use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, QUICK, Wanted, of_sources};
+
+pub const UNCHECKED: &str =
+    "`--check long` uses a larger scope; `--check none` writes the result without comparing it";
+
+/// How to compare.
+#[derive(Clone, Copy)]
+pub struct Comparison {
+    pub effort: Effort,
+    pub seed: u64,
+}
+
+/// Why a result must not be written.
+pub struct Rejected {
+    pub error: CommandError,
+    /// The assumption that a run contradicted, or that could not be tested.
+    pub assumption: Option<Box<Assumption>>,
+}
+
+impl Rejected {
+    pub fn new(exit: Exit, message: String, assumption: Option<&Assumption>) -> Rejected {
+        Rejected { error: CommandError { exit, message }, assumption: assumption.cloned().map(Box::new) }
+    }
+}
+
+impl From<Rejected> for CommandError {
+    fn from(rejected: Rejected) -> CommandError {
+        rejected.error
+    }
+}
+
+impl Comparison {
+    /// Prints the comparison's report. Gives a summary for the emitted header, unless the result must not be written.
+    pub fn run(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {
+        let (base, derived) = (&original.base, &derivation.protocol);
+        let Some(wanted) = self.wanted(original, derivation, true) else {
+            return Ok("Not compared with the original protocol (`--check none`).".into());
+        };
+        let _comparing = crate::verify::after_a_while(format!(
+            "still comparing the result with `{}`\n  this takes longer if one request causes much work, as with large params; `--check none` skips the comparison",
+            base.name
+        ));
+        super::keys::check(derivation, &original.items, &wanted)?;
+        let checked = of_sources(base, derived, &original.items, &wanted).map_err(|what| {
+            let message =
+                format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name);
+            Rejected::new(Exit::Vacuous, message, None)
+        })?;
+        print!("\ncompared with `{}`: {checked}", base.name);
+        if !base.invariants.is_empty() {
+            println!("  properties were not checked: run `verify` for that");
+        }
+        if wanted.crashes == Some(0) {
+            println!(
+                "  crashes were left out, because the plan assumes `crashes`: `verify {}` tests them",
+                derived.name
+            );
+        }
+        let answers = assumptions(derivation).find(|assumed| matches!(assumed, Assumption::Answers { .. }));
+        let (exit, message) = match (checked.judgement(), answers) {
+            (Judgement::Different, _) => (
+                Exit::Violation,
+                format!("`{}` behaves differently from `{}`, so nothing is written", derived.name, base.name),
+            ),
+            (Judgement::Vacuous, _) => (
+                Exit::Vacuous,
+                format!("nothing could be compared, so nothing is written\n  help: {UNCHECKED}"),
+            ),
+            (Judgement::Incomplete, _) if !checked.lacks_only_concurrency() => (
+                Exit::Incomplete,
+                format!("not all requests could be compared, so nothing is written\n  help: {UNCHECKED}"),
+            ),
+            (_, Some(assumed)) if checked.contradicts.is_some() => {
+                let message = format!(
+                    "nothing is written: `{}` gave two different responses to one request\n  the rewrite assumes: {assumed}\n  help: delete the row that holds the request when the request is answered",
+                    base.name
+                );
+                return Err(Rejected::new(Exit::Violation, message, Some(assumed)));
+            }
+            _ => return Ok(summary(base, &checked)),
+        };
+        Err(Rejected::new(exit, message, None))
+    }
+
+    /// Whether the comparison finds a difference. It prints nothing.
+    pub fn differs(self, original: &Original, derivation: &Derivation) -> bool {
+        let compare =
+            |wanted| of_sources(&original.base, &derivation.protocol, &original.items, &wanted).ok();
+        let checked = self.wanted(original, derivation, false).and_then(compare);
+        checked.is_some_and(|checked| checked.judgement() == Judgement::Different)
+    }
+
+    /// The number of states to explore; `None` if nothing is to be compared.
+    pub fn budget(self) -> Option<usize> {
+        match self.effort {
+            Effort::None => None,
+            Effort::Quick => Some(QUICK),
+            Effort::Long => Some(LONG),
+        }
+    }
+
+    /// The result is checked with the params that it will run with. With `tell`, they are printed.
+    fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Wanted> {
+        let (base, budget) = (&original.base, self.budget()?);
+        let deployed = |(name, value): (&String, &toml::Value)| -> Option<(String, Constant)> {
+            let param = base.params.iter().find(|param| param.name == *name);
+            let constant = param.and_then(|param| source::constant(base, param, value));
+            if tell {
+                let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
+                println!("{how} `{name} = {value}` of the crate's deployment.toml");
+            }
+            Some((name.clone(), constant?))
+        };
+        let params = original.deployment.as_ref().and_then(|file| file.params());
+        let defaults = params.into_iter().flatten().filter_map(deployed).collect();
+        let crashes = assumes_crashes(derivation).then_some(0);
+        Some(Wanted { defaults, budget, seed: self.seed, crashes, ..Wanted::default() })
+    }
+}
+
+pub fn assumptions(derivation: &Derivation) -> impl Iterator<Item = &Assumption> {
+    derivation.steps.iter().flat_map(|step| &step.justification.assumptions)
+}
+
+/// The original has no run in which only some keys crash, so crashes cannot be compared then.
+pub fn assumes_crashes(derivation: &Derivation) -> bool {
+    assumptions(derivation).any(|assumed| matches!(assumed, Assumption::Crashes { .. }))
+}
+
+fn summary(base: &Protocol, checked: &Checked) -> String {
+    let mut text = format!(
+        "Compared with `{}` in a bounded scope ({}): {}",
+        base.name,
+        checked.instances(),
+        checked.covered()
+    );
+    if !checked.silent.is_empty() {
+        text += &format!("; rules that never fired: {}", checked.silent.len());
+    }
+    for (requests, how) in [(checked.unanswered(), "never answered"), (checked.refused(), "only refused")] {
+        if !requests.is_empty() {
+            text += &format!("; `{}` was {how}", requests.join("`, `"));
+        }
+    }
+    if checked.contradicts.is_some() {
+        text += "; the original may give two different responses to a request or its retry, and their order was not compared";
+    }
+    match checked.lacks_only_concurrency() {
+        true => text + ". The comparison is incomplete: no history of concurrent clients was compared.",
+        false => text + ".",
+    }
+}

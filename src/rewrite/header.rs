@@ -1,0 +1,64 @@
+//! The header of a generated protocol, which lets `check` notice that the original has changed since.
+
+use super::Original;
+use super::deployment::relative;
+use crate::source;
+use anabranch_dsl::ir::Protocol;
+use anabranch_rewriter::plan::{Derivation, emit};
+use std::path::{Path, PathBuf};
+
+const ORIGINAL: &str = "//! Original: ";
+
+/// Whether a file was written by `rewrite` or `scale`, as its first line says.
+pub fn has_written(text: &str) -> bool {
+    text.lines().take(1).any(|line| {
+        ["rewrite", "scale"].iter().any(|by| line.contains(&format!("Written by `anabranch {by}`")))
+    })
+}
+
+/// The scaled protocol as a Rust file in the directory `out`.
+pub fn rust(original: &Original, derivation: &Derivation, checked: &str, out: &Path) -> String {
+    let (name, path) = (&original.base.name, relative(out, &original.file));
+    let line =
+        format!("\n//!\n{ORIGINAL}`{name}`, checksum {}, in {:?}\n", rules_checksum(&original.base), path);
+    emit::rust(derivation, Some(checked)).replacen('\n', &line, 1)
+}
+
+/// FNV-1a, which stays the same in every release.
+pub fn checksum(text: &str) -> String {
+    let hash = text
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    format!("{hash:016x}")
+}
+
+/// Comments and layout do not count.
+fn rules_checksum(protocol: &Protocol) -> String {
+    let text = anabranch_dsl::print::print(protocol);
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    checksum(&lines.flat_map(str::split_whitespace).collect::<String>())
+}
+
+/// A warning if a generated file's original has changed. The original is looked for where the header says, and beside the
+/// file, since users copy it into their `src/`.
+pub fn stale(file: &Path, text: &str) -> Option<String> {
+    let line = text.lines().take(3).find_map(|line| line.strip_prefix(ORIGINAL))?;
+    let (name, rest) = line.strip_prefix('`')?.split_once("`, checksum ")?;
+    let (recorded, path) = rest.split_once(", in ")?;
+    let path = PathBuf::from(path.trim().trim_matches('"'));
+    let find = |path: PathBuf| {
+        let text = source::read(&path).ok().filter(|text| !has_written(text))?;
+        let mut protocols =
+            source::protocols(&path, &text).into_iter().filter_map(|outcome| outcome.protocol);
+        Some((rules_checksum(&protocols.find(|protocol| protocol.name == name)?), path))
+    };
+    let beside = path.file_name().map(|name| file.with_file_name(name));
+    let (now, original) = std::iter::once(file.with_file_name(&path)).chain(beside).find_map(find)?;
+    (now != recorded).then(|| {
+        format!(
+            "{} no longer matches its original: `{name}` in {} has changed\n  help: run `anabranch scale` or `anabranch rewrite` again",
+            file.display(),
+            original.display()
+        )
+    })
+}

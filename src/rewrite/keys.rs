@@ -1,0 +1,118 @@
+//! Searches the original's runs for a violation of the keys that a rewrite assumes.
+
+use super::compare::{Rejected, UNCHECKED};
+use crate::exit::Exit;
+use anabranch_dsl::fresh::Names;
+use anabranch_dsl::ir::{Column, Head, Protocol, Relation};
+use anabranch_dsl::print::reread;
+use anabranch_rewriter::Assumption;
+use anabranch_rewriter::plan::Derivation;
+use anabranch_verifier::equivalence::check::{Wanted, of_sources};
+use anabranch_verifier::eval::Items;
+
+/// For each assumed key, a table with that key keeps all rows, and stops its node at the first violation.
+pub fn check(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<(), Rejected> {
+    for step in &derivation.steps {
+        for assumed in &step.justification.assumptions {
+            let Assumption::Key { relation, columns, once, .. } = assumed else { continue };
+            let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
+            let found = key.broken(&step.before, items, wanted).map_err(|why| {
+                let message = format!("an assumption cannot be tested: {why}\n  the rewrite assumes: {assumed}\n  help: {UNCHECKED}");
+                Rejected::new(Exit::Vacuous, message, Some(assumed))
+            })?;
+            let Some((why, sure)) = found else { continue };
+            let message = format!("the rewrite assumes: {assumed}\n  but a run had {why}");
+            if sure {
+                let help = "\n  help: the key consists of the columns that all relations of the part share, including ghosts: add a column to them that distinguishes the two rows";
+                let message = message + "\n  nothing is written" + if *once { help } else { "" };
+                return Err(Rejected::new(Exit::Violation, message, Some(assumed)));
+            }
+            println!("\nWARNING: {message}, unless your functions rule that out");
+        }
+    }
+    Ok(())
+}
+
+/// An [`Assumption::Key`] of a role.
+struct Key<'a> {
+    role: &'a str,
+    relation: &'a str,
+    columns: &'a [String],
+    once: bool,
+}
+
+impl Key<'_> {
+    /// Two rows of one run with the same key, in words, and whether all functions could be run.
+    fn broken(&self, text: &str, items: &Items, wanted: &Wanted) -> Result<Option<(String, bool)>, String> {
+        let Key { role, relation, columns, once } = *self;
+        let parse = |text: &str| {
+            anabranch_dsl::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
+        };
+        let p = parse(text)?;
+        let here = |r: &&Relation| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role);
+        let found = p.relations.iter().find(here).ok_or_else(|| format!("`{role}` has no `{relation}`"))?;
+        let mut names = Names::of(&p);
+        let [table, time, witness, told] =
+            ["all_rows_ever", "time", "witness", "told"].map(|name| names.fresh(name));
+        let vars = names.columns(&found.columns);
+        let (first, rest): (Vec<_>, Vec<_>) =
+            found.columns.iter().zip(&vars).partition(|(c, _)| columns.contains(&c.name));
+        let typed =
+            |all: &[(&Column, &String)]| Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0)));
+        let mut row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str()));
+        let (first, mut values) = (typed(&first).join(", "), typed(&rest));
+        let mut body = format!("{relation}({})", vars.join(", "));
+        if once {
+            row.push(&time);
+            values.push(format!("{time}: Id"));
+            body += &format!(", let {time} = unique()");
+        }
+        if values.is_empty() {
+            return Ok(None);
+        }
+        let (row, values) = (row.join(", "), values.join(", "));
+        let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
+        let wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
+        let mut had_rows = false;
+        let with = |more: &str| parse(&format!("{text} {more}"));
+        let mut search = |p: Protocol, wanted: Wanted, hint: &str| {
+            let checked = of_sources(&p, &p, items, &wanted)?;
+            let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
+            had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
+            let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
+            Ok::<_, String>(
+                why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())),
+            )
+        };
+        // The search at one node, without crashes, gets further.
+        let hint = if once { " (the last column distinguishes the two occurrences)" } else { "" };
+        let own = format!("at {role} {{ {keeps} {body}; }}");
+        let own = with(&own)?;
+        // A key must not rest on a `forget`, which may never happen.
+        let mut keeping = own.clone();
+        keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
+        let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
+        let keeping = keeping.map_err(|_| "the rules are not valid without their `forget` rules")?;
+        // A later search may be sure of what it finds.
+        let mut unsure = None;
+        for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
+            let Some(p) = p else { continue };
+            match search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"))? {
+                sure @ Some((_, true)) => return Ok(sure),
+                found => unsure = unsure.or(found),
+            }
+        }
+        let across = format!(
+            "role {witness}; message {told}({first}, {values}) to {witness};
+             at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
+        );
+        let apart = " (the last column distinguishes the two occurrences: they were at two instances, which `require` can rule out, or a crash came between them)";
+        let found = match once {
+            true => {
+                search(with(&across)?, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
+            }
+            false => search(own, wanted, hint)?,
+        };
+        if had_rows { Ok(found.or(unsure)) } else { Err(format!("no run had a row of `{relation}`")) }
+    }
+}

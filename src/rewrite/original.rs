@@ -1,0 +1,180 @@
+//! The protocol that is to be scaled, with the Rust around it and its deployment.
+
+use super::deployment::DeploymentFile;
+use crate::check::{render_diagnostic, styled};
+use crate::exit::{CommandError, Exit, Result};
+use crate::source;
+use anabranch_dsl::ir::{Protocol, Relation, Routing, Tokens};
+use anabranch_dsl::resolve::imported;
+use anabranch_rewriter::plan::search::Sizes;
+use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anabranch_verifier::eval::Items;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+pub struct Original {
+    pub file: PathBuf,
+    pub text: String,
+    pub base: Protocol,
+    pub items: Items,
+    /// What is replicated must stay so when it is scaled.
+    pub deployment: Option<DeploymentFile>,
+}
+
+impl Original {
+    /// Without a `deployment`, the crate's own is used if it deploys this protocol.
+    pub fn read(file: &Path, protocol: Option<&str>, deployment: Option<&Path>) -> Result<Original> {
+        let text = source::read(file)?;
+        let base = source::one(file, &text, protocol)?;
+        let mut items = Items::default();
+        source::add_items(&mut items, file, &text, &base);
+        let deployment = DeploymentFile::find(file, &base.name, deployment)?;
+        Ok(Original { file: file.into(), text, base, items, deployment })
+    }
+
+    /// The deployment's numbers of nodes, with defaults for the roles that it lacks. `instances` take precedence.
+    pub fn sizes(&self, mut instances: BTreeMap<String, u32>) -> Sizes {
+        let mut partitions = BTreeMap::new();
+        for (role, file) in self.base.roles.iter().filter_map(|role| Some((role, self.deployment.as_ref()?)))
+        {
+            partitions.extend(file.number(&role.name, "partitions").map(|n| (role.name.clone(), n)));
+            match file.number(&role.name, "instances") {
+                _ if role.part_of.is_some() => {}
+                Some(n) => drop(instances.entry(role.name.clone()).or_insert(n)),
+                None => eprintln!(
+                    "note: the crate's deployment.toml has no role `{}`, so it does not set that role's number of instances",
+                    role.name
+                ),
+            }
+        }
+        Sizes { instances: plan::auto::instances(&self.as_deployed(), &instances), partitions }
+    }
+
+    /// The protocol with the deployment's numbers as the defaults of its params. A key may fix a param to its default.
+    pub fn as_deployed(&self) -> Protocol {
+        let mut p = self.base.clone();
+        for param in &mut p.params {
+            let value = self.deployment.as_ref().and_then(|file| file.params()?.get(&param.name));
+            let number =
+                value.filter(|value| value.is_integer()).and_then(|n| source::constant(&self.base, param, n));
+            param.default = number.or(param.default.take());
+        }
+        p
+    }
+
+    /// Carries out a plan. A refusal is printed with its places.
+    pub fn derive(&self, plan: &Plan) -> Result<Derivation> {
+        let mut derivation = plan::apply(&self.as_deployed(), plan).map_err(|stuck| {
+            let (path, source) = match &stuck.text {
+                None => (self.file.clone(), self.text.as_str()),
+                Some(after) => {
+                    (format!("{} after step {}", self.base.name, stuck.step).into(), after.as_str())
+                }
+            };
+            eprintln!("{}\n", render_diagnostic(&path, source, &stuck.refusal.diagnostic, styled()));
+            let message = format!(
+                "step {} of the plan ({}) is refused: the precondition {} does not hold",
+                stuck.step + 1,
+                plan.steps[stuck.step].rewrite.name(),
+                stuck.refusal.item
+            );
+            CommandError { exit: Exit::Violation, message }
+        })?;
+        let fixed = &derivation.protocol.required_names() - &self.base.required_names();
+        for (param, written) in derivation.protocol.params.iter_mut().zip(&self.base.params) {
+            if !fixed.contains(&param.name) {
+                param.default.clone_from(&written.default);
+            }
+        }
+        routings_have_types(&self.base, &derivation.protocol, &self.items)?;
+        import_from_base(&self.file, &self.text, &self.base, &self.items, &mut derivation.protocol);
+        check_sizes(plan, &derivation)?;
+        Ok(derivation)
+    }
+}
+
+/// Reads a plan file.
+pub fn read_plan(path: &Path) -> Result<Plan> {
+    let text = source::read(path)?;
+    plan::parse(&text).map_err(|e| {
+        let place = e.line_column(&text).map_or(String::new(), |(line, column)| format!(":{line}:{column}"));
+        CommandError::usage(format!("{}{place}: {e}", path.display()))
+    })
+}
+
+fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
+    let (p, permitted) = (&derivation.protocol, plan::emit::instances(derivation, plan));
+    for (name, size) in &plan.roles {
+        let wrong = |what: &str| CommandError::usage(format!("`[roles.{name}]` of the plan: {what}"));
+        let role =
+            p.roles.iter().find(|role| role.name == *name).ok_or_else(|| wrong("there is no such role"))?;
+        if size.partitions.is_some() && !role.partitioned {
+            return Err(wrong("no step partitions it"));
+        }
+        let whole = &role.part_of.map_or(role, |whole| p.role(whole)).name;
+        let Some((wanted, n)) = size.instances.zip(permitted.get(whole)).filter(|(wanted, n)| wanted != *n)
+        else {
+            continue;
+        };
+        let why = match role.part_of {
+            Some(_) => format!("a part has the instances of its role, `{whole}`"),
+            None => {
+                "a `require` demands that, given the other roles in the plan and the default params".into()
+            }
+        };
+        eprintln!("warning: the deployment gets {n} instances of `{name}`, not {wanted}: {why}");
+    }
+    Ok(())
+}
+
+/// In a rule a generic function takes its type from a column; behind `routed by` there is none. The rewriter sees no declarations of Rust.
+fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Result<()> {
+    let is_new =
+        |r: &&Relation| !base.relations.iter().any(|old| old.name == r.name && old.routing.is_some());
+    for relation in derived.relations.iter().filter(is_new) {
+        let Some(Routing::By(e)) = &relation.routing else { continue };
+        let text = format!(" {}", e.tokens.0).replace('(', "( ").replace(". ", ".");
+        if let Some(function) = items.generic.iter().find(|name| text.contains(&format!(" {name} ("))) {
+            let message = format!(
+                "`{}` would be routed by the generic function `{function}`, whose type may be inferred differently there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",
+                relation.name
+            );
+            return Err(CommandError { exit: Exit::Violation, message });
+        }
+    }
+    Ok(())
+}
+
+/// The result stands in a module of its own, where `super` is another one. And types and functions that name addresses mean those of
+/// the base, so it must not have its own.
+fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, derived: &mut Protocol) {
+    // One of the same name takes the place of the base.
+    if derived.name == base.name {
+        return;
+    }
+    let module = source::module_path(file, text, &base.name);
+    for import in &mut derived.uses {
+        if let Some(rest) = import.0.to_string().strip_prefix("use super ::")
+            && let Some(path) = seen_from(&module, rest)
+            && let Ok(absolute) = format!("use {path}").parse()
+        {
+            import.0 = absolute;
+        }
+    }
+    let named = items.named_in_rust(base);
+    for role in base.roles.iter().filter(|role| named.contains(&role.name)) {
+        let whole = role.part_of.map_or(role, |whole| base.role(whole));
+        if !derived.uses.iter().any(|import| imported(&import.0).contains(&whole.name)) {
+            let import = format!("use {module}::{}::{}", base.name, whole.name);
+            derived.uses.extend(import.parse().map(Tokens));
+        }
+    }
+}
+
+/// What a path means in a module; `None` if it leads out of the crate.
+fn seen_from(module: &str, path: &str) -> Option<String> {
+    match path.strip_prefix(" super ::") {
+        Some(rest) => seen_from(module.rsplit_once("::")?.0, rest),
+        None => Some(format!("{module}::{path}")),
+    }
+}

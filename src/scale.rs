@@ -1,0 +1,229 @@
+//! `anabranch scale`: profiles a protocol, searches for a plan, checks and builds the result, and measures its gain.
+
+mod measure;
+mod out;
+mod package;
+mod program;
+mod report;
+mod worker;
+
+pub(crate) use worker::Scratch;
+
+use crate::args::Scale;
+use crate::exit::{CommandError, Exit, Result};
+use crate::rewrite::choose::{self, Chosen};
+use crate::rewrite::{Comparison, Original, compare};
+use crate::source;
+use anabranch_dsl::ir::{Protocol, RelationKind};
+use anabranch_measure::{Gain, WorkloadFile, gain};
+use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
+use anabranch_rewriter::plan::{Derivation, Plan};
+use anabranch_scale_worker::Verdict;
+use measure::Bench;
+use out::Out;
+use package::Package;
+use std::path::Path;
+use std::time::Instant;
+
+/// A measured gain below this is within the noise.
+const LEAST_MEASURED_GAIN: f64 = 1.05;
+
+/// Everything that is known about a scaled protocol.
+struct Scaled {
+    chosen: Chosen,
+    /// What the comparison of the compiled protocols covered.
+    compiled: String,
+    /// With the best numbers of partitions for each budget, in ascending order.
+    curve: Vec<Prediction>,
+    /// The original, then the scaled protocol at ascending numbers of nodes. The last one is the plan's.
+    gains: Vec<Gain>,
+}
+
+/// Runs the command.
+pub fn run(args: &Scale) -> Result {
+    let started = Instant::now();
+    let stage = |text: &str| println!("\n[{:>4} s] {text}", started.elapsed().as_secs());
+    let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?;
+    let workload = args.workload.as_deref().map(|path| read_workload(path, &original.base)).transpose()?;
+    let workload = workload.unwrap_or_default();
+    let package = Package::of(original)?;
+    let out = Out::check(&args.out, &package)?;
+    let kept = if args.replan { None } else { out.plan(&original.base.name)? };
+    let sizes = sizes(original, &workload, kept.as_ref())?;
+    choose::check_budget(original, &sizes, args.nodes)?;
+    let comparison = Comparison { effort: args.check, seed: 0 };
+    // A kept plan that no longer applies fails before anything is built.
+    let kept = kept.map(|plan| keep(original, plan, &sizes, args)).transpose()?;
+
+    stage(&format!("Building and profiling `{}`", original.base.name));
+    let bench = Bench { original, package: &package, workload: &workload, sizes: sizes.clone() };
+    let (profile, mix) = bench.profile()?;
+    let subject = Subject::new(&original.as_deployed(), profile, sizes);
+    let search = Search::new(&subject);
+    println!("{}\n{}", report::workload(&mix, &bench), choose::bottleneck(original, &search.original()));
+
+    let grants = Grant::ALL.into_iter().filter(|(_, word)| args.assume.iter().any(|given| given == word));
+    let mut limits = Limits {
+        nodes: Some(args.nodes),
+        grants: grants.map(|(grant, _)| grant).collect(),
+        ..Limits::default()
+    };
+    let show = |found: &Found, derivation: &Derivation| {
+        print!("{derivation}");
+        println!("predicted: {:.2}× on {} nodes", found.prediction.gain, found.prediction.nodes);
+        stage("Comparing the result with the original, from source");
+    };
+    let mut scaled = loop {
+        let chosen = match &kept {
+            Some((plan, derivation)) => {
+                stage(&format!("Keeping the plan in {}; `--replan` searches again", args.out.display()));
+                let (prediction, _) = predict(&search, plan, &[])?;
+                let found = Found { plan: plan.clone(), prediction, ..search.best(&limits) };
+                show(&found, derivation);
+                Chosen {
+                    found,
+                    checked: comparison.run(original, derivation)?,
+                    derivation: derivation.clone(),
+                }
+            }
+            None => {
+                stage(&format!("Searching for the best plan for {} nodes", args.nodes));
+                choose::best(original, &search, &mut limits, comparison, show)?.map_err(|found| {
+                    choose::nothing_gains(original, &found, &choose::offers(&search, &limits, &found))
+                })?
+            }
+        };
+        stage("Building the result, and comparing the compiled protocols");
+        let worker = bench.build(&chosen.derivation)?;
+        let crashes = !compare::assumes_crashes(&chosen.derivation);
+        let compared =
+            comparison.budget().map(|budget| bench.compare(&worker, &chosen, budget, crashes)).transpose()?;
+        compared.iter().for_each(|compared| print!("{}", compared.report));
+        let compiled = match compared {
+            None => String::new(),
+            Some(compared) if compared.verdict == Verdict::Matched => {
+                format!("Compiled: {}.", compared.covered)
+            }
+            Some(compared) if compared.verdict == Verdict::Incomplete => {
+                format!("The comparison of the compiled protocols is incomplete: {}.", compared.covered)
+            }
+            Some(_) if kept.is_none() && !chosen.found.plan.steps.is_empty() => {
+                // Only the user's functions differ from the first comparison, so the steps that assume something of them are suspect.
+                let steps = &chosen.derivation.steps;
+                let suspect =
+                    steps.iter().rfind(|step| !step.justification.assumptions.is_empty()).or(steps.last());
+                limits.refuted_steps.extend(suspect.map(|step| step.rewrite.clone()));
+                println!("This plan is rejected: the compiled protocols differ.");
+                continue;
+            }
+            Some(_) => {
+                let message = "the compiled protocols differ, so nothing is written\n  help: `--replan` searches for another plan";
+                return Err(CommandError { exit: Exit::Violation, message: message.into() });
+            }
+        };
+        stage("Measuring");
+        let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
+        curve.dedup_by_key(|prediction| prediction.nodes);
+        let gains = bench.measure(&worker, &chosen, &three_counts(&curve, planned))?;
+        break Scaled { chosen, compiled, curve, gains };
+    };
+    print!("{}", gain::table(&scaled.gains));
+
+    let offers = choose::offers(&search, &limits, &scaled.chosen.found);
+    offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
+    if let Some(last) =
+        scaled.gains.last().filter(|last| last.gain.median < LEAST_MEASURED_GAIN && kept.is_none())
+    {
+        let message = format!(
+            "the best plan gains nothing when it is measured, so nothing is written\n  {}\n  after the rewrite, `{}` limits it",
+            choose::bottleneck(original, &search.original()),
+            last.bottleneck().role
+        );
+        return Err(CommandError { exit: Exit::Violation, message });
+    }
+    scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim_end().to_owned();
+    let report =
+        report::Report { bench: &bench, scaled: &scaled, mix: &mix, offers: &offers, budget: args.nodes };
+    stage("Writing the results");
+    out.write(&bench, &scaled.chosen, &report, kept.is_some())?;
+    Ok(Exit::Ok)
+}
+
+/// Reads a workload file, and checks its names against the protocol.
+pub(crate) fn read_workload(path: &Path, protocol: &Protocol) -> Result<WorkloadFile> {
+    let roles: Vec<&str> =
+        protocol.roles.iter().filter(|role| role.part_of.is_none()).map(|role| &*role.name).collect();
+    let requests =
+        protocol.relations.iter().filter(|relation| matches!(relation.kind, RelationKind::Request(_)));
+    let requests: Vec<_> =
+        requests.map(|r| (&*r.name, r.columns[1..].iter().map(|c| &*c.name).collect())).collect();
+    let file = WorkloadFile::parse(&source::read(path)?);
+    let file = file.and_then(|file| file.check_names(&roles, &requests).map(|()| file));
+    file.map_err(|error| CommandError::usage(format!("{}:{error}", path.display())))
+}
+
+/// The instances to plan for: those of the workload, or else of the deployment, or else of the kept plan.
+fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> Result<Sizes> {
+    if !original.base.relations.iter().any(|relation| matches!(relation.kind, RelationKind::Request(_))) {
+        return Err(CommandError::usage(format!(
+            "`{}` takes no requests, so it has no throughput to measure",
+            original.base.name
+        )));
+    }
+    let mut instances = workload.instances();
+    for role in original.base.roles.iter().filter(|role| role.part_of.is_none()).map(|role| &role.name) {
+        let deployed = original.deployment.as_ref().and_then(|file| file.number(role, "instances"));
+        if let Some((wanted, deployed)) =
+            instances.get(role).zip(deployed).filter(|(wanted, deployed)| *wanted < deployed)
+        {
+            return Err(CommandError::usage(format!(
+                "the workload has {wanted} instances of `{role}`, but the deployment has {deployed}, and instances are never removed\n  help: remove `instances.{role}` from the workload"
+            )));
+        }
+        if let Some(planned) =
+            kept.and_then(|plan| plan.roles.get(role)?.instances).filter(|_| deployed.is_none())
+        {
+            instances.entry(role.clone()).or_insert(planned);
+        }
+    }
+    let sizes = original.sizes(instances);
+    match original.as_deployed().forbids(&sizes.instances) {
+        Some(require) => {
+            Err(CommandError::usage(format!("the numbers of instances violate `require {require}`")))
+        }
+        None => Ok(sizes),
+    }
+}
+
+/// Applies the plan of an earlier run to the protocol as it is now.
+fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Result<(Plan, Derivation)> {
+    let help =
+        "\n  help: `--replan` searches for a new plan, which cannot use the data stored under this one";
+    for (role, instances) in &sizes.instances {
+        plan.roles.entry(role.clone()).or_default().instances = Some(*instances);
+    }
+    let derivation =
+        original.derive(&plan).map_err(|error| CommandError { message: error.message + help, ..error })?;
+    let nodes = measure::nodes(&derivation, &plan);
+    if nodes > args.nodes {
+        return Err(CommandError::usage(format!(
+            "the plan in {} needs {nodes} nodes{help}",
+            args.out.display()
+        )));
+    }
+    Ok((plan, derivation))
+}
+
+fn predict(search: &Search<'_>, plan: &Plan, budgets: &[u32]) -> Result<(Prediction, Vec<Prediction>)> {
+    let help = "the cost model cannot follow this plan\n  help: put its `cohash` and `partial` steps last, or use `rewrite --plan`";
+    search.predict(plan, budgets).ok_or_else(|| CommandError::usage(help))
+}
+
+/// The plan's own deployment, after up to two smaller ones that are evenly spaced.
+fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
+    let smaller: Vec<&Prediction> =
+        curve.iter().filter(|prediction| prediction.nodes < planned.nodes).collect();
+    let mut picked = vec![smaller.len() / 3, smaller.len() * 2 / 3];
+    picked.dedup();
+    picked.into_iter().filter_map(|i| smaller.get(i).copied().cloned()).chain([planned]).collect()
+}

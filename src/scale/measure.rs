@@ -1,0 +1,196 @@
+//! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
+
+use super::package::{Main, Package, subtable};
+use super::program::Program;
+use super::worker::Worker;
+use crate::exit::Result;
+use crate::rewrite::choose::Chosen;
+use crate::rewrite::{Original, deployment};
+use anabranch_dsl::ir::RoleId;
+use anabranch_measure::{Gain, WorkloadFile};
+use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
+use anabranch_rewriter::plan::search::{Prediction, Sizes};
+use anabranch_rewriter::plan::{Derivation, Plan, auto, emit};
+use anabranch_rewriter::routing::is_input;
+use anabranch_scale_worker::{Compared, Job, Measuring, Profiled, Said};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+/// Settings that concern other machines, or files of the real deployment.
+const NOT_LOCAL: [&str; 8] =
+    ["name", "data_dir", "storage", "events_dir", "tls", "compatible", "traces", "monitor"];
+
+/// The original with its workload.
+pub struct Bench<'a> {
+    pub original: &'a Original,
+    pub package: &'a Package,
+    pub workload: &'a WorkloadFile,
+    pub sizes: Sizes,
+}
+
+impl Bench<'_> {
+    /// Profiles the original. Also gives the requests that were sent, with their weights.
+    pub fn profile(&self) -> Result<(Profile, Vec<(String, u32)>)> {
+        let worker = Worker::build(&self.program("profiled", None))?;
+        let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
+        let profiled = worker
+            .run(job, |said| if let Said::Profiled(profiled) = said { Some(profiled) } else { None })?;
+        Ok((self.summed(&profiled), profiled.mix))
+    }
+
+    /// Builds the original and the scaled protocol into one program.
+    pub fn build(&self, derivation: &Derivation) -> Result<Worker> {
+        Worker::build(
+            &self.program("measured", Some((&derivation.protocol.name, &emit::rust(derivation, None)))),
+        )
+    }
+
+    pub fn compare(
+        &self,
+        worker: &Worker,
+        chosen: &Chosen,
+        budget: usize,
+        crashes: bool,
+    ) -> Result<Compared> {
+        let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
+        let job = |directory| Job::Compare { deployments: self.measuring(both, directory), budget, crashes };
+        worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
+    }
+
+    /// Measures the original, and the scaled protocol with the partitions of each prediction.
+    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Vec<Gain>> {
+        let scaled = counts.iter().map(|prediction| {
+            let mut plan = chosen.found.plan.clone();
+            for role in &prediction.roles {
+                plan.roles.entry(role.role.clone()).or_default().partitions = role.partitions;
+            }
+            self.local(&chosen.derivation, &plan)
+        });
+        let all = std::iter::once(self.unchanged()).chain(scaled).collect();
+        let job = |directory| Job::Measure(self.measuring(all, directory));
+        worker.run(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
+    }
+
+    /// The durability that is measured.
+    pub fn durability(&self) -> String {
+        durability(&self.unchanged()).to_owned()
+    }
+
+    fn program<'a>(&'a self, purpose: &str, scaled: Option<(&'a str, &'a str)>) -> Program<'a> {
+        let Bench { original, package, .. } = self;
+        Program {
+            original,
+            package,
+            name: format!("{}-{purpose}", package.name),
+            main: Main::Worker,
+            scaled,
+            tls: false,
+        }
+    }
+
+    fn measuring(&self, deployments: Vec<Table>, directory: PathBuf) -> Measuring {
+        let named = |table: Table| {
+            (table.get("protocol").and_then(Value::as_str).unwrap_or_default().to_owned(), table.to_string())
+        };
+        Measuring {
+            deployments: deployments.into_iter().map(named).collect(),
+            workload: self.workload.text().into(),
+            directory,
+        }
+    }
+
+    /// The original's deployment on this machine.
+    fn unchanged(&self) -> Table {
+        let (base, mut plan) = (&self.original.base, Plan::default());
+        for role in &base.roles {
+            let size = plan.roles.entry(role.name.clone()).or_default();
+            size.instances = self.sizes.instances.get(&role.name).copied();
+            size.partitions = Some(self.sizes.partitions.get(&role.name).copied().unwrap_or(1));
+        }
+        self.local(
+            &Derivation { base: base.name.clone(), steps: Vec::new(), protocol: self.original.as_deployed() },
+            &plan,
+        )
+    }
+
+    /// A plan's deployment on this machine, with the workload's durability.
+    fn local(&self, derivation: &Derivation, plan: &Plan) -> Table {
+        let text = deployment::scaled(self.original.deployment.as_ref(), derivation, plan, Path::new("."));
+        let mut table: Table = text.parse().unwrap_or_default();
+        table.retain(|key, _| !NOT_LOCAL.contains(&key));
+        table.extend(
+            self.workload.durability().map(|durability| ("durability".to_owned(), durability.into())),
+        );
+        let speculates = durability(&table) == "speculative";
+        if !speculates {
+            subtable(&mut table, "syncs").retain(|key, _| key == "delay");
+        }
+        for role in subtable(&mut table, "roles").iter_mut().filter_map(|(_, role)| role.as_table_mut()) {
+            role.retain(|key, _| key != "addresses" && (speculates || key != "durability"));
+        }
+        table
+    }
+
+    /// Sums the nodes' figures by instance.
+    fn summed(&self, profiled: &Profiled) -> Profile {
+        let base = &self.original.base;
+        let instances = self.sizes.instances.values().copied().max().unwrap_or(1).max(2) as usize;
+        let add = |figures: &mut Vec<f64>, instance: usize, figure: f64| {
+            figures.resize(instances, 0.0);
+            figures[instance] += figure;
+        };
+        let mut profile = Profile {
+            firings: vec![Vec::new(); base.rules.len()],
+            durable: self.durability() != "off",
+            ..Profile::default()
+        };
+        for relation in base.relations.iter().filter(|relation| is_input(relation)) {
+            let columns = profiled.columns.get(&relation.name).into_iter().flatten();
+            let columns =
+                columns.map(|column| Values { commonest: column.commonest, bytes: column.bytes }).collect();
+            profile.inputs.insert(relation.name.clone(), Input { received: Vec::new(), columns });
+        }
+        let mut timed: BTreeMap<&[usize], Vec<f64>> = BTreeMap::new();
+        for node in &profiled.nodes {
+            add(profile.cpu_ns.entry(node.role.clone()).or_default(), node.instance, node.cpu_ns);
+            for (rule, firings) in node.firings.iter().filter(|(rule, _)| **rule < base.rules.len()) {
+                add(&mut profile.firings[*rule], node.instance, *firings);
+            }
+            for (rules, ns) in
+                node.times.iter().filter(|(rules, _)| rules.iter().all(|rule| *rule < base.rules.len()))
+            {
+                add(timed.entry(rules).or_default(), node.instance, *ns);
+            }
+            for (name, input) in &mut profile.inputs {
+                node.rows
+                    .get(name)
+                    .into_iter()
+                    .for_each(|rows| add(&mut input.received, node.instance, *rows));
+            }
+        }
+        profile.timed = timed.into_iter().map(|(rules, ns)| Timed { rules: rules.to_vec(), ns }).collect();
+        profile.count_messages(base);
+        profile
+    }
+}
+
+/// The durability of a deployment file.
+pub fn durability(deployment: &Table) -> &str {
+    deployment.get("durability").and_then(Value::as_str).unwrap_or("group-commit")
+}
+
+/// The partitions per instance of a role in a plan's deployment.
+pub fn partitions(derivation: &Derivation, plan: &Plan, role: RoleId) -> u32 {
+    let role = derivation.protocol.role(role);
+    let planned = plan.roles.get(&role.name).and_then(|size| size.partitions);
+    if role.partitioned { planned.unwrap_or(auto::PARTITIONS) } else { 1 }
+}
+
+/// The number of nodes of a plan's deployment.
+pub fn nodes(derivation: &Derivation, plan: &Plan) -> u32 {
+    let (p, instances) = (&derivation.protocol, emit::instances(derivation, plan));
+    let of_role =
+        |role| instances[&p.role(p.family(role)).name].saturating_mul(partitions(derivation, plan, role));
+    (0..p.roles.len() as u32).map(RoleId).map(of_role).fold(0, u32::saturating_add)
+}

@@ -1,0 +1,236 @@
+//! The report of `scale`: one HTML file that needs no other.
+
+mod dataflow;
+
+use super::Scaled;
+use super::measure::{Bench, partitions};
+use crate::rewrite::choose::{self, Offer};
+use crate::rewrite::compare::assumptions;
+use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_measure::Gain;
+use anabranch_measure::page::{self, Bar, Line, Page, Point};
+use anabranch_rewriter::Assumption;
+use anabranch_rewriter::plan::search::Grant;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct Report<'a> {
+    pub bench: &'a Bench<'a>,
+    pub scaled: &'a Scaled,
+    pub mix: &'a [(String, u32)],
+    pub offers: &'a [Offer],
+    /// The number of machines that the user has.
+    pub budget: u32,
+}
+
+/// The workload in a sentence.
+pub fn workload(mix: &[(String, u32)], bench: &Bench<'_>) -> String {
+    let all: f64 = mix.iter().map(|(_, weight)| f64::from(*weight)).sum();
+    let requests =
+        mix.iter().map(|(name, weight)| format!("{:.0}% `{name}`", 100.0 * f64::from(*weight) / all));
+    let instances = bench.sizes.instances.iter().map(|(role, n)| format!("{n} `{role}`"));
+    format!(
+        "Workload: {}. Instances: {}. Durability: {}.",
+        Vec::from_iter(requests).join(", "),
+        Vec::from_iter(instances).join(", "),
+        bench.durability()
+    )
+}
+
+impl Report<'_> {
+    fn before(&self) -> &Gain {
+        &self.scaled.gains[0]
+    }
+
+    fn after(&self) -> &Gain {
+        &self.scaled.gains[self.scaled.gains.len() - 1]
+    }
+
+    fn protocol(&self) -> &Protocol {
+        &self.scaled.chosen.derivation.protocol
+    }
+
+    /// Gain against the number of nodes.
+    pub fn gain_chart(&self) -> String {
+        let predicted = self.scaled.curve.iter().map(|p| Point { x: p.nodes.into(), y: p.gain, range: None });
+        let measured = self.scaled.gains.iter().map(|g| Point {
+            x: g.nodes as f64,
+            y: g.gain.median,
+            range: Some((g.gain.low, g.gain.high)),
+        });
+        let lines = [
+            Line { name: "predicted".into(), points: predicted.collect(), is_joined: true },
+            Line { name: "measured, with its range".into(), points: measured.collect(), is_joined: false },
+        ];
+        page::lines(
+            &format!("{}: throughput relative to the original", self.protocol().name),
+            "nodes, each on its own machine",
+            &lines,
+        )
+    }
+
+    pub fn html(&self) -> String {
+        let (original, before, after) = (&self.bench.original.base, self.before(), self.after());
+        let mut page = Page::new(&format!(
+            "`{}` on {} nodes: {:.1}× the throughput",
+            original.name, after.nodes, after.gain.median
+        ));
+        page.paragraph(&format!(
+            "With a machine for each node, `{}` carries {} the load of the original on {} nodes. {}",
+            after.name,
+            after.gain,
+            before.nodes,
+            workload(self.mix, self.bench)
+        ));
+        self.gain(&mut page);
+        page.heading("CPU time by role");
+        page.paragraph("The busiest node of each role, in microseconds per operation of the whole deployment. The longest bar is the bottleneck.");
+        page.picture(&page::bars(&[before, after].map(|gain| (gain.name.clone(), bars(gain))), "µs"));
+        page.heading("Dataflow");
+        page.picture(&dataflow::svg(original, before));
+        page.picture(&dataflow::svg(self.protocol(), after));
+        self.steps(&mut page);
+        self.operating(&mut page);
+        self.more(&mut page);
+        page.html()
+    }
+
+    fn gain(&self, page: &mut Page) {
+        page.heading("Gain");
+        page.picture(&self.gain_chart());
+        let row = |(i, gain): (usize, &Gain)| {
+            let predicted = self
+                .scaled
+                .curve
+                .iter()
+                .chain([&self.scaled.chosen.found.prediction])
+                .rfind(|p| p.nodes as usize == gain.nodes);
+            let (busiest, ran) = (gain.bottleneck(), gain.throughput);
+            vec![
+                format!("`{}`", gain.name),
+                gain.nodes.to_string(),
+                if i == 0 { "1".into() } else { gain.gain.to_string() },
+                predicted.filter(|_| i > 0).map_or(String::new(), |p| format!("{:.2}×", p.gain)),
+                format!("`{}`, {:.2} µs", busiest.role, busiest.cpu_us),
+                format!("{:.0} ({:.0}–{:.0})", ran.median, ran.low, ran.high),
+                format!("{:.0}%", 100.0 * gain.failed),
+            ]
+        };
+        let columns = [
+            "Protocol",
+            "Nodes",
+            "Measured gain",
+            "Predicted",
+            "Busiest node",
+            "Operations/s as run",
+            "Failed",
+        ];
+        page.table(&columns, &Vec::from_iter(self.scaled.gains.iter().enumerate().map(row)));
+        page.paragraph(
+            "The gain is the ratio of the busiest nodes' CPU times per operation at saturation: the median of the rounds, with their range. \
+             As run, all nodes shared one machine. Failed requests are not counted. The measurement uses loopback without TLS, and a local \
+             disk; a slower network or disk may limit a real deployment first.",
+        );
+    }
+
+    fn steps(&self, page: &mut Page) {
+        let chosen = &self.scaled.chosen;
+        page.heading("Steps");
+        match chosen.derivation.steps.is_empty() {
+            true => page.paragraph("No rule changes: the protocol is already partitioned, and only the numbers of partitions differ."),
+            false => page.list(true, chosen.derivation.steps.iter().map(|step| step.justification.title.clone())),
+        }
+        page.paragraph(&chosen.checked);
+        page.heading("Assumptions");
+        let assumed: BTreeSet<&Assumption> = assumptions(&chosen.derivation).collect();
+        let item = |assumption: &&Assumption| {
+            let granted = Grant::of(assumption)
+                .map_or(String::new(), |grant| format!(" (`--assume {}`)", grant.word()));
+            format!("{assumption}{granted}{}", self.affected(assumption))
+        };
+        let always =
+            "the functions that rules call are pure, and no rule stops a node of the original".to_owned();
+        page.paragraph("These are not checked from the rules. Confirm them before you deploy:");
+        page.list(false, std::iter::once(always).chain(assumed.iter().map(item)));
+    }
+
+    /// For an assumption about clocks, the requests that it concerns.
+    fn affected(&self, assumption: &Assumption) -> String {
+        let Assumption::Clocks { role } = assumption else { return String::new() };
+        let requests = anabranch_rewriter::plan::search::reading_the_clock(
+            &self.bench.original.base,
+            self.protocol(),
+            role,
+        );
+        match requests.is_empty() {
+            true => ". No request reads a clock directly; timers and messages do".into(),
+            false => format!(". Requests that may see different clocks: `{}`", requests.join("`, `")),
+        }
+    }
+
+    fn operating(&self, page: &mut Page) {
+        let (p, chosen) = (self.protocol(), &self.scaled.chosen);
+        page.heading("Nodes that crash together");
+        let mut groups: BTreeMap<RoleId, Vec<(&str, u32)>> = BTreeMap::new();
+        for (id, role) in (0..).map(RoleId).zip(&p.roles).filter(|(_, role)| role.shares_fate) {
+            groups
+                .entry(p.family(id))
+                .or_default()
+                .push((&role.name, partitions(&chosen.derivation, &chosen.found.plan, id)));
+        }
+        groups.retain(|_, members| members.iter().map(|(_, n)| n).sum::<u32>() > 1);
+        let group = |(whole, members): (&RoleId, &Vec<(&str, u32)>)| {
+            let members = Vec::from_iter(members.iter().map(|(role, n)| format!("{n} `{role}`"))).join(", ");
+            format!("in each instance of `{}`: {members}", p.role(*whole).name)
+        };
+        match groups.is_empty() {
+            true => page.paragraph("None: every node may restart by itself."),
+            false => {
+                page.paragraph("These nodes share fate. If one of a group crashes, all of them restart:");
+                page.list(false, groups.iter().map(group));
+            }
+        }
+        page.heading("Before you deploy");
+        page.list(
+            false,
+            [
+                "The scaled protocol starts without the original's data.".to_owned(),
+                format!("Clients must be rebuilt with the module in `{}.rs`, since they route requests to the new nodes.", p.name),
+                "Keep the plan. Data that is stored under one plan cannot be used with another.".to_owned(),
+            ],
+        );
+    }
+
+    fn more(&self, page: &mut Page) {
+        let (original, prediction) = (self.bench.original, &self.scaled.chosen.found.prediction);
+        page.heading("What would allow more");
+        let offer = |offer: &Offer| {
+            offer.text() + &offer.assumptions.iter().map(|a| self.affected(a)).collect::<String>()
+        };
+        page.list(false, self.offers.iter().map(offer));
+        let measured = &self.after().bottleneck().role;
+        let mut prediction = prediction.clone();
+        prediction.bottleneck =
+            prediction.roles.iter().position(|role| role.role == *measured).unwrap_or(prediction.bottleneck);
+        page.paragraph(&format!(
+            "On {} of {} machines, {}.",
+            self.after().nodes,
+            self.budget,
+            choose::bottleneck(original, &prediction)
+        ));
+        if prediction.roles[prediction.bottleneck].partitions.is_some() {
+            page.paragraph("It is partitioned, so more machines would help as long as its keys spread.");
+        } else {
+            page.paragraph("It is not partitioned, so more machines would not help. `anabranch explain` says this of the original's role:");
+            page.preformatted(&choose::obstacles(original, &prediction));
+        }
+    }
+}
+
+fn bars(gain: &Gain) -> Vec<Bar> {
+    let bar = |role: &anabranch_measure::gain::RoleTime| Bar {
+        name: format!("{} × {}", role.role, role.nodes),
+        value: role.cpu_us,
+        is_marked: role.role == gain.bottleneck().role,
+    };
+    gain.roles.iter().map(bar).collect()
+}

@@ -1,0 +1,172 @@
+//! Builds a copy of the user's crate as a worker, and gives it jobs.
+
+use super::package::{PROFILE, cargo};
+use super::program::Program;
+use crate::exit::{CommandError, Result};
+use anabranch_scale_worker::{Job, Said};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::Value;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// A directory that is removed when this is dropped.
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Removes what an interrupted run has left there.
+    pub fn new(path: PathBuf) -> Scratch {
+        let _ = std::fs::remove_dir_all(&path);
+        Scratch(path)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// A spinner on a terminal; elsewhere a line now and then.
+struct Progress {
+    bar: ProgressBar,
+    shown: Instant,
+}
+
+impl Progress {
+    fn new() -> Progress {
+        let style =
+            ProgressStyle::with_template("{spinner} {msg} ({elapsed})").expect("the template is well-formed");
+        let bar =
+            ProgressBar::new_spinner().with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+        bar.enable_steady_tick(Duration::from_millis(200));
+        Progress { bar, shown: Instant::now() }
+    }
+
+    fn show(&mut self, text: String) {
+        if self.bar.is_hidden() && self.shown.elapsed() > Duration::from_secs(20) {
+            eprintln!("  {text}");
+            self.shown = Instant::now();
+        }
+        self.bar.set_message(text);
+    }
+}
+
+pub struct Worker {
+    executable: PathBuf,
+    directory: PathBuf,
+    /// Keeps another `scale` from writing to the directory.
+    _lock: File,
+}
+
+impl Worker {
+    /// Writes a program below Cargo's target directory, and builds it there.
+    pub fn build(program: &Program<'_>) -> Result<Worker> {
+        let package = program.package;
+        let directory = package.target.join("anabranch-scale").join(&program.name);
+        let failed = |e: std::io::Error| {
+            CommandError::failure(format!("cannot build in {}: {e}", directory.display()))
+        };
+        let lock = std::fs::create_dir_all(&directory)
+            .and_then(|()| File::create(directory.join("lock")))
+            .map_err(failed)?;
+        lock.try_lock().map_err(|_| {
+            CommandError::failure(format!("another `anabranch scale` is working on `{}`", package.name))
+        })?;
+        program.write(&directory)?;
+        let log = directory.join("cargo.log");
+        let mut command = cargo();
+        command.args(["build", "--profile", PROFILE, "--message-format", "json", "--bin", &program.name]);
+        command
+            .arg("--manifest-path")
+            .arg(directory.join("Cargo.toml"))
+            .arg("--target-dir")
+            .arg(&package.target);
+        // The crate's own Cargo configuration applies.
+        command
+            .current_dir(&package.directory)
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log).map_err(failed)?);
+        let mut child = command.spawn().map_err(failed)?;
+        let (mut progress, mut errors, mut executable) = (Progress::new(), String::new(), None);
+        progress.show("compiling; the first build takes some minutes".into());
+        let lines = child
+            .stdout
+            .take()
+            .into_iter()
+            .flat_map(|out| BufReader::new(out).lines().map_while(std::io::Result::ok));
+        for said in lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok()) {
+            if said["message"]["level"] == "error" {
+                errors += said["message"]["rendered"].as_str().unwrap_or_default();
+            } else if said["fresh"] == false {
+                progress.show(format!("compiled {}", said["target"]["name"].as_str().unwrap_or_default()));
+            }
+            executable = said["executable"].as_str().map(PathBuf::from).or(executable);
+        }
+        let is_built = child.wait().map_err(failed)?.success();
+        let Some(executable) = executable.filter(|_| is_built) else {
+            let errors =
+                if errors.is_empty() { std::fs::read_to_string(&log).unwrap_or_default() } else { errors };
+            let help = match program.scaled {
+                Some(_) => {
+                    "the scaled protocol is a module of the crate's root: make what its rules use `pub(crate)`"
+                }
+                None => "make `cargo build` succeed first",
+            };
+            let message = format!(
+                "the copy of `{}` in {} does not compile:\n{errors}  help: {help}",
+                package.name,
+                directory.display()
+            );
+            return Err(CommandError::failure(message));
+        };
+        Ok(Worker { executable, directory, _lock: lock })
+    }
+
+    /// Runs the job that `job` makes for an empty directory. `pick` takes the expected result from the last line.
+    pub fn run<T>(
+        &self,
+        job: impl FnOnce(PathBuf) -> Job,
+        pick: impl FnOnce(Said) -> Option<T>,
+    ) -> Result<T> {
+        let failed = |e: std::io::Error| {
+            CommandError::failure(format!("{} cannot be run: {e}", self.executable.display()))
+        };
+        let scratch = Scratch::new(self.directory.join("run"));
+        std::fs::create_dir_all(scratch.path()).map_err(failed)?;
+        let job = serde_json::to_vec(&job(scratch.path().into())).map_err(|e| failed(e.into()))?;
+        let mut child = Command::new(&self.executable)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(failed)?;
+        child.stdin.take().map_or(Ok(()), |mut input| input.write_all(&job)).map_err(failed)?;
+        let (mut progress, mut last) = (Progress::new(), None);
+        progress.show("running".into());
+        // The user's functions may print, too.
+        let lines = child
+            .stdout
+            .take()
+            .into_iter()
+            .flat_map(|out| BufReader::new(out).split(b'\n').map_while(std::io::Result::ok));
+        for said in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
+            match said {
+                Said::Progress(text) => progress.show(text),
+                result => last = Some(result),
+            }
+        }
+        let status = child.wait().map_err(failed)?;
+        match last {
+            Some(Said::Failed(message)) => Err(CommandError::failure(message)),
+            last => last.and_then(pick).ok_or_else(|| {
+                CommandError::failure(format!("the measuring program gave no result ({status})"))
+            }),
+        }
+    }
+}
