@@ -14,6 +14,9 @@
 //! Where timers have to be held to a few firings, two thirds of the budget go to [long runs](super::long), in which they are not. There
 //! are such runs, too, where instances send to each other or a majority is asked for: what can be gone through has one of them, or two.
 //!
+//! Last come [calls and durable events](super::effects), [random runs of concurrent clients](super::long::concurrent) where the
+//! original is too large for two, lists with respelled texts, and lists that repeat a request to cross a constant.
+//!
 //! What is not known of the Rust around a program is read in several ways ([`crate::eval::symbol`]), one reading for each script.
 //!
 //! The budget is counted in what was looked at, not in time: a verdict is the same on every machine.
@@ -31,16 +34,18 @@ use super::script::{Plan, script};
 use super::{Compared, Difference, Verdict, Worlds, long};
 use crate::eval::closed::none_guessed;
 use crate::eval::ty::Ty;
-use crate::eval::{Closed, Items};
+use crate::eval::{Closed, Items, steps};
 use crate::random::Dice;
 use crate::workload::{Constants, Request, Requests};
 use crate::world::coverage::{rule_text, silent, texts_of};
 use crate::world::local::endless;
 use crate::world::system::{plain, rules_of};
-use crate::world::{Call, System};
+use crate::world::{Call, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
+use anabranch_lang::expr::idents;
 use anabranch_lang::ir::{Constant, Head, Protocol, Relation, RelationKind};
+use anabranch_lang::print::print;
 use stages::Stages;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,6 +144,18 @@ pub struct Checked {
     pub longest: usize,
     /// The most clients in one of them.
     clients: usize,
+    /// Histories of concurrent clients that were compared.
+    concurrent: usize,
+    /// Those of them that come from random runs of both protocols.
+    raced: usize,
+    /// Whether the options permit concurrent clients.
+    expects_concurrency: bool,
+    /// Whether the difference is one of calls or durable events.
+    in_effects: bool,
+    /// Constants of the rules that no list of repeated requests has crossed.
+    not_crossed: BTreeSet<i128>,
+    /// Functions that took too many steps to interpret. They are among the `symbols`.
+    expensive: BTreeSet<String>,
     /// The most requests that nodes took in a history that was compared.
     taken: usize,
     /// What options have asked for, and no run had.
@@ -159,7 +176,7 @@ pub struct Checked {
     pub answerable: BTreeSet<String>,
     /// Requests that got an answer other than a refusal.
     pub served: BTreeSet<String>,
-    /// Pairs of requests, the lesser name first, that two clients never asked in a scope in which all was seen of the base.
+    /// Pairs of requests, the lesser name first, that two clients never sent in a history that was compared.
     pub unmet: BTreeSet<(String, String)>,
     /// Crashes were part of it.
     pub crashes: bool,
@@ -183,7 +200,7 @@ pub struct Checked {
     pub compiled: bool,
     /// Its messages that were never sent. That is known also where rules are compiled.
     pub unsent: BTreeSet<String>,
-    /// Its durable events and calls. No client sees them, so they are not compared.
+    /// Its durable events and calls that occurred in no run whose effects were compared.
     pub events: Vec<String>,
     /// By role of the base: the numbers of instances that were tried.
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
@@ -232,7 +249,8 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
-    /// Requests were named, and not all that may come of them was seen; or one sets off too much to be compared at all.
+    /// Requests were named, and not all that may come of them was seen; or one sets off too much to be compared at all; or no
+    /// history of concurrent clients was compared ([`Checked::lacks_only_concurrency`]).
     Incomplete,
 }
 
@@ -250,6 +268,20 @@ impl Checked {
 
     /// What it comes to.
     pub fn judgement(&self) -> Judgement {
+        if self.lacks_only_concurrency() { Judgement::Incomplete } else { self.judgement_of_compared() }
+    }
+
+    /// Whether the verdict is incomplete only because no history of concurrent clients was compared. All else matched.
+    pub fn lacks_only_concurrency(&self) -> bool {
+        self.lacks_concurrency() && self.judgement_of_compared() == Judgement::Matched
+    }
+
+    fn lacks_concurrency(&self) -> bool {
+        self.expects_concurrency && self.concurrent == 0
+    }
+
+    /// The verdict, whether or not the histories that were compared include concurrent ones.
+    fn judgement_of_compared(&self) -> Judgement {
         // Who names the requests may mean their refusal.
         let answered = !self.served.is_empty() || self.named && !self.refused().is_empty();
         match () {
@@ -346,6 +378,12 @@ impl Checked {
             let timers = if self.limited { ", in which timers fire freely" } else { "" };
             out.push(format!("{} additional long runs{timers}", self.long + self.lockstep));
         }
+        if self.raced > 0 {
+            out.push(format!("{} histories of concurrent clients from random runs", self.raced));
+        }
+        if self.lacks_concurrency() {
+            out.push("no history of concurrent clients".to_string());
+        }
         if self.undecided > 0 {
             out.push(format!(
                 "{} random runs were undecided, as is every run in which a crash makes the client time out",
@@ -384,6 +422,8 @@ impl Checked {
             "undecided_runs": self.undecided,
             "states": { "base": self.states.0, "derived": self.states.1 },
             "histories": { "finite": self.histories.0, "complete": self.histories.1 },
+            "concurrent_histories": self.concurrent,
+            "constants_not_crossed": Vec::from_iter(self.not_crossed.iter().map(i128::to_string)),
             "never_answered": self.unanswered(),
             "never_from_two_clients": self.unmet,
             "too_large": self.too_large,
@@ -520,15 +560,24 @@ impl Checked {
         }
     }
 
+    /// Notes the pairs of requests that different clients have sent in a compared history.
+    fn met(&mut self, script: &[Vec<Call>]) {
+        let [one, others @ ..] = script else { return };
+        for (a, b) in one.iter().flat_map(|a| others.iter().flatten().map(|b| (&a.request, &b.request))) {
+            self.unmet.remove(&(a.min(b).clone(), a.max(b).clone()));
+        }
+    }
+
     fn add(&mut self, script: &[Vec<Call>], compared: Compared) {
         self.looked += compared.looked + FIXED;
         self.longest = self.longest.max(script.iter().map(Vec::len).sum());
         self.clients = self.clients.max(script.len());
         self.taken = self.taken.max(compared.taken);
-        if let ([one, others @ ..], false) = (script, compared.open[0]) {
-            for (a, b) in one.iter().flat_map(|a| others.iter().flatten().map(|b| (&a.request, &b.request))) {
-                self.unmet.remove(&(a.min(b).clone(), a.max(b).clone()));
-            }
+        if !compared.open[0] {
+            self.met(script);
+        }
+        if script.len() > 1 && !compared.answered.is_empty() {
+            self.concurrent += compared.histories.0.saturating_sub(compared.undecided);
         }
         self.states.0 += compared.states.0;
         self.states.1 += compared.states.1;
@@ -567,9 +616,13 @@ impl fmt::Display for Checked {
                         }
                         Evidence::AllOrders => "in any run of this scope".into(),
                     };
+                    let what = match self.in_effects {
+                        true => "calls or durable events distinguish",
+                        false => "clients can distinguish",
+                    };
                     writeln!(
                         f,
-                        "DIFFERENT: clients can distinguish this protocol from the original\n  the original did not produce the following history {base}"
+                        "DIFFERENT: {what} this protocol from the original\n  the original did not produce the following history {base}"
                     )?;
                     write!(f, "{}", found.talk)?;
                     if !self.params.is_empty() {
@@ -601,6 +654,17 @@ impl fmt::Display for Checked {
                     writeln!(f, "DIFFERENT: the original answers `{requests}`, but this protocol never did")?;
                 }
             },
+            Judgement::Incomplete if self.lacks_only_concurrency() => {
+                writeln!(
+                    f,
+                    "INCOMPLETE: no difference found, but no history of concurrent clients was compared"
+                )?;
+                self.coverage().iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+                writeln!(
+                    f,
+                    "  help: name concurrent requests with `verify --against --ask --clients 2`, or raise `--max-states` and omit `--seeds`"
+                )?;
+            }
             Judgement::Incomplete if self.is_too_large() => writeln!(
                 f,
                 "INCOMPLETE: a request causes too much work to compare\n  help: bound the work with a param, and give that param a small value"
@@ -664,11 +728,13 @@ impl fmt::Display for Checked {
                 writeln!(f, "  `now_ms()` advanced only between requests, by up to {} ms", self.pause)?;
             }
             if !self.events.is_empty() {
-                writeln!(
-                    f,
-                    "  not compared, because clients do not see durable events or calls: {}",
-                    self.events.join(", ")
-                )?;
+                writeln!(f, "  durable events and calls that were not compared: {}", self.events.join(", "))?;
+            }
+            if !self.not_crossed.is_empty() {
+                let some = Vec::from_iter(self.not_crossed.iter().take(8).map(i128::to_string));
+                let more = self.not_crossed.len() - some.len();
+                let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+                writeln!(f, "  constants not crossed by repeating a request: {}{more}", some.join(", "))?;
             }
             if !self.unsent.is_empty() {
                 writeln!(f, "  never sent: {}", Vec::from_iter(self.unsent.iter().cloned()).join(", "))?;
@@ -756,15 +822,8 @@ pub fn check(
         _ => None,
     });
     checked.unsent = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
-    checked.events = derived
-        .relations
-        .iter()
-        .filter(|r| {
-            r.is_event() && r.durable && r.kind.machine().is_none()
-                || r.call == Some(anabranch_lang::ir::Call::Made)
-        })
-        .map(|r| r.name.clone())
-        .collect();
+    checked.events = derived.relations.iter().filter(|r| is_effect(r)).map(|r| r.name.clone()).collect();
+    checked.expects_concurrency = !checked.named && wanted.clients != Some(1) && wanted.requests != Some(1);
     if !checked.named {
         let names = || requests.all.iter().map(|request| &request.name);
         checked.unmet =
@@ -915,15 +974,40 @@ pub fn of_files(
         System::with_symbols(plain(Arc::new(p.clone()))?, items, 0, layout, &BTreeMap::new())
             .meets_requirements()?;
     }
-    let checked = of_sources(base, derived, items, wanted)?;
-    none_guessed(&checked.symbols).map(|()| checked)
+    let mut checked = of_sources(base, derived, items, wanted)?;
+    // One file may call an expensive function whose work the other does in another way. Only its real results tell whether they agree.
+    let [ours, theirs] = [base, derived].map(|p| {
+        let mut words = BTreeSet::new();
+        idents(&print(p).parse().unwrap_or_default(), &mut words);
+        words
+    });
+    let one_sided = |path: &String| path.split("::").any(|name| ours.contains(name) != theirs.contains(name));
+    if checked.judgement() == Judgement::Different && checked.expensive.iter().any(one_sided) {
+        checked = interpreted(base, derived, items, wanted)?;
+    }
+    none_guessed(checked.symbols.iter().filter(|name| !checked.expensive.contains(*name))).map(|()| checked)
 }
 
-/// Compares two protocols as they are written, without compiling anything. `items` is the Rust around them.
+/// Compares two protocols as they are written, without compiling anything. `items` is the Rust around them. A function
+/// is uninterpreted for the arguments on which it takes too many steps.
 ///
 /// # Errors
 /// As [`check`]; and what the protocols say that does not run yet.
 pub fn of_sources(
+    base: &Protocol,
+    derived: &Protocol,
+    items: &Items,
+    wanted: &Wanted,
+) -> Result<Checked, String> {
+    let (checked, expensive) = steps::limited(|| interpreted(base, derived, items, wanted));
+    let mut checked = checked?;
+    checked.symbols =
+        BTreeSet::from_iter(checked.symbols.iter().chain(&expensive).cloned()).into_iter().collect();
+    Ok(Checked { expensive, ..checked })
+}
+
+/// [`of_sources`] without a bound on the steps of a function.
+fn interpreted(
     base: &Protocol,
     derived: &Protocol,
     items: &Items,

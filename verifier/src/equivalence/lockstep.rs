@@ -15,7 +15,7 @@ use crate::world::Call;
 use crate::world::ask::without;
 
 /// Requests in a list.
-const LENGTH: usize = 24;
+pub(super) const LENGTH: usize = 24;
 /// So many for which the base lets its client wait are left out; the list ends before the next.
 const WAITS: usize = 6;
 
@@ -34,10 +34,21 @@ pub(super) fn parting(
     dice: &mut Dice,
     looked: &mut usize,
 ) -> Result<Option<Parting>, String> {
-    let mut calls = long_script(requests, LENGTH, &pair.base.system.layout, roles, dice);
+    let calls = long_script(requests, LENGTH, &pair.base.system.layout, roles, dice);
     let victim = long::instance(&pair.base, dice.below(pair.base.seats.len()) as u32);
     let restart = (may_crash && dice.percent(35)).then(|| (victim, dice.pick(&calls).request.clone()));
     let how = Settled { pause: requests.pause(dice), restart };
+    parting_of(pair, calls, how, dice, looked)
+}
+
+/// Runs a list. If the responses diverge, returns a part of it for which they still do.
+pub(super) fn parting_of(
+    pair: &mut Worlds,
+    mut calls: Vec<Call>,
+    how: Settled,
+    dice: &mut Dice,
+    looked: &mut usize,
+) -> Result<Option<Parting>, String> {
     for _ in 0..WAITS {
         let answers = long::answers(&mut pair.base, &calls, &how, dice, looked)?;
         if answers.len() == calls.len() {
@@ -57,8 +68,8 @@ pub(super) fn parting(
     if parts(&least)?.as_ref() != Some(&least) {
         return Ok(None);
     }
-    // Twice, since one may be needed only by another that goes later.
-    for spare in (0..least.len() - 1).rev().cycle().take(2 * (least.len() - 1)) {
+    // Twice, since one may be needed only by another that goes later. Each attempt runs the whole list, so their number is bounded.
+    for spare in (0..least.len() - 1).rev().cycle().take(2 * (least.len() - 1).min(LENGTH)) {
         if spare + 1 < least.len()
             && let Some(fewer) = parts(&without(&least, spare))?
         {

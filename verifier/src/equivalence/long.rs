@@ -11,6 +11,8 @@
 //! [`AGAIN`] times more under the same [`Outline`], and the base never does in [`SAMPLE`] runs, in which it always says the same.
 //! A run that neither does that, nor ends like one of the base, is *undecided*.
 
+pub(super) mod concurrent;
+
 use super::shown::Shown;
 use super::{Difference, Worlds, breaks, talk};
 use crate::draw::hash;
@@ -412,7 +414,7 @@ fn hold(
 fn difference(derived: &mut World, base: &str, run: Run, usual: Shown) -> Difference {
     // Restarts are told as crashes, of which its scope had none.
     derived.scope.crashes = derived.scope.crashes.max(run.state.crashes);
-    let mut found = match &run.ending {
+    let found = match &run.ending {
         Ending::Broken(message) => breaks(derived, message, &run.moves),
         ending => {
             let complete = *ending == Ending::Waits;
@@ -425,11 +427,15 @@ fn difference(derived: &mut World, base: &str, run: Run, usual: Shown) -> Differ
             }
         }
     };
-    let lines: Vec<&str> = found.story.lines().collect();
-    if let Some(skipped @ 1..) = lines.len().checked_sub(80) {
-        found.story = format!("  …\n{}\n", lines[skipped..].join("\n"));
+    Difference { story: shortened(found.story), ..found }
+}
+
+/// The last lines of a story.
+pub(super) fn shortened(story: String) -> String {
+    match story.lines().count().checked_sub(80) {
+        Some(skipped @ 1..) => format!("  …\n{}\n", Vec::from_iter(story.lines().skip(skipped)).join("\n")),
+        _ => story,
     }
-    found
 }
 
 /// How long a timer takes, if the relation is one.

@@ -17,6 +17,7 @@
 pub mod check;
 mod course;
 mod deep;
+mod effects;
 mod late;
 mod lockstep;
 pub mod long;

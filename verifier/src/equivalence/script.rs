@@ -2,6 +2,7 @@
 
 use super::check::Wanted;
 use crate::random::Dice;
+use crate::workload::text::respelled;
 use crate::workload::{After, Asked, Requests};
 use crate::world::ask::replaced;
 use crate::world::{Call, told};
@@ -40,7 +41,8 @@ impl Plan {
         }
     }
 
-    fn fixed(mut self, wanted: &Wanted) -> Plan {
+    /// The same with the numbers that options fix.
+    pub(super) fn fixed(mut self, wanted: &Wanted) -> Plan {
         self.requests = wanted.requests.unwrap_or(self.requests.max(wanted.clients.unwrap_or(1)));
         self.clients = wanted.clients.unwrap_or(self.clients).clamp(1, self.requests.max(1));
         self.crashes = wanted.crashes.unwrap_or(self.crashes);
@@ -147,6 +149,86 @@ pub fn long_script(
     }
     (0..length).for_each(|_| script.ask(&requests, None, layout, roles, dice, |_, _| {}));
     script.calls().remove(0)
+}
+
+/// A [`long_script`] whose texts also come in another case, or with a space before or after them.
+pub(super) fn respelled_script(
+    requests: &Requests,
+    length: usize,
+    layout: &Layout,
+    roles: &[usize],
+    dice: &mut Dice,
+) -> Vec<Call> {
+    let mut calls = long_script(requests, length, layout, roles, dice);
+    let mut respell = |part: &Value| match part {
+        Value::Str(text) => Some(Value::str(&respelled(text, dice))),
+        _ => None,
+    };
+    calls.iter_mut().flat_map(|call| &mut call.args).for_each(|arg| *arg = replaced(arg, &mut respell));
+    calls
+}
+
+/// The request that comes between the repetitions of another. It may read or reset what they count.
+pub(super) enum Between {
+    /// One of this kind, with the same values for arguments of the same name.
+    Request(usize),
+    /// The repeated one, with a constant of the rules as this argument.
+    Argument(usize, Value),
+}
+
+impl Between {
+    /// All for the repetitions of one kind of request.
+    pub fn all(requests: &Requests, kind: usize) -> Vec<Between> {
+        let kinds = requests.all.len();
+        let mut all = Vec::from_iter((1..=kinds).map(|next| Between::Request((kind + next) % kinds)));
+        for (place, (_, schema)) in requests.all[kind].args.iter().enumerate().rev() {
+            all.extend(
+                requests.constants_of(schema).into_iter().map(|value| Between::Argument(place, value)),
+            );
+        }
+        all
+    }
+}
+
+/// One request `times - 1` times, another one, the first three more times, and the other again. So a counter crosses `times`,
+/// unless the other request has reset it.
+///
+/// In round 0 the repeated request has small arguments, and later any. In round 2 its last argument differs each time, so that a
+/// set grows.
+pub(super) fn repeated_script(
+    requests: &Requests,
+    (kind, between): (usize, &Between),
+    times: usize,
+    round: usize,
+    layout: &Layout,
+    roles: &[usize],
+    dice: &mut Dice,
+) -> Vec<Call> {
+    let some = if round == 0 { requests.narrow(dice) } else { requests.some(dice) };
+    let mut script = Script::new(1, 100);
+    script.ask(&some, Some(kind), layout, roles, dice, |_, _| {});
+    if let Between::Request(other) = between {
+        script.ask(&some, Some(*other), layout, roles, dice, |_, _| {});
+    }
+    let calls = script.calls().remove(0);
+    let mut other = calls[calls.len() - 1].clone();
+    if let Between::Argument(place, value) = between {
+        other.args[*place] = value.clone();
+        requests.shorten(kind, &mut other.args);
+    }
+    let repetition = |number: usize| {
+        let mut call = calls[0].clone();
+        match call.args.last_mut().filter(|_| round == 2) {
+            Some(Value::Int(n)) => *n = number as i128,
+            Some(Value::Str(text)) => *text = format!("{text}{number}").into(),
+            _ => {}
+        }
+        call
+    };
+    let mut all = Vec::from_iter((0..times + 2).map(repetition));
+    all.insert(times - 1, other.clone());
+    all.push(other);
+    all
 }
 
 /// Requests that clients take in turn, while more are added.

@@ -76,6 +76,15 @@ pub fn tell(
     out
 }
 
+/// What clients asked and were told in a run, a line for each.
+pub(super) fn events(world: &mut World, moves: &[Move]) -> String {
+    let mut out = String::new();
+    for Line::Told(_, text) | Line::Else(text) in lines(world, moves).0 {
+        let _ = writeln!(out, "  {text}");
+    }
+    out
+}
+
 /// The operation whose answer the base could not have given beside the others, and what it could have said instead. `silent` is the
 /// first for which a client waits for ever.
 fn odd(
@@ -130,7 +139,8 @@ pub fn answer(told: &Told) -> String {
     }
 }
 
-fn plainly(value: &Value) -> String {
+/// A value as [`named`] has it, in words.
+pub(super) fn plainly(value: &Value) -> String {
     let all = |items: &[Value]| items.iter().map(plainly).collect::<Vec<_>>().join(", ");
     match value {
         Value::Tuple(items) => match &items[..] {

@@ -18,6 +18,7 @@ pub mod machine;
 pub mod parse;
 pub mod pattern;
 pub mod run;
+pub(crate) mod steps;
 pub mod symbol;
 pub mod tree;
 pub mod ty;

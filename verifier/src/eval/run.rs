@@ -1,5 +1,6 @@
 //! Evaluates trees.
 
+use super::steps;
 use super::symbol::{Reading, is_symbol};
 use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
@@ -38,6 +39,9 @@ const LONGEST: i128 = 100_000;
 
 /// Evaluates. `frame` holds the slots' values and has its length again afterwards.
 pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
+    if !steps::take(1) {
+        return Err(Stop::Fault);
+    }
     let all = |trees: &[Tree], frame: &mut Vec<Value>| -> Done<Vec<Value>> {
         trees.iter().map(|t| eval(t, frame, scene)).collect()
     };
@@ -166,7 +170,9 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
         Tree::Range(a, b, closed) => {
             let (from, to) = (int(&eval(a, frame, scene)?, scene)?, int(&eval(b, frame, scene)?, scene)?);
             let to = if *closed { to.checked_add(1).ok_or(Stop::Fault)? } else { to };
-            if to.saturating_sub(from) > LONGEST {
+            // Each number is made, and then used.
+            let length = to.saturating_sub(from).max(0);
+            if !steps::take(2 * length.min(LONGEST) as u64) || length > LONGEST {
                 return Err(Stop::Fault);
             }
             Value::List((from..to).map(Value::Int).collect())
@@ -209,7 +215,14 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             let mut bound = vec![None; size];
             let fits = function.params.iter().zip(&arguments).all(|(p, v)| p.matches(v, &mut bound, scene));
             let mut own: Vec<Value> = bound.into_iter().map(|v| v.unwrap_or(Value::Unit)).collect();
-            match if fits { deeper(|| eval(&function.body, &mut own, scene)) } else { Err(Stop::Fault) } {
+            let body =
+                || if fits { deeper(|| eval(&function.body, &mut own, scene)) } else { Err(Stop::Fault) };
+            let Some(result) = steps::call(&function.name, body) else {
+                return Ok(scene
+                    .reading
+                    .draw(&function.output, &scene.reading.symbol(&function.name, arguments)));
+            };
+            match result {
                 Ok(value) | Err(Stop::Return(value)) => value,
                 // It panics, or goes beyond what is known here: on equal arguments always.
                 Err(Stop::Fault | Stop::Panic | Stop::Nothing) => {

@@ -9,6 +9,7 @@ pub mod constants;
 pub mod pool;
 pub mod requests;
 pub mod shape;
+pub(crate) mod text;
 
 pub use constants::Constants;
 pub(crate) use pool::made_up_id;

@@ -11,6 +11,7 @@ use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{self, RelationKind};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A request as workloads see it.
@@ -388,15 +389,25 @@ impl Requests {
 
     /// A number or a text that the program mentions, of a shape.
     pub fn constant(&self, schema: &Schema, dice: &mut Dice) -> Option<Value> {
-        let all: Vec<Value> = match schema {
+        let all = self.constants_of(schema);
+        (!all.is_empty()).then(|| dice.pick(&all).clone())
+    }
+
+    /// The integers that the program mentions.
+    pub(crate) fn integers(&self) -> &BTreeSet<i128> {
+        &self.constants.ints
+    }
+
+    /// The numbers or texts of a schema that the program mentions.
+    pub(crate) fn constants_of(&self, schema: &Schema) -> Vec<Value> {
+        match schema {
             Schema::Int { signed, bits } => {
                 let fit = self.constants.ints.iter().filter(|n| fits(**n, *signed, *bits));
                 fit.map(|n| Value::Int(*n)).collect()
             }
             Schema::Str => self.constants.strs.iter().map(|s| Value::str(s)).collect(),
             _ => Vec::new(),
-        };
-        (!all.is_empty()).then(|| dice.pick(&all).clone())
+        }
     }
 
     /// How long a client pauses between requests, in milliseconds: not at all, or so that a time of the program is over after one or two.
@@ -573,7 +584,7 @@ mod tests {
             );
             ask.args.pop()
         };
-        let parents: std::collections::BTreeSet<Value> = (0..50).filter_map(parent).collect();
+        let parents: BTreeSet<Value> = (0..50).filter_map(parent).collect();
         assert_eq!(parents, [Value::Option(None), Value::Option(Some(Box::new(id)))].into());
     }
 

@@ -56,9 +56,14 @@ impl Histories {
 }
 
 impl History {
-    /// The operations that have ended, as bits.
+    /// The operations that have ended, among the first 64, as bits.
     pub fn ended(&self) -> u64 {
-        self.0.iter().enumerate().filter(|(_, o)| o.told.is_some()).fold(0, |bits, (i, _)| bits | 1 << i)
+        self.0
+            .iter()
+            .take(64)
+            .enumerate()
+            .filter(|(_, o)| o.told.is_some())
+            .fold(0, |bits, (i, _)| bits | 1 << i)
     }
 
     /// An answer turns out to have been lost: the operation never ended, so none came after it.

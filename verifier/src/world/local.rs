@@ -8,7 +8,8 @@ use super::intern::{Facts, Interner, mix};
 use super::state::Flight;
 use super::{Given, Message, System, World, flow};
 use crate::draw::DRAWS;
-use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome};
+use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome, Row};
+use crate::eval::steps;
 use crate::property::Properties;
 use anabranch_core::node::{Seat, TickArgs};
 use anabranch_core::value::Value;
@@ -23,6 +24,8 @@ pub(crate) const ENDLESS: usize = 200;
 const FEW_ROWS: usize = 200;
 /// So many further rows cost as much as another one.
 const ROWS_A_RUN: usize = 10;
+/// So many steps of the expression evaluator cost as much as another macro-step.
+const STEPS_A_RUN: u64 = 5000;
 /// A state without rows takes about as much memory as so many.
 const EMPTY_ROWS: usize = 10;
 
@@ -103,6 +106,8 @@ pub(crate) struct TickOut {
     pub answered: Vec<(u32, u32, u32)>,
     /// Client, attempt, and the instance that it is sent to instead.
     pub redirected: Vec<(u32, u32, u32)>,
+    /// Calls and durable events.
+    pub effects: Vec<(RelId, Row)>,
 }
 
 /// All states of nodes that were met.
@@ -127,7 +132,7 @@ pub(crate) struct Locals {
     alone: Vec<bool>,
     /// What each timer needs to have rows: those wait from the first tick on.
     timers: Vec<Vec<Vec<RelId>>>,
-    /// Macro-steps that an engine ran; one that leaves many rows counts as several.
+    /// Macro-steps that an engine ran; one that leaves many rows, or interprets much Rust, counts as several.
     pub runs: usize,
     /// See [`World::kept`].
     pub kept: usize,
@@ -300,7 +305,9 @@ impl World {
         if let Some(step) = self.locals.steps.get(given) {
             return step.clone();
         }
+        let before = steps::taken();
         let step = Rc::new(self.run(given, &mut |_, _| {}));
+        self.locals.runs += ((steps::taken() - before) / STEPS_A_RUN) as usize;
         self.locals.steps.insert(given.clone(), step.clone());
         step
     }
@@ -451,7 +458,7 @@ impl World {
     }
 
     fn out(&mut self, node: usize, outcome: &Outcome) -> TickOut {
-        let mut out = TickOut::default();
+        let mut out = TickOut { effects: self.system.effects(&outcome.facts), ..TickOut::default() };
         for (sent, ways) in &outcome.sent {
             let fact = self.facts.number(sent.rel, &sent.row);
             let copies = (*ways).min(self.scope.copies.max(1));

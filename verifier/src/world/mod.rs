@@ -60,6 +60,7 @@ mod trace;
 pub use ask::told;
 pub use history::{Given, History, Operation};
 pub use moves::{Move, Moved};
+pub(crate) use outside::is_effect;
 pub use state::State;
 pub use system::{Call, Scope, System};
 
@@ -168,8 +169,11 @@ impl World {
             let call = |(op, call): (usize, &Call)| Ask::new(&self.system, client, op, call, &mut self.facts);
             calls.push(script.iter().enumerate().map(call).collect::<Result<Vec<_>, String>>()?);
         }
-        if total > 64 {
-            return Err("the model checker supports at most 64 requests".into());
+        // The order of requests, and the responses that a crash loses, are sets of 64 bits. One client needs neither without a crash.
+        if total > 64 && (scope.clients.len() > 1 || scope.crashes > 0) {
+            return Err(
+                "with several clients or a crash, the model checker supports at most 64 requests".into()
+            );
         }
         if (scope.crashes > 0, scope.seeds) != (self.scope.crashes > 0, self.scope.seeds) {
             self.locals.forget_steps();

@@ -9,7 +9,7 @@ use super::local::turned;
 use crate::engine::{Facts, Row};
 use crate::eval::symbol::nameless;
 use anabranch_core::value::Value;
-use anabranch_lang::ir::{Call, RelId, RoleId};
+use anabranch_lang::ir::{Call, RelId, Relation, RoleId};
 use std::sync::Arc;
 
 /// In how many ways a call is answered: twice with results, and by a failure.
@@ -18,7 +18,24 @@ pub(crate) const WAYS: u32 = 3;
 /// A value that a function outside gives: the column, the call, and which way.
 pub(super) type Results = Arc<dyn Fn((RelId, usize), Value, u32) -> Value>;
 
+/// Whether the rows of a relation leave the protocol other than as responses: it is a call or a durable event.
+pub(crate) fn is_effect(relation: &Relation) -> bool {
+    relation.is_event() && relation.durable && relation.kind.machine().is_none()
+        || relation.call == Some(Call::Made)
+}
+
 impl System {
+    /// Whether a role has calls or durable events.
+    pub(super) fn has_effects(&self, role: RoleId) -> bool {
+        self.protocol.relations.iter().any(|r| is_effect(r) && r.role == Some(role))
+    }
+
+    /// The calls and durable events among the facts of a tick.
+    pub(super) fn effects(&self, facts: &Facts) -> Vec<(RelId, Row)> {
+        let effects = facts.iter().filter(|(rel, _)| is_effect(self.protocol.relation(**rel)));
+        effects.flat_map(|(rel, rows)| rows.iter().map(move |row| (*rel, row.clone()))).collect()
+    }
+
     /// Whether a role calls functions outside.
     pub(super) fn calls(&self, role: RoleId) -> bool {
         self.protocol.relations.iter().any(|r| r.call == Some(Call::Made) && r.role == Some(role))

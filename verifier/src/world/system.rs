@@ -272,8 +272,8 @@ impl System {
     /// The same; unless it `draws_alike`, `random()` gives what it does in compiled nodes.
     pub(crate) fn executed(self, draws_alike: bool) -> System {
         let protocol = self.protocol.clone();
-        // Only who counts the ways of messages, or answers calls, looks at the facts of each tick.
-        let looked_at = |role| self.repeats(role) || self.calls(role);
+        // Only who counts the ways of messages, answers calls or compares effects looks at the facts of each tick.
+        let looked_at = |role| self.repeats(role) || self.has_effects(role);
         let lean: Vec<bool> = (0..protocol.roles.len()).map(|r| !looked_at(RoleId(r as u32))).collect();
         // Each role is planned once: a search makes many engines.
         let plans: Vec<Arc<RolePlan>> =

@@ -1,7 +1,10 @@
 //! The stages of a comparison. Each adds to one [`Checked`], within its share of the budget, and none goes on after a difference.
 
+mod targeted;
+
 use super::{Checked, Evidence, FIXED, Two, Wanted};
 use crate::equivalence::course::{Course, Turn};
+use crate::equivalence::effects::Effects;
 use crate::equivalence::lockstep::Parting;
 use crate::equivalence::long::Trouble;
 use crate::equivalence::scopes::{Firings, Weather, each_role, layout, needed, sizes, timers, weathers};
@@ -81,6 +84,7 @@ pub(super) struct Stages<'a> {
     draws: u32,
     /// Timers after which rules have forgotten a request.
     forgets: Vec<String>,
+    effects: Effects,
 }
 
 impl<'a> Stages<'a> {
@@ -127,6 +131,7 @@ impl<'a> Stages<'a> {
             partitioned: derived.roles.iter().any(|role| role.partitioned),
             draws: if draws_apart(base) { 2 } else { 1 },
             forgets: outlast_clients(&read(0).base, &Scope::default()),
+            effects: Effects::of(base),
         })
     }
 
@@ -160,18 +165,21 @@ impl<'a> Stages<'a> {
                     "longer request sequences and long runs (omit `--seeds` and `--clients` to include them)"
                 }
             });
-            return Ok(());
+            return self.effects_and_races(checked, &[], true);
         }
         let mut dice = Dice::new(wanted.seed);
         let grown = self.grown_lists(checked, &mut dice)?;
+        let before = checked.looked;
         self.lockstep(checked, &mut dice)?;
+        let request_cost = (checked.looked - before) / (checked.lockstep.max(1) * lockstep::LENGTH);
         let with_timers = grown
             .iter()
             .filter_map(|calls| self.with_timers(&self.chosen(std::slice::from_ref(calls), 0, 0)));
         self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, with_timers)?;
+        let mut pairs_fit = true;
         if wanted.clients.is_none() {
             self.races(checked, &grown)?;
-            self.unmet_pairs(checked)?;
+            pairs_fit = self.unmet_pairs(checked)?;
         }
         if needs_three {
             self.single_requests(checked, &mut dice)?;
@@ -181,7 +189,9 @@ impl<'a> Stages<'a> {
             let until = checked.looked + wanted.budget / 3;
             checked.long_runs(self.worlds((0, 0))?, self.requests, &self.roles, wanted, until, false)?;
         }
-        Ok(())
+        self.effects_and_races(checked, &grown, pairs_fit)?;
+        self.respelled_lists(checked)?;
+        self.repeated_lists(checked, request_cost)
     }
 
     /// Long runs of short lists, with one to three instances of each role.
@@ -265,6 +275,14 @@ impl<'a> Stages<'a> {
                     self.at_rest(checked, &mut pair, (size, 0), &scope)?;
                 }
             }
+        }
+        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(sizes[0]));
+        let crashes = BTreeSet::from([0, wanted.crashes.unwrap_or(0)]);
+        let scopes =
+            lists.iter().flat_map(|clients| crashes.iter().map(move |n| self.chosen(clients, *n, 0)));
+        self.compare_effects(checked, sizes[0], scopes)?;
+        if checked.different.is_some() {
+            return Ok(());
         }
         self.named_in_time(checked, sizes[0])
     }
@@ -431,11 +449,12 @@ impl<'a> Stages<'a> {
         }
         races.sort_by_key(|[first, _]| first.len());
         let scopes = races.iter().filter(|_| self.ends).map(|clients| self.chosen(clients, 0, 0));
-        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)
+        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)?;
+        Ok(())
     }
 
-    /// Two clients ask the pairs that the budget of short lists did not reach.
-    fn unmet_pairs(&self, checked: &mut Checked) -> Result<(), String> {
+    /// Two clients ask the pairs that the budget of short lists did not reach. Returns false if one is too large.
+    fn unmet_pairs(&self, checked: &mut Checked) -> Result<bool, String> {
         let (layout, mut dice) = (self.layout(self.smallest), Dice::new(self.wanted.seed));
         let kind = |name| self.requests.all.iter().position(|request| request.name == name);
         let scopes = checked.unmet.clone().into_iter().map(|(a, b)| {
@@ -445,26 +464,28 @@ impl<'a> Stages<'a> {
         self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)
     }
 
-    /// Compares scopes of the smallest size, for a tenth of the budget, until one is too large.
+    /// Compares scopes of the smallest size, for a tenth of the budget, until one is too large. Returns false in that case.
     fn while_they_fit(
         &self,
         checked: &mut Checked,
         pair: &mut Worlds,
         scopes: impl Iterator<Item = Scope>,
-    ) -> Result<(), String> {
+    ) -> Result<bool, String> {
         let until = checked.looked + self.wanted.budget / 10;
         for scope in scopes {
             pair.mirror(self.partitioned && !pair.base.system.mirrored);
-            if checked.is_done(until) || !self.in_all_orders(checked, pair, (self.smallest, 0), &scope)? {
+            if checked.is_done(until) {
                 break;
             }
+            if !self.in_all_orders(checked, pair, (self.smallest, 0), &scope)? {
+                return Ok(false);
+            }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// [Long lists](lockstep) that both run once; what is left of one whose answers part is compared.
     fn lockstep(&self, checked: &mut Checked, dice: &mut Dice) -> Result<(), String> {
-        // Whether the base could be gone through so far: with any client, and with one that lets it come to rest.
         let (until, mut fit) = (checked.looked + self.wanted.budget / 5, [self.ends, true]);
         while !checked.is_done(until) {
             // Few states of nodes come twice, so each list has worlds of its own.
@@ -478,21 +499,36 @@ impl<'a> Stages<'a> {
                 dice,
                 &mut checked.looked,
             )?;
-            checked.looked += FIXED;
-            checked.lockstep += 1;
-            checked.saw(&pair);
-            let Some(Parting { calls, how }) = parting else { continue };
-            let chosen =
-                self.chosen(std::slice::from_ref(&calls), u32::from(how.restart.is_some()), how.pause);
-            let scope = Scope { still: true, ..chosen };
-            fit[0] = fit[0] && self.in_all_orders(checked, &mut pair, variant, &scope)?;
-            if fit[1] && checked.different.is_none() {
-                fit[1] = self.at_rest(checked, &mut pair, variant, &scope)?;
-            }
-            if !fit[1] && checked.different.is_none() {
-                let outcome = long::compare_settled(&mut pair, &calls, &how, dice)?;
-                checked.add_long(&pair, outcome);
-            }
+            self.after_lockstep(checked, &mut pair, variant, parting, &mut fit, dice)?;
+        }
+        Ok(())
+    }
+
+    /// Counts a list that both protocols have run once, and compares the part of it whose responses diverged.
+    ///
+    /// `fit` says whether the original could be explored so far: with any client, and with one that waits for all messages.
+    fn after_lockstep(
+        &self,
+        checked: &mut Checked,
+        pair: &mut Worlds,
+        variant: Variant,
+        parting: Option<Parting>,
+        fit: &mut [bool; 2],
+        dice: &mut Dice,
+    ) -> Result<(), String> {
+        checked.looked += FIXED;
+        checked.lockstep += 1;
+        checked.saw(pair);
+        let Some(Parting { calls, how }) = parting else { return Ok(()) };
+        let chosen = self.chosen(std::slice::from_ref(&calls), u32::from(how.restart.is_some()), how.pause);
+        let scope = Scope { still: true, ..chosen };
+        fit[0] = fit[0] && self.in_all_orders(checked, pair, variant, &scope)?;
+        if fit[1] && checked.different.is_none() {
+            fit[1] = self.at_rest(checked, pair, variant, &scope)?;
+        }
+        if !fit[1] && checked.different.is_none() {
+            let outcome = long::compare_settled(pair, &calls, &how, dice)?;
+            checked.add_long(pair, outcome);
         }
         Ok(())
     }
