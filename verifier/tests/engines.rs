@@ -4,6 +4,7 @@
 // As in the library.
 #![allow(clippy::arc_with_non_send_sync)]
 
+mod comparison;
 mod equivalence;
 mod exec;
 mod explore;

@@ -1,0 +1,180 @@
+//! Differences that short lists and their responses do not show, each beside a correct neighbour.
+
+use anabranch_lang::ir::Protocol;
+use anabranch_verifier::equivalence::check::{
+    Checked, Evidence, Judgement, QUICK, Wanted, of_files, of_sources,
+};
+use anabranch_verifier::eval::Items;
+use anabranch_verifier::world::Call;
+
+const PBFT: &str = include_str!("../../testdata/comparison/pbft.rs");
+const PBFT_BROKEN: &str = include_str!("../../testdata/comparison/pbft_broken.rs");
+const TRIM: &str = include_str!("../../testdata/comparison/trim.anabranch");
+const TRIM_BROKEN: &str = include_str!("../../testdata/comparison/trim_broken.rs");
+const LOCKOUT: &str = include_str!("../../testdata/comparison/lockout.anabranch");
+const LOCKOUT_BROKEN: &str = include_str!("../../testdata/comparison/lockout_broken.rs");
+const CALL: &str = include_str!("../../testdata/comparison/call.anabranch");
+const CALL_BROKEN: &str = include_str!("../../testdata/comparison/call_broken.rs");
+
+fn protocol(text: &str) -> Protocol {
+    let parsed = match text.contains("protocol!") {
+        true => anabranch_lang::parse_file(text).remove(0).outcome,
+        false => anabranch_lang::parse_str(text),
+    };
+    parsed.protocol.unwrap_or_else(|| panic!("{text}: {:?}", parsed.diagnostics))
+}
+
+fn budget(budget: usize) -> Wanted {
+    Wanted { budget, ..Wanted::default() }
+}
+
+/// Compares two texts. The first one has the Rust functions of both.
+fn compare(base: &str, derived: &str, wanted: &Wanted) -> Checked {
+    of_files(&protocol(base), &protocol(derived), &Items::of_file(base), wanted).expect("both can be run")
+}
+
+#[track_caller]
+fn changed(text: &str, from: &str, to: &str) -> String {
+    assert!(text.contains(from), "{from}");
+    text.replace(from, to)
+}
+
+/// Asserts the verdict, and that the report has some words.
+#[track_caller]
+fn assert_verdict(checked: &Checked, judgement: Judgement, words: &str) {
+    assert!(checked.judgement() == judgement && checked.to_string().contains(words), "{checked}");
+}
+
+#[test]
+fn the_arguments_of_a_call_are_compared() {
+    let wrong = compare(CALL, CALL_BROKEN, &budget(50_000));
+    assert_verdict(&wrong, Judgement::Different, "`pay_s` emits: charge(");
+    let right = compare(CALL, &changed(CALL_BROKEN, "max(c) * 100", "max(c)"), &budget(50_000));
+    assert!(right.judgement() == Judgement::Matched && right.events.is_empty(), "{right}");
+}
+
+const AUDIT: &str = r#"protocol audit; role front; role back; role part of back;
+    request put(k: u64) -> () at front;
+    message note(label: String, k: u64) to back; message pass(label: String, k: u64) to part;
+    at front {
+        event named(id: Id, req: Req, k: u64); named(unique(), req, k) <= put(req, k);
+        note(format!("{:?}", id), k) @ back.at(0) <~ named(id, _, k);
+        reply put(req) <~ put(req, _);
+    }
+    at back { durable event noted(label: String, k: u64); noted(l, k) <= note(l, k); }
+    at part { on pass(..) {} }"#;
+
+/// The label is an uninterpreted function of an id, which `of_files` would refuse.
+fn against_audit(derived: &str, wanted: &Wanted) -> Checked {
+    of_sources(&protocol(AUDIT), &protocol(derived), &Items::default(), wanted).expect("both can be run")
+}
+
+#[test]
+fn a_durable_event_that_is_wrong_or_missing_is_a_difference() {
+    for rule in ["noted(l, k + 1) <= note(l, k)", "noted(l, k) <= note(l, k), if k > 1000"] {
+        let wrong = changed(AUDIT, "noted(l, k) <= note(l, k)", rule);
+        let asks =
+            vec![Call { request: "put".into(), at: 0, args: vec![anabranch_core::value::Value::Int(1)] }];
+        for wanted in [budget(20_000), Wanted { asks, ..budget(20_000) }] {
+            assert_verdict(&against_audit(&wrong, &wanted), Judgement::Different, "`audit` emits: noted(_, ");
+        }
+    }
+}
+
+/// The event comes from a part, later and twice. A further message shifts the numbers of relations, and with them the ids.
+#[test]
+fn effects_may_repeat_move_and_carry_other_ids() {
+    let moved = changed(AUDIT, "request put", "message again(label: String, k: u64) to part; request put");
+    let moved = changed(
+        &moved,
+        "durable event noted(label: String, k: u64); noted(l, k) <= note(l, k);",
+        "pass(l, k) @ me <~ note(l, k); again(l, k) @ me <~ note(l, k);",
+    );
+    let moved = changed(
+        &moved,
+        "on pass(..) {}",
+        "durable event noted(label: String, k: u64); noted(l, k) <= pass(l, k); noted(l, k) <= again(l, k);",
+    );
+    let right = against_audit(&moved, &budget(50_000));
+    assert!(right.judgement() == Judgement::Matched && right.events.is_empty(), "{right}");
+}
+
+#[test]
+fn texts_differ_in_spaces_and_in_case() {
+    for normalise in ["trim().to_string()", "to_lowercase()"] {
+        let base = changed(TRIM, "trim().to_string()", normalise);
+        assert_verdict(
+            &compare(&base, TRIM_BROKEN, &budget(200_000)),
+            Judgement::Different,
+            "could only answer",
+        );
+        let right = changed(TRIM_BROKEN, "to_string()", normalise);
+        assert_verdict(&compare(&base, &right, &budget(50_000)), Judgement::Matched, "");
+    }
+}
+
+#[test]
+fn a_counter_that_is_not_reset_reaches_its_threshold() {
+    assert_verdict(&compare(LOCKOUT, LOCKOUT_BROKEN, &budget(200_000)), Judgement::Different, "locked");
+    let right = changed(LOCKOUT_BROKEN, "reply login", "fails(u, _) <- if pin == 1234; reply login");
+    let right = compare(LOCKOUT, &right, &budget(200_000));
+    assert_verdict(&right, Judgement::Matched, "constants not crossed by repeating a request: 1234\n");
+}
+
+#[test]
+fn constants_are_crossed_up_to_a_hundred_and_larger_ones_are_named() {
+    let limited = |limit: u32| {
+        let base = format!(
+            "protocol quota; role node; request take() -> (ok: bool) at node;
+             at node {{ var used(n: u64) = 0; used(n + 1) <+ take(_), used(n); reply take(r, n < {limit}) <~ take(r), used(n); }}"
+        );
+        compare(&base, &changed(&base, "n < ", "n <= "), &budget(200_000))
+    };
+    assert_verdict(&limited(100), Judgement::Different, "could only answer: false");
+    assert_verdict(&limited(101), Judgement::Matched, "constants not crossed by repeating a request: 101\n");
+}
+
+#[test]
+#[ignore = "slow; CI runs it"]
+fn concurrent_clients_are_compared_in_random_runs() {
+    let wrong = compare(PBFT, PBFT_BROKEN, &budget(QUICK));
+    assert_verdict(&wrong, Judgement::Different, "client.1 asks invoke(");
+    assert!(matches!(wrong.evidence, Evidence::Sample(_)), "{wrong}");
+    // Executes in order, without the message to itself.
+    let right = changed(PBFT, "<= decided(seq, c, req, op)", "<= new committed(seq, c, req, op)");
+    let right = compare(PBFT, &right, &budget(QUICK / 3));
+    assert_verdict(&right, Judgement::Matched, "histories of concurrent clients from random runs");
+}
+
+#[test]
+fn without_a_concurrent_history_the_verdict_is_incomplete() {
+    let one_list = Wanted { scripts: Some(1), ..budget(20_000) };
+    let checked = compare(LOCKOUT, LOCKOUT, &one_list);
+    assert_verdict(&checked, Judgement::Incomplete, "no history of concurrent clients was compared");
+    assert!(checked.lacks_only_concurrency());
+    let one_client = compare(LOCKOUT, LOCKOUT, &Wanted { clients: Some(1), ..one_list });
+    assert!(
+        one_client.judgement() == Judgement::Matched && !one_client.lacks_only_concurrency(),
+        "{one_client}"
+    );
+    // However small the budget, a random run is compared.
+    assert_verdict(&compare(LOCKOUT, LOCKOUT, &budget(2)), Judgement::Matched, "from random runs");
+}
+
+const SIGNED: &str = "
+    fn mac(x: u64) -> u64 { let mut h = x; for _ in 0..1200u64 { h = h.wrapping_add(1); } h }
+    anabranch::protocol! {
+        protocol signed; use crate::mac; role node; request sign(x: u64) -> (tag: u64) at node;
+        at node { reply sign(r, mac(x)) <~ sign(r, x); }
+    }";
+
+#[test]
+fn an_expensive_function_is_uninterpreted() {
+    let against = |to: &str| compare(SIGNED, &changed(SIGNED, "r, mac(x)", to), &budget(5000));
+    assert_verdict(&against("r, mac(x)"), Judgement::Matched, "treated as uninterpreted functions: mac\n");
+    assert_verdict(&against("r, mac(x) + 1"), Judgement::Different, "could only answer");
+    // Only the real results show that a protocol without the function agrees.
+    let inlined = changed(&changed(SIGNED, "use crate::mac;", ""), "r, mac(x)", "r, x.wrapping_add(1200)");
+    let right = compare(SIGNED, &inlined, &budget(5000));
+    assert!(right.judgement() == Judgement::Matched && right.symbols.is_empty(), "{right}");
+}
