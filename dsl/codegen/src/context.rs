@@ -1,6 +1,7 @@
 //! What all parts of the generator of one role share.
 
-use super::storage::{Stored, tuple};
+use super::storage::{Shape, Stored, tuple};
+use super::uses::Uses;
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir;
 use anabranch_lang::ir::query::body_vars;
@@ -26,6 +27,8 @@ pub struct Cx<'a> {
     pub protocol: &'a ir::Protocol,
     /// The role's plan.
     pub plan: &'a RolePlan,
+    /// How the plan uses each relation.
+    pub uses: Uses<'a>,
     /// Storage by relation.
     pub stored: Vec<Stored>,
     /// By map that tables share: those tables.
@@ -50,6 +53,8 @@ pub struct Cx<'a> {
     pub buffered: RefCell<BTreeSet<RelIx>>,
     /// Locals that stand before the outermost loop of the pipeline at hand.
     pub hoisted: RefCell<TokenStream>,
+    /// The views that hold the rows of timers that tables carry.
+    attached_views: BTreeSet<RelIx>,
     next: Cell<usize>,
 }
 
@@ -57,13 +62,21 @@ impl<'a> Cx<'a> {
     /// For a role.
     pub fn new(protocol: &'a ir::Protocol, plan: &'a RolePlan) -> Cx<'a> {
         let integer = |ty: &ir::Tokens| is_integer(protocol, ty);
+        let uses = Uses::of(plan);
         let mut stored: Vec<Stored> =
-            (0..plan.relations.len()).map(|i| Stored::of(plan, RelIx(i as u32), &integer)).collect();
+            (0..plan.relations.len()).map(|i| Stored::of(plan, &uses, RelIx(i as u32), &integer)).collect();
         super::storage::attach(plan, &mut stored);
         let joints = super::joint::join(plan, &mut stored);
+        let first_indexes = stored.iter().filter_map(|stored| match &stored.shape {
+            Shape::State { indexes, .. } => indexes.first(),
+            _ => None,
+        });
+        let attached_views = first_indexes.flat_map(|first| &first.handles).map(|a| a.view).collect();
         Cx {
             protocol,
             plan,
+            uses,
+            attached_views,
             stored,
             joints,
             chains: RefCell::default(),
@@ -90,7 +103,7 @@ impl<'a> Cx<'a> {
     /// The table, its first index and the place among its handles of a timer whose rows a table carries.
     pub fn attached(&self, timer: RelIx) -> Option<(RelIx, &super::storage::Physical, usize)> {
         self.all().find_map(|rel| match &self.store(rel).shape {
-            super::storage::Shape::State { indexes, .. } => {
+            Shape::State { indexes, .. } => {
                 let first = indexes.first()?;
                 let place = first.handles.iter().position(|a| a.timer == timer)?;
                 Some((rel, first, place))
@@ -100,12 +113,7 @@ impl<'a> Cx<'a> {
     }
     /// Whether a view is the rows of such a timer.
     pub fn is_attached(&self, view: RelIx) -> bool {
-        self.all().any(|rel| match &self.store(rel).shape {
-            super::storage::Shape::State { indexes, .. } => {
-                indexes.first().is_some_and(|first| first.handles.iter().any(|a| a.view == view))
-            }
-            _ => false,
-        })
+        self.attached_views.contains(&view)
     }
     /// Whether a column's values are known to be `Copy`.
     pub fn is_copy(&self, column: &Column) -> bool {
@@ -121,7 +129,7 @@ impl<'a> Cx<'a> {
         matches!(relation.class, anabranch_lang::plan::Class::Event { aggregate: None })
             && !relation.durable
             && relation.key.is_none()
-            && !super::probed(self.plan, rel)
+            && !self.uses.probed.contains(&rel)
     }
     /// All relations.
     pub fn all(&self) -> impl Iterator<Item = RelIx> + use<> {

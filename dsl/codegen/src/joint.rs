@@ -15,7 +15,7 @@ use anabranch_lang::plan::{
 };
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How many tables one map holds at most (`core::store::joint::MOST`).
 const MOST: usize = 6;
@@ -28,10 +28,10 @@ const WIDEST: usize = 3;
 /// By column of a table: the variable that a rule reaches it by.
 type Reach = Vec<Option<Slot>>;
 
-/// Tables that may be joined with others.
-fn candidates(plan: &RolePlan, stored: &[Stored]) -> Vec<RelIx> {
+/// Tables that may be joined with others. No pipeline goes over all their rows.
+fn candidates(plan: &RolePlan, stored: &[Stored]) -> BTreeSet<RelIx> {
     let all = (0..plan.relations.len() as u32).map(RelIx);
-    all.filter(|&rel| {
+    let fitting = all.filter(|&rel| {
         let relation = plan.relation(rel);
         let Shape::State { accumulator: Accumulator::None, indexes } = &stored[rel.index()].shape else {
             return false;
@@ -43,12 +43,29 @@ fn candidates(plan: &RolePlan, stored: &[Stored]) -> Vec<RelIx> {
             && !first.prefix.is_empty()
             && first.rest.len() <= WIDEST
             && first.prefix.iter().all(|c| relation.columns[*c].ty.is_some())
-            && !pipelines(plan).any(|p| scans(plan, stored, p, rel))
-    })
-    .collect()
+    });
+    let mut found: BTreeSet<RelIx> = fitting.collect();
+    for p in pipelines(plan) {
+        if let Start::Rows { rel, source: Source::All, .. } = &p.start {
+            found.remove(rel);
+        }
+        let deletions = p.tails.iter().filter_map(|t| match &t.emit {
+            Emit::Delete { rel, index, .. } => Some((*rel, *index)),
+            _ => None,
+        });
+        for (rel, index) in operations(p).map(|a| (a.rel, a.index)).chain(deletions) {
+            if found.contains(&rel)
+                && matches!(stored[rel.index()].door(plan.relation(rel), index), Door::Scan(_))
+            {
+                found.remove(&rel);
+            }
+        }
+    }
+    found
 }
 
-fn pipelines(plan: &RolePlan) -> impl Iterator<Item = &Pipeline> {
+/// All pipelines of a plan.
+pub fn pipelines(plan: &RolePlan) -> impl Iterator<Item = &Pipeline> {
     let steps = plan.steps.iter().flat_map(|step| -> Box<dyn Iterator<Item = &Pipeline>> {
         match step {
             Step::Run(all) => Box::new(all.iter()),
@@ -67,18 +84,6 @@ fn operations(p: &Pipeline) -> impl Iterator<Item = &Access> {
         Op::Probe(a) | Op::Absent(a) => Some(a),
         _ => None,
     })
-}
-
-/// Whether a pipeline goes over all rows of a table.
-fn scans(plan: &RolePlan, stored: &[Stored], p: &Pipeline, rel: RelIx) -> bool {
-    let relation = plan.relation(rel);
-    let scan = |index| matches!(stored[rel.index()].door(relation, index), Door::Scan(_));
-    matches!(&p.start, Start::Rows { rel: r, source: Source::All, .. } if *r == rel)
-        || operations(p).any(|a| a.rel == rel && scan(a.index))
-        || p.tails.iter().any(|t| match &t.emit {
-            Emit::Delete { rel: r, index, .. } => *r == rel && scan(*index),
-            _ => false,
-        })
 }
 
 /// The tables that a pipeline reaches, and how.

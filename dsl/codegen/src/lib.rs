@@ -27,11 +27,12 @@ mod sole;
 mod state;
 mod steps;
 mod storage;
+mod uses;
 
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::plan::Col;
-use anabranch_lang::plan::{Hole, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Step};
+use anabranch_lang::plan::{Hole, Op, PExpr, Pipeline, RelIx, RolePlan, Start};
 pub use entry::{generate, protocol, protocol_with};
 
 use context::{Cx, ident};
@@ -145,30 +146,6 @@ pub fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -
             }
         }
     }
-}
-
-/// Whether any pipeline reads a relation's rows other than as changes or news, or the host does.
-fn probed(plan: &RolePlan, ix: RelIx) -> bool {
-    let of = |p: &Pipeline| {
-        let scans = matches!(&p.start, Start::Rows { rel, source: Source::All, .. } if *rel == ix);
-        scans || accesses(p).any(|r| r == ix)
-    };
-    let spec = |r: &anabranch_lang::plan::Relation| match &r.class {
-        anabranch_lang::plan::Class::Event { aggregate: Some(spec) } => looked_up(&spec.head).contains(&ix),
-        _ => false,
-    };
-    plan.relation(ix).shown
-        || plan.relations.iter().any(|r| r.deltas.iter().any(of) || spec(r))
-        || plan.init.iter().any(of)
-        || plan.recursive.iter().any(|u| u.members.contains(&ix) || u.seeds.iter().chain(&u.steps).any(of))
-        || plan.standing.iter().any(|s| s.view == ix)
-        || plan.steps.iter().any(|s| match s {
-            Step::Run(pipelines) => pipelines.iter().any(of),
-            Step::Fixpoint(f) => {
-                f.members.contains(&ix) || f.seeds.iter().chain(f.deltas.iter().map(|d| &d.pipeline)).any(of)
-            }
-            _ => false,
-        })
 }
 
 /// The relations that a pipeline probes, look-ups included.

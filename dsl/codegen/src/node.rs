@@ -7,7 +7,7 @@ use super::storage::{
 };
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::{self, Delay, RelationKind, Schedule};
-use anabranch_lang::plan::{Class, Emit, InputKind, Pipeline, RelIx, Source, Start, Step};
+use anabranch_lang::plan::{Class, Emit, InputKind, Pipeline, RelIx, Source, Start};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
@@ -431,7 +431,7 @@ impl Cx<'_> {
     /// The type of what `index` orders by.
     fn enumerated_ty(&self, rel: RelIx) -> TokenStream {
         let spec = self.aggregate(rel);
-        let contribution = self.pipelines().into_iter().find_map(|p| {
+        let contribution = self.uses.pipelines.iter().find_map(|p| {
             p.tails.iter().find_map(|t| match &t.emit {
                 Emit::Contribute { rel: r, binding, .. } if *r == rel => Some((p, binding)),
                 _ => None,
@@ -451,35 +451,19 @@ impl Cx<'_> {
         }))
     }
 
-    /// All pipelines of the plan that are run in steps.
-    pub fn pipelines(&self) -> Vec<&anabranch_lang::plan::Pipeline> {
-        let mut out = Vec::new();
-        for step in &self.plan.steps {
-            match step {
-                Step::Run(pipelines) => out.extend(pipelines),
-                Step::Fixpoint(f) => {
-                    out.extend(&f.seeds);
-                    out.extend(f.deltas.iter().map(|d| &d.pipeline));
-                }
-                _ => {}
-            }
-        }
-        out
-    }
-    fn emits(&self) -> impl Iterator<Item = &Emit> {
-        self.pipelines().into_iter().flat_map(|p| &p.tails).map(|t| &t.emit)
+    /// The heads that write a relation in steps.
+    fn emits(&self, rel: RelIx) -> impl Iterator<Item = &Emit> {
+        self.uses.heads(rel).iter().map(|&(p, tail)| &p.tails[tail].emit)
     }
     /// Whether `<+` writes it.
     pub fn scheduled(&self, rel: RelIx) -> bool {
-        self.emits().any(|e| matches!(e, Emit::Next { rel: r, .. } if *r == rel))
+        self.emits(rel).any(|e| matches!(e, Emit::Next { .. }))
     }
     /// How rows of a table are deleted: by which index, with values for which columns.
     pub fn deleted(&self, rel: RelIx) -> BTreeSet<(u32, Vec<usize>)> {
-        self.emits()
+        self.emits(rel)
             .filter_map(|e| match e {
-                Emit::Delete { rel: r, index, args, .. } if *r == rel => {
-                    Some((index.0, super::heads::given(args)))
-                }
+                Emit::Delete { index, args, .. } => Some((index.0, super::heads::given(args))),
                 _ => None,
             })
             .collect()
@@ -563,7 +547,7 @@ impl Cx<'_> {
         let is_driven = |p: &&Pipeline| {
             self.has_rows(p).is_some() || matches!(p.start, Start::Rows { source: Source::Change, .. })
         };
-        if !self.pipelines().iter().all(is_driven) {
+        if !self.uses.pipelines.iter().all(is_driven) {
             return quote!();
         }
         let next =

@@ -229,15 +229,13 @@ impl Cx<'_> {
             (_, Class::Input(I::Start | I::Request { .. } | I::Timer { .. })) => true,
             (_, Class::Event { aggregate: None }) if depth > 0 => {
                 let mut writers = 0;
-                let distinct = self.pipelines().into_iter().all(|q| {
-                    q.tails.iter().all(|t| match &t.emit {
-                        Emit::Next { rel: r, .. } => *r != rel,
-                        Emit::Row { rel: r, .. } if *r == rel => {
-                            writers += 1;
-                            self.gives_distinct(q, t, depth - 1)
-                        }
-                        _ => true,
-                    })
+                let distinct = self.uses.heads(rel).iter().all(|&(q, tail)| match q.tails[tail].emit {
+                    Emit::Next { .. } => false,
+                    Emit::Row { .. } => {
+                        writers += 1;
+                        self.gives_distinct(q, &q.tails[tail], depth - 1)
+                    }
+                    _ => true,
                 });
                 distinct && writers == 1
             }

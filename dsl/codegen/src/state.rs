@@ -4,7 +4,7 @@ use super::context::Cx;
 use super::heads::Mode;
 use super::storage::{Accumulator, Kind, Physical, Shape, field, tuple};
 use anabranch_lang::ir::{self, Lattice};
-use anabranch_lang::plan::{AggregateSpec, Class, InputKind, Pipeline, RelIx, Unit, ViewStorage};
+use anabranch_lang::plan::{AggregateSpec, Class, InputKind, Pipeline, RelIx, Unit};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
@@ -133,12 +133,7 @@ impl Cx<'_> {
     }
     /// The view that is the sizes of this table's first index's groups.
     fn sizes_of(&self, rel: RelIx) -> Option<RelIx> {
-        self.all().find(|&v| match &self.rel(v).class {
-            Class::View { storage: ViewStorage::GroupSize { rel: of, .. }, .. } => {
-                *of == rel && self.accumulator(v) == Accumulator::Sizes
-            }
-            _ => false,
-        })
+        self.uses.counters(rel).iter().copied().find(|&view| self.accumulator(view) == Accumulator::Sizes)
     }
     /// What the first index holds behind the key of a row, with new handles of timers.
     fn first_rest(&self, p: &Physical, row: &Ident) -> TokenStream {
@@ -252,11 +247,8 @@ impl Cx<'_> {
             more_up.extend(quote!(self.#net.plus(__r);));
             more_down.extend(quote!(self.#net.minus(__r);));
         }
-        for timer in self.all() {
-            if let Class::Input(InputKind::Timer { rows }) = &self.rel(timer).class
-                && *rows == rel
-                && self.attached(timer).is_none()
-            {
+        for &timer in self.uses.timers(rel) {
+            if self.attached(timer).is_none() {
                 let queue = field("timer", timer);
                 more_up.extend(quote!(self.#queue.plus(__r);));
                 more_down.extend(quote!(self.#queue.minus(__r);));
@@ -272,8 +264,8 @@ impl Cx<'_> {
             more_up.extend(quote!(self.#queue.push(::core::clone::Clone::clone(__r));));
         }
         for (i, standing) in self.plan.standing.iter().enumerate() {
-            let pending = format_ident!("__stand{i}");
             if standing.view == rel {
+                let pending = format_ident!("__stand{i}");
                 more_up.extend(quote!(self.#pending.push(::core::clone::Clone::clone(__r));));
             }
         }

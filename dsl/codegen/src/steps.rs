@@ -16,7 +16,7 @@ const SMALL: usize = 32;
 impl Cx<'_> {
     /// Whether a relation belongs to a recursive stratum.
     pub fn in_fixpoint(&self, rel: RelIx) -> bool {
-        self.plan.steps.iter().any(|s| matches!(s, Step::Fixpoint(f) if f.members.contains(&rel)))
+        self.uses.in_fixpoint.contains(&rel)
     }
 
     /// A step as a method, and its name.
@@ -108,7 +108,7 @@ impl Cx<'_> {
         of_step: bool,
         methods: &mut TokenStream,
     ) -> TokenStream {
-        if self.pipelines().len() <= SMALL {
+        if self.uses.pipelines.len() <= SMALL {
             return quote!(if #condition { #body });
         }
         let (name, chains, locals) = (self.fresh("part"), self.fill_chains(), self.locals(&body));
@@ -341,7 +341,7 @@ impl Cx<'_> {
                 false => quote!(),
             };
             // The machine takes the commands away if nobody else looks at them.
-            let alone = !super::probed(self.plan, feed)
+            let alone = !self.uses.probed.contains(&feed)
                 && !matches!(self.store(feed).shape, Shape::Event { set: true });
             let (before, commands) = match alone {
                 true => (quote!(let __shown = self.__trace.then(|| #rows.clone());), quote!(#rows.drain(..))),

@@ -3,6 +3,7 @@
 //! An event is a list, with chains of positions where it is probed. A state relation is a list of indexes,
 //! each a map from the indexed columns to the others. Views add an accumulator: counts, net changes or groups.
 
+use super::uses::Uses;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{
     Access, Class, Col, Dedup, Emit, IndexIx, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan,
@@ -146,7 +147,7 @@ pub struct Stored {
 
 impl Stored {
     /// Decides on a relation.
-    pub fn of(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> Stored {
+    pub fn of(plan: &RolePlan, uses: &Uses<'_>, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> Stored {
         let relation = plan.relation(ix);
         let self_probed = relation.deltas.iter().any(|p| super::accesses(p).any(|a| a == ix));
         let all: Vec<usize> = (0..relation.columns.len()).collect();
@@ -158,11 +159,7 @@ impl Stored {
             | Class::Event { .. }
             | Class::MachineInput(_)
             | Class::MachineOutput(_) => {
-                let recursive = plan
-                    .steps
-                    .iter()
-                    .any(|s| matches!(s, anabranch_lang::plan::Step::Fixpoint(f) if f.members.contains(&ix)));
-                Shape::Event { set: relation.dedup != Dedup::Never || recursive }
+                Shape::Event { set: relation.dedup != Dedup::Never || uses.in_fixpoint.contains(&ix) }
             }
             Class::Instances(role) => Shape::Instances(role.index()),
             Class::Table | Class::Var(_) | Class::MachineNext(_) => {
@@ -185,7 +182,7 @@ impl Stored {
                 // What the plan calls probed may be no more than the acceptance of timer rows, which a timer's
                 // queue decides by itself.
                 computed = self::computed(plan, ix, integer);
-                let probed = super::probed(plan, ix) && !computed;
+                let probed = uses.probed.contains(&ix) && !computed;
                 let accumulator = match storage {
                     ViewStorage::Projection { rel, index, .. }
                         if !probed && plan.relation(*rel).indexes[index.index()].unique =>
@@ -355,7 +352,10 @@ fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
         && !relation.track.new
         && !relation.track.old
         && !plan.init.iter().flat_map(|p| &p.tails).any(|t| t.emit.now() == Some(view));
-    let (rel, p) = only_delta(plan, view).filter(|_| alone)?;
+    if !alone {
+        return None;
+    }
+    let (rel, p) = only_delta(plan, view)?;
     let table = plan.relation(rel);
     let (Start::Rows { cols, .. }, [tail]) = (&p.start, &p.tails[..]) else { return None };
     let Emit::Row { args, .. } = &tail.emit else { return None };
@@ -396,7 +396,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
         && relation.deltas.is_empty()
         && !plan.standing.iter().any(|s| s.view == ix)
         && !plan.init.iter().flat_map(|p| &p.tails).any(|t| t.emit.now() == Some(ix));
-    if !stored || !plain || asked(plan, ix).is_none() {
+    if !stored || !plain {
         return false;
     }
     let Some((of, p)) = only_delta(plan, ix) else { return false };
@@ -422,6 +422,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
         && filters
         && super::accesses(p).next().is_none()
         && cols.iter().all(|c| matches!(c, Col::Bind(_) | Col::Skip))
+        && asked(plan, ix).is_some()
         && sized(plan, of, *rel, *index, integer)
 }
 

@@ -13,8 +13,8 @@ use crate::expr::{branches, calculates, may_fail};
 use crate::ir::query::{body_exprs, body_vars, expr_vars, has_aggregate, head_exprs, holes};
 use crate::ir::summary::{Generated, Mention, mentions};
 use crate::ir::{
-    AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, MachineId, Pattern, Place, Protocol, RelId,
-    RelationKind, RoleId, Rule, RuleId, Version,
+    AggregateFn, Atom, Expr, Head, Hole, Indexed, Lattice, Literal, MachineId, Pattern, Place, Protocol,
+    RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
 use petgraph::algo::dijkstra;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -116,13 +116,17 @@ pub struct Strata {
 
 /// Everything that a rule reads, in order: body, then look-ups in the head.
 pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
+    reads_with(p, rule, &with_block(p, rule, &rule.body))
+}
+
+/// [`reads`], given the result of [`with_block`].
+fn reads_with(p: &Protocol, rule: &Rule, whole: &[Literal]) -> Vec<Read> {
     let aggregated = head_exprs(&rule.head).iter().any(|e| has_aggregate(e));
-    let whole = with_block(p, rule, &rule.body);
     let read = |mention: Mention<'_>| {
         let strict = match mention.atom {
             None => Some(Strict::Lookup),
             Some(atom) if atom.negated => Some(Strict::Negation),
-            Some(atom) if reads_exactly(p, atom, &rule.head, &whole) => Some(Strict::Lattice),
+            Some(atom) if reads_exactly(p, atom, &rule.head, whole) => Some(Strict::Lattice),
             Some(_) => aggregated.then_some(Strict::Aggregate),
         };
         let version = mention.atom.map_or(Version::Now, |atom| atom.version);
@@ -134,9 +138,18 @@ pub fn reads(p: &Protocol, rule: &Rule) -> Vec<Read> {
 /// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
 /// What decides whether it is calculated at all stands in a `let`: it is no threshold, since passing it may stop the block.
 pub fn with_block<'r>(p: &Protocol, rule: &Rule, body: &'r [Literal]) -> Cow<'r, [Literal]> {
+    let Some((block, _)) = rule.on else { return Cow::Borrowed(body) };
+    with_rules(p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block)), rule, body)
+}
+
+/// [`with_block`], given the rules of the block.
+fn with_rules<'p, 'r>(
+    block: impl Iterator<Item = &'p Rule>,
+    rule: &Rule,
+    body: &'r [Literal],
+) -> Cow<'r, [Literal]> {
     let mut body = Cow::Borrowed(body);
-    let Some((block, _)) = rule.on else { return body };
-    for other in p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block) && !std::ptr::eq(*r, rule)) {
+    for other in block.filter(|r| !std::ptr::eq(*r, rule)) {
         let guards = guarding(other);
         let (Some(last), Some((_, prefix))) = (guards.last(), other.on) else { continue };
         let conditions =
@@ -249,8 +262,10 @@ impl Dependencies {
         let owned = p.relations.iter().enumerate().filter(|(_, r)| r.role == Some(role));
         let mut relations: BTreeSet<RelId> = owned.map(|(i, _)| RelId(i as u32)).collect();
         let mut edges = Vec::new();
+        let indexed = Indexed::new(p);
         for (id, rule) in p.rules_of(role) {
-            let reads = reads(p, rule);
+            let block = indexed.in_block(rule.on.map(|(block, _)| block));
+            let reads = reads_with(p, rule, &with_rules(block, rule, &rule.body));
             relations.extend(reads.iter().map(|r| r.rel));
             let Head::Now { rel, .. } = &rule.head else { continue };
             relations.insert(*rel);

@@ -3,7 +3,7 @@
 use crate::diag::Diagnostic;
 use crate::ir::query::has_aggregate;
 use crate::ir::query::{aggregates, body_exprs, exprs, lookups};
-use crate::ir::{Expr, Head, Hole, Protocol, RelId, RelationKind, RoleId, Rule};
+use crate::ir::{Expr, Head, Hole, Indexed, Protocol, RelId, RelationKind, RoleId, Rule};
 use crate::resolve::describe;
 
 /// Checks all rules.
@@ -70,13 +70,13 @@ fn answered(head: &Head) -> Option<&Expr> {
 
 /// A view or event with an aggregate has one rule: two would each give an own result.
 fn one_rule(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    let p = Indexed::new(p);
     for (i, relation) in p.relations.iter().enumerate() {
         if !matches!(relation.kind, RelationKind::View | RelationKind::Event) {
             continue;
         }
         let id = RelId(i as u32);
-        let rules: Vec<&Rule> =
-            p.rules.iter().filter(|r| matches!(&r.head, Head::Now { rel, .. } if *rel == id)).collect();
+        let rules: Vec<&Rule> = p.with_head(id).filter(|r| matches!(r.head, Head::Now { .. })).collect();
         let Some(first) = rules.iter().find(|r| !aggregates(r).is_empty()) else { continue };
         if rules.len() < 2 {
             continue;

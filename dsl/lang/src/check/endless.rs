@@ -6,9 +6,12 @@
 //!
 //! A deletion goes on as well, where a rule without an event puts the row back: `k(x) <= m(x); k(x) <- new k(x);`
 
+use crate::components::components;
 use crate::diag::Diagnostic;
 use crate::ir::query::{is_fresh, vars};
-use crate::ir::{Atom, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId, Version};
+use crate::ir::{
+    Atom, Expr, Head, Indexed, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId, Version,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 struct Step {
@@ -27,8 +30,10 @@ struct Step {
 
 /// Warns of each such cycle once, at the rule that crosses into the next tick.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    let p = &Indexed::new(p);
     let steps: Vec<Step> =
         p.rules.iter().enumerate().filter_map(|(i, r)| step(p, RuleId(i as u32), r)).collect();
+    let steps = on_cycles(p, steps);
     within_tick(p, &steps, errors);
     let mut reported = BTreeSet::new();
     for first in steps.iter().filter(|s| s.deferred) {
@@ -64,9 +69,21 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
+/// The steps that lie on a cycle. Searching from the others would take quadratic time on a long chain.
+fn on_cycles(p: &Protocol, mut steps: Vec<Step>) -> Vec<Step> {
+    let mut needs = vec![Vec::new(); p.relations.len()];
+    steps.iter().for_each(|step| needs[step.to.index()].push(step.from.index()));
+    let mut component = vec![0; needs.len()];
+    for (number, members) in components(&needs).into_iter().enumerate() {
+        members.into_iter().for_each(|rel| component[rel] = number);
+    }
+    steps.retain(|step| component[step.from.index()] == component[step.to.index()]);
+    steps
+}
+
 /// Whether each row of a table is deleted when it is new, so that it can become new again.
-fn goes(p: &Protocol, rel: RelId) -> bool {
-    p.rules.iter().any(|rule| match (&rule.head, &rule.body[..]) {
+fn goes(p: &Indexed<'_>, rel: RelId) -> bool {
+    p.with_head(rel).any(|rule| match (&rule.head, &rule.body[..]) {
         (Head::Delete { rel: gone, args, forget: false }, [Literal::Atom(edge)]) => {
             let edged = *gone == rel && edge.rel == rel && edge.version == Version::New && !edge.negated;
             edged && whole(edge, args)
@@ -85,7 +102,7 @@ fn whole(edge: &Atom, args: &[Option<Expr>]) -> bool {
         })
 }
 
-fn step(p: &Protocol, id: RuleId, rule: &Rule) -> Option<Step> {
+fn step(p: &Indexed<'_>, id: RuleId, rule: &Rule) -> Option<Step> {
     let (to, args, deferred) = match &rule.head {
         Head::Now { rel, args } => (*rel, args, false),
         Head::Next { rel, args } => (*rel, args, true),
@@ -136,12 +153,12 @@ fn counts(arg: &Expr) -> bool {
 }
 
 /// `k(x) <- new k(x)`: what was true of the row when it became new is true again when it comes back.
-fn deletion(p: &Protocol, id: RuleId, rule: &Rule, to: RelId, args: &[Option<Expr>]) -> Option<Step> {
+fn deletion(p: &Indexed<'_>, id: RuleId, rule: &Rule, to: RelId, args: &[Option<Expr>]) -> Option<Step> {
     let stays = |rel: RelId| {
-        let taken = |r: &Rule| matches!(&r.head, Head::Delete { rel: x, .. } | Head::Next { rel: x, .. } if *x == rel);
+        let taken = |r: &Rule| matches!(r.head, Head::Delete { .. } | Head::Next { .. });
         let relation = p.relation(rel);
         matches!(relation.kind, RelationKind::Instances(_))
-            || relation.is_table() && !p.rules.iter().any(taken)
+            || relation.is_table() && !p.with_head(rel).any(taken)
     };
     // Whether a part of a body, once true, remains so.
     let lasts = |l: &Literal| match l {
@@ -149,14 +166,13 @@ fn deletion(p: &Protocol, id: RuleId, rule: &Rule, to: RelId, args: &[Option<Exp
         Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => e.holes.is_empty(),
         Literal::NewJoin(..) => false,
     };
-    let returns =
-        |r: &Rule| matches!(&r.head, Head::Now { rel, .. } if *rel == to) && r.body.iter().all(lasts);
+    let returns = |r: &Rule| matches!(r.head, Head::Now { .. }) && r.body.iter().all(lasts);
     let mut changing = rule.body.iter().filter(|l| !lasts(l));
     let (Some(Literal::Atom(edge)), None) = (changing.next(), changing.next()) else { return None };
     let edged = crate::ir::summary::is_driver(p, edge) && whole(edge, args);
     let step =
         Step { from: edge.rel, to, rule: id, deferred: true, changes: true, same: true, deletes: true };
-    (edged && p.rules.iter().any(returns)).then_some(step)
+    (edged && p.with_head(to).any(returns)).then_some(step)
 }
 
 /// `e(x + 1) <= e(x)`: the fixpoint of the tick itself is infinite.

@@ -1,23 +1,25 @@
 //! Rules that contradict each other on a key, where that can be told: the same body, the same key, and
 //! different constants.
 
+use super::requests::literal_text;
 use crate::diag::Diagnostic;
-use crate::ir::{Expr, Head, Literal, Protocol, RelId, Relation, Rule};
+use crate::ir::{Expr, Head, Protocol, RelId, Relation, Rule};
 use crate::keys::{Keys, Span};
+use std::collections::BTreeMap;
 
 /// Reports pairs of rules of which one cannot do what the other does.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
-    for (i, a) in p.rules.iter().enumerate() {
-        let Some((rel, op, left)) = write(&a.head) else { continue };
+    // The rules so far with their arguments, by what they write and by their body.
+    let mut alike: BTreeMap<_, Vec<(&Rule, &[Expr])>> = BTreeMap::new();
+    for b in &p.rules {
+        let Some((rel, op, right)) = write(&b.head) else { continue };
         let Some(key) = p.relation(rel).key else { continue };
         if p.relation(rel).columns.iter().any(|c| c.lattice.is_some()) {
             continue;
         }
-        for b in &p.rules[i + 1..] {
-            let Some((other, other_op, right)) = write(&b.head) else { continue };
-            if other != rel || other_op != op || !same_body(a, b) {
-                continue;
-            }
+        let body: Vec<String> = b.body.iter().map(literal_text).collect();
+        let earlier = alike.entry((rel, op, b.role, body)).or_default();
+        for &(a, left) in earlier.iter() {
             let same_key =
                 left.iter().zip(right).take(key).all(|(x, y)| text(x) == text(y) && x.holes.is_empty());
             let conflict = left
@@ -41,6 +43,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 );
             }
         }
+        earlier.push((b, right));
     }
 }
 
@@ -82,13 +85,4 @@ fn text(e: &Expr) -> String {
 
 fn literal(e: &Expr) -> bool {
     e.holes.is_empty() && matches!(syn::parse2::<syn::Expr>(e.tokens.0.clone()), Ok(syn::Expr::Lit(_)))
-}
-
-fn same_body(a: &Rule, b: &Rule) -> bool {
-    a.role == b.role && a.body.len() == b.body.len() && a.body.iter().zip(&b.body).all(|(x, y)| same(x, y))
-}
-
-/// Equal but for the numbers of leaves.
-fn same(a: &Literal, b: &Literal) -> bool {
-    super::requests::literal_text(a) == super::requests::literal_text(b)
 }

@@ -5,8 +5,8 @@ use crate::expr::idents;
 use crate::ir::query::head_exprs;
 use crate::ir::query::{aggregates, atoms, body_exprs, bound, exprs, lookups, vars};
 use crate::ir::{
-    Aggregate, AggregateFn, Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind,
-    Rule, Var, Version,
+    Aggregate, AggregateFn, Atom, Expr, Head, Hole, Indexed, Literal, Pattern, Place, Protocol, RelId,
+    RelationKind, Rule, Var, Version,
 };
 use crate::names::distance;
 use crate::resolve::typed::typed;
@@ -17,6 +17,7 @@ use syn::visit::{self, Visit};
 
 /// Runs the lints.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    let p = &Indexed::new(p);
     for rule in &p.rules {
         new_and_more(p, rule, errors);
         new_count(p, rule, errors);
@@ -25,7 +26,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         same_tick(p, rule, errors);
         compares(&rule.body, Vec::new(), errors);
         unguarded(p, rule, errors);
-        let block = p.rules.iter().filter(|r| r.on.is_some() && r.on == rule.on);
+        let block = p.in_block(rule.on.map(|(block, _)| block)).filter(|r| r.on == rule.on);
         misspelt(
             &rule.body,
             block.clone().flat_map(|r| atoms(&r.body)),
@@ -280,7 +281,7 @@ fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
 }
 
 /// `new a, b` does not see a `b` that comes after `a`.
-fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+fn new_and_more(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let plain: Vec<&Atom> =
         rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None }).collect();
     let drivers: Vec<&&Atom> = plain.iter().filter(|a| a.version == Version::New && !a.negated).collect();
@@ -311,8 +312,7 @@ fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             && !implies(p, new.rel, other.rel, &mut BTreeSet::new())
             && !consumes(p, rule, other.rel)
             && !p
-                .rules
-                .iter()
+                .with_atom(other.rel)
                 .any(|twin| twin.head.relation() == rule.head.relation() && waits(twin, other.rel))
         {
             missed.push((other.place, &relation.name));
@@ -332,18 +332,15 @@ fn new_and_more(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
 }
 
 /// Whether every row of `a` was derived with one of `b` in the body.
-fn implies(p: &Protocol, a: RelId, b: RelId, seen: &mut BTreeSet<RelId>) -> bool {
+fn implies(p: &Indexed<'_>, a: RelId, b: RelId, seen: &mut BTreeSet<RelId>) -> bool {
     if a == b {
         return true;
     }
     if !seen.insert(a) {
         return false;
     }
-    let rules: Vec<&Rule> = p
-        .rules
-        .iter()
-        .filter(|r| matches!(&r.head, Head::Now { rel, .. } | Head::Next { rel, .. } if *rel == a))
-        .collect();
+    let rules: Vec<&Rule> =
+        p.with_head(a).filter(|r| matches!(r.head, Head::Now { .. } | Head::Next { .. })).collect();
     !rules.is_empty()
         && rules
             .iter()
@@ -352,28 +349,28 @@ fn implies(p: &Protocol, a: RelId, b: RelId, seen: &mut BTreeSet<RelId>) -> bool
 
 /// Whether this rule, or another that the same thing sets off, deletes from a table: then it is about the rows that
 /// are there.
-fn consumes(p: &Protocol, rule: &Rule, table: RelId) -> bool {
+fn consumes(p: &Indexed<'_>, rule: &Rule, table: RelId) -> bool {
     let drivers = |r: &Rule| -> BTreeSet<RelId> {
         let drives = |a: &&Atom| !a.negated && (a.version == Version::New || p.relation(a.rel).is_event());
         atoms(&r.body).into_iter().map(|(a, _)| a).filter(drives).map(|a| a.rel).collect()
     };
-    let deletes = |r: &&Rule| matches!(&r.head, Head::Delete { rel, .. } if *rel == table);
+    let deletes = |r: &&Rule| matches!(r.head, Head::Delete { .. });
     let (group, own) = (rule.on.map(|(g, _)| g), drivers(rule));
     let together = |r: &Rule| {
         r == rule || group.is_some() && r.on.map(|(g, _)| g) == group || !own.is_empty() && drivers(r) == own
     };
-    p.rules.iter().filter(deletes).any(together)
+    p.with_head(table).filter(deletes).any(together)
 }
 
 /// `new v(k, n), if n == 3`: the count may go from 2 to 4 in one tick.
-fn new_count(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+fn new_count(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     for (atom, joined) in atoms(&rule.body) {
         if atom.negated || !(joined || atom.version == Version::New) {
             continue;
         }
-        let Some(by) = p.rules.iter().find(|r| {
-            matches!(&r.head, Head::Now { rel, .. } if *rel == atom.rel) && !aggregates(r).is_empty()
-        }) else {
+        let Some(by) =
+            p.with_head(atom.rel).find(|r| matches!(r.head, Head::Now { .. }) && !aggregates(r).is_empty())
+        else {
             continue;
         };
         let Head::Now { args, .. } = &by.head else { continue };
@@ -405,19 +402,19 @@ fn new_count(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
 }
 
 /// `new v(k)` where `v(k)` holds whatever value a variable has: each new value takes the row away and brings it back.
-fn new_again(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+fn new_again(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let assigned = |rel: RelId| {
         matches!(p.relation(rel).kind, RelationKind::Var(_))
-            && p.rules.iter().any(|r| matches!(&r.head, Head::Next { rel: to, .. } if *to == rel))
+            && p.with_head(rel).any(|r| matches!(r.head, Head::Next { .. }))
     };
     for (atom, joined) in atoms(&rule.body) {
         // What the rule deletes is not there the second time.
         if atom.negated || joined || atom.version != Version::New {
             continue;
         }
-        for by in &p.rules {
+        for by in p.with_head(atom.rel) {
             let Head::Now { rel, args } = &by.head else { continue };
-            if *rel != atom.rel || !matches!(p.relation(*rel).kind, RelationKind::View) {
+            if !matches!(p.relation(*rel).kind, RelationKind::View) {
                 continue;
             }
             // What the rows are made of, also by way of `let` and `for`.
@@ -479,7 +476,7 @@ fn tests_equal(expr: &syn::Expr, name: &str) -> bool {
 }
 
 /// `count` or `sum` straight over what arrives from outside counts the arrivals of one tick.
-fn tick_aggregate(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
+fn tick_aggregate(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let counting = aggregates(rule)
         .into_iter()
         .find(|a| matches!(a.function, AggregateFn::Count | AggregateFn::CountDistinct | AggregateFn::Sum));
@@ -497,7 +494,7 @@ fn tick_aggregate(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         let own = |head: RelId| adds(head, r) || exprs(r).into_iter().flat_map(lookups).any(|l| l.0 == head);
         adds(rel, r) && (counting.function == AggregateFn::Sum || r.head.relation().is_some_and(own))
     };
-    if matches!(&rule.head, Head::Now { rel, .. } if p.rules.iter().any(|r| grows(*rel, r)))
+    if matches!(&rule.head, Head::Now { rel, .. } if p.with_atom(*rel).any(|r| grows(*rel, r)))
         || matches!(&rule.head, Head::Next { rel, .. } if reads(*rel))
     {
         return;

@@ -7,12 +7,15 @@
 use crate::diag::Diagnostic;
 use crate::ir::query::head_exprs;
 use crate::ir::query::{atoms, exprs, holes, lookups, vars};
-use crate::ir::{Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
+use crate::ir::{
+    Atom, Expr, Head, Hole, Indexed, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId, Version,
+};
 use crate::keys::Keys;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs the lint. For protocols without errors.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    let p = &Indexed::new(p);
     // What happens again when a copy is taken later, and the message that it began with.
     let mut again: BTreeMap<RelId, RelId> = BTreeMap::new();
     for rel in Keys::of(p).repeated() {
@@ -23,22 +26,22 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
     // By which rule, and from what, each of the others follows.
     let mut steps: BTreeMap<RelId, (&Rule, RelId)> = BTreeMap::new();
-    loop {
-        let before = again.len();
-        for (rule, driver) in driven(p, &again) {
+    let mut added: Vec<RelId> = again.keys().copied().collect();
+    while !added.is_empty() {
+        let readers: BTreeSet<RuleId> =
+            added.drain(..).flat_map(|rel| p.ids_with_atom(rel)).copied().collect();
+        for (rule, driver) in driven(p, readers.iter().map(|id| &p.rules[id.index()]), &again) {
             if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } = rule.head
                 && matches!(p.relation(rel).kind, RelationKind::Event | RelationKind::Message)
                 && !again.contains_key(&rel)
             {
                 again.insert(rel, again[&driver.rel]);
                 steps.insert(rel, (rule, driver.rel));
+                added.push(rel);
             }
         }
-        if again.len() == before {
-            break;
-        }
     }
-    for (rule, driver) in driven(p, &again) {
+    for (rule, driver) in driven(p, p.rules.iter(), &again) {
         let Some(notices) = notices(p, rule) else { continue };
         let message = p.relation(again[&driver.rel]);
         let name = &message.name;
@@ -60,33 +63,37 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// The rules that run again for something that happens again, each with that.
-fn driven<'p>(p: &'p Protocol, again: &BTreeMap<RelId, RelId>) -> Vec<(&'p Rule, &'p Atom)> {
+/// Those of `rules` that run again for something that happens again, each with that.
+fn driven<'p>(
+    p: &Indexed<'_>,
+    rules: impl Iterator<Item = &'p Rule>,
+    again: &BTreeMap<RelId, RelId>,
+) -> Vec<(&'p Rule, &'p Atom)> {
     let plain = |l: &'p Literal| match l {
         Literal::Atom(a) if !a.negated && again.contains_key(&a.rel) => Some(a),
         _ => None,
     };
     let of = |rule: &'p Rule| rule.body.iter().find_map(plain).map(|driver| (rule, driver));
-    p.rules.iter().filter_map(of).filter(|(rule, driver)| !guarded(p, rule, driver)).collect()
+    rules.filter_map(of).filter(|(rule, driver)| !guarded(p, rule, driver)).collect()
 }
 
 /// Whether a rule looks at state that a first copy has changed.
-fn guarded(p: &Protocol, rule: &Rule, driver: &Atom) -> bool {
+fn guarded(p: &Indexed<'_>, rule: &Rule, driver: &Atom) -> bool {
     let bound = |a: &Atom| a.args.iter().flat_map(vars).collect::<Vec<_>>();
     let state: Vec<&Atom> =
         atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| !p.relation(a.rel).is_event()).collect();
     // What a rule deletes when the same thing happens is gone the next time.
     let used_up = |table: RelId| {
-        let deletes = |r: &Rule| matches!(&r.head, Head::Delete { rel, .. } if *rel == table);
-        p.rules.iter().any(|r| deletes(r) && atoms(&r.body).iter().any(|(a, _)| a.rel == driver.rel))
+        let deletes = |r: &Rule| matches!(r.head, Head::Delete { .. });
+        p.with_head(table).any(|r| deletes(r) && atoms(&r.body).iter().any(|(a, _)| a.rel == driver.rel))
     };
     let known = |a: &&Atom| a.negated || a.version == Version::New || used_up(a.rel);
     let mentions = |e: &Expr, names: &[String]| e.vars.iter().any(|v| names.contains(v));
     // A look-up in what is written when the same thing happens, or when this rule's event does.
     let recorded = |e: &Expr| {
         let follows = |a: &Atom| a.rel == driver.rel || Some(a.rel) == rule.head.relation();
-        let writers = p.rules.iter().filter(|r| atoms(&r.body).iter().any(|(a, _)| follows(a)));
-        writers.filter_map(|r| r.head.relation()).any(|table| lookups(e).iter().any(|l| l.0 == table))
+        let mut writers = lookups(e).into_iter().flat_map(|(table, ..)| p.with_head(table));
+        writers.any(|r| atoms(&r.body).iter().any(|(a, _)| follows(a)))
     };
     let looked_up = rule.body.iter().flat_map(|l| match l {
         Literal::Let(pattern, e) if recorded(e) => vars(pattern),

@@ -8,7 +8,7 @@
 use crate::diag::Diagnostic;
 use crate::expr::is_constant;
 use crate::ir::query::{is_fresh, vars};
-use crate::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
+use crate::ir::{Atom, Head, Indexed, Literal, Pattern, Protocol, RelId, RelationKind, Rule, Version};
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
 use std::cmp::Ordering;
@@ -34,12 +34,14 @@ pub fn wrong(p: &Protocol, errors: &mut Vec<Diagnostic>) {
 
 /// Warns of requests that may get lost.
 pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    let p = &Indexed::new(p);
+    let never_empty = &never_empty(p);
     for (i, relation) in p.relations.iter().enumerate() {
         let RelationKind::Request(_) = relation.kind else { continue };
         let id = RelId(i as u32);
-        let answered = p.rules.iter().any(|r| {
-            matches!(&r.head, Head::Reply { rel, .. } | Head::Refuse { rel, .. } | Head::Redirect { rel, .. } if *rel == id)
-        });
+        let answered = p
+            .with_head(id)
+            .any(|r| matches!(r.head, Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. }));
         if !answered {
             errors.push(
                 Diagnostic::warning(
@@ -51,12 +53,13 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             );
             continue;
         }
-        let takers: Vec<(&Rule, &Atom)> = p.rules.iter().filter_map(|r| Some((r, driver(r, id)?))).collect();
+        let takers: Vec<(&Rule, &Atom)> = p.with_atom(id).filter_map(|r| Some((r, driver(r, id)?))).collect();
         if takers.is_empty() {
             // Reported as unused.
             continue;
         }
-        let mut cases: Vec<Guard> = takers.iter().flat_map(|(r, a)| guards(p, r, a)).collect();
+        let filled = &Filled { never_empty, fed: fed(p, id) };
+        let mut cases: Vec<Guard> = takers.iter().flat_map(|(r, a)| guards(p, filled, r, a)).collect();
         let own = cases.len();
         // `!hit(req, _)` in one rule is complemented by whatever takes every `hit`.
         for (rule, request) in &takers {
@@ -64,7 +67,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             for literal in &rule.body {
                 if let Literal::Atom(a) = literal
                     && a.negated
-                    && taken(p, a.rel)
+                    && taken(p, never_empty, a.rel)
                 {
                     let said = BTreeMap::from([(atom_text(a, &names), true)]);
                     cases.push(Guard { said, ..Guard::default() });
@@ -87,7 +90,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 driver(&now, id)
                     .filter(|_| now != **rule)
                     .into_iter()
-                    .flat_map(|request| guards(p, &now, request)),
+                    .flat_map(|request| guards(p, filled, &now, request)),
             );
         }
         if !covers(&cases) && are_independent(&cases[..own]) && !asked_in_two_ways(p, &takers) {
@@ -139,8 +142,12 @@ fn wrong_request(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
 }
 
 /// Whether some rule takes every fact of an event. It may read again what all rules that derive the event have read.
-fn taken(p: &Protocol, event: RelId) -> bool {
-    let writers = || p.rules.iter().filter(|rule| matches!(rule.head, Head::Now { rel, .. } if rel == event));
+fn taken(p: &Indexed<'_>, never_empty: &BTreeSet<RelId>, event: RelId) -> bool {
+    if !p.relation(event).is_event() {
+        return false;
+    }
+    let filled = &Filled { never_empty, fed: fed(p, event) };
+    let writers = || p.with_head(event).filter(|rule| matches!(rule.head, Head::Now { .. }));
     let known = |literal: &Literal| match literal {
         Literal::Atom(a) if !a.negated && a.rel != event => {
             writers().next().is_some() && writers().all(|rule| driver(rule, a.rel).is_some())
@@ -150,9 +157,9 @@ fn taken(p: &Protocol, event: RelId) -> bool {
     let takes = |rule: &Rule| {
         let mut rule = rule.clone();
         rule.body.retain(|literal| !known(literal));
-        driver(&rule, event).is_some_and(|a| guard(p, &rule, a).is_empty())
+        driver(&rule, event).is_some_and(|a| guard(p, filled, &rule, a).is_empty())
     };
-    p.relation(event).is_event() && p.rules.iter().any(|rule| driver(rule, event).is_some() && takes(rule))
+    p.with_atom(event).any(|rule| driver(rule, event).is_some() && takes(rule))
 }
 
 fn driver(rule: &Rule, rel: RelId) -> Option<&Atom> {
@@ -218,43 +225,53 @@ fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
     parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
 }
 
-/// Whether a relation always has a row. `around`: the views of which that is being asked.
-fn has_rows(p: &Protocol, rel: RelId, around: &mut Vec<RelId>) -> bool {
-    match p.relation(rel).kind {
-        RelationKind::Var(_) | RelationKind::MachineNext(_) | RelationKind::Instances(_) => true,
-        RelationKind::View if !around.contains(&rel) => {
-            around.push(rel);
-            let mut holds = |literal: &Literal| match literal {
-                Literal::Atom(a) => {
-                    !a.negated && a.args.iter().all(|arg| takes_all(arg, &[])) && has_rows(p, a.rel, around)
-                }
-                Literal::Let(pattern, _) => takes_all(pattern, &[]),
-                _ => false,
-            };
-            let found =
-                p.rules.iter().any(|r| r.head.relation() == Some(rel) && r.body.iter().all(&mut holds));
-            around.pop();
-            found
+/// The relations that are taken to have rows in the tick of a request.
+struct Filled<'a> {
+    /// See [`never_empty`].
+    never_empty: &'a BTreeSet<RelId>,
+    /// See [`fed`].
+    fed: BTreeSet<RelId>,
+}
+
+/// The relations that always have a row.
+fn never_empty(p: &Indexed<'_>) -> BTreeSet<RelId> {
+    use RelationKind::{Instances, MachineNext, Var, View};
+    let all = (0..p.relations.len() as u32).map(RelId);
+    let mut found: BTreeSet<RelId> =
+        all.filter(|rel| matches!(p.relation(*rel).kind, Var(_) | MachineNext(_) | Instances(_))).collect();
+    let mut open: Vec<&Rule> = p.rules.iter().collect();
+    while let Some(rule) = open.pop() {
+        let Some(view) = rule.head.relation().filter(|rel| matches!(p.relation(*rel).kind, View)) else {
+            continue;
+        };
+        let holds = rule.body.iter().all(|literal| match literal {
+            Literal::Atom(a) => {
+                !a.negated && found.contains(&a.rel) && a.args.iter().all(|arg| takes_all(arg, &[]))
+            }
+            Literal::Let(pattern, _) => takes_all(pattern, &[]),
+            _ => false,
+        });
+        if holds && found.insert(view) {
+            open.extend(p.with_atom(view));
         }
-        _ => false,
     }
+    found
 }
 
 /// The state that may get rows from a request in its own tick.
-fn fed(p: &Protocol, request: RelId) -> BTreeSet<RelId> {
-    let mut fed = BTreeSet::from([request]);
-    loop {
-        let reads = |rule: &&Rule| fed.iter().any(|rel| driver(rule, *rel).is_some());
-        let heads = p.rules.iter().filter(reads).filter_map(|rule| match rule.head {
-            Head::Now { rel, .. } if !fed.contains(&rel) => Some(rel),
-            _ => None,
-        });
-        let more: Vec<RelId> = heads.collect();
-        if more.is_empty() {
-            return fed.into_iter().filter(|rel| !p.relation(*rel).is_event()).collect();
+fn fed(p: &Indexed<'_>, request: RelId) -> BTreeSet<RelId> {
+    let (mut fed, mut open) = (BTreeSet::from([request]), vec![request]);
+    while let Some(read) = open.pop() {
+        for rule in p.with_atom(read).filter(|rule| driver(rule, read).is_some()) {
+            if let Head::Now { rel, .. } = rule.head
+                && fed.insert(rel)
+            {
+                open.push(rel);
+            }
         }
-        fed.extend(more);
     }
+    fed.retain(|rel| !p.relation(*rel).is_event());
+    fed
 }
 
 /// What a rule asks of a value.
@@ -397,7 +414,7 @@ fn columns(request: &Atom) -> Names {
 }
 
 /// The cases in which a rule takes a request: one for each side of an `if a || b`.
-fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
+fn guards(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Vec<Guard> {
     fn sides(e: syn::Expr) -> Vec<syn::Expr> {
         match e {
             syn::Expr::Binary(b) if matches!(b.op, syn::BinOp::Or(_)) => {
@@ -412,22 +429,22 @@ fn guards(p: &Protocol, rule: &Rule, request: &Atom) -> Vec<Guard> {
         }
         _ => None,
     });
-    let Some((place, sides)) = either else { return vec![guard(p, rule, request)] };
+    let Some((place, sides)) = either else { return vec![guard(p, filled, rule, request)] };
     let case = |side: syn::Expr| {
         let mut rule = rule.clone();
         if let Literal::If(e) = &mut rule.body[place] {
             e.tokens.0 = side.to_token_stream();
         }
-        driver(&rule, request.rel).map(|request| guard(p, &rule, request))
+        driver(&rule, request.rel).map(|request| guard(p, filled, &rule, request))
     };
     sides.into_iter().filter_map(case).collect()
 }
 
 /// What else must hold for the rule to take the request.
-fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
+fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guard {
     let mut guard = Guard::default();
     let mut seen: Vec<String> = Vec::new();
-    let (names, fed) = (columns(request), fed(p, request.rel));
+    let names = columns(request);
     for (i, pattern) in request.args.iter().enumerate() {
         let place = format!("#{i}");
         match pattern {
@@ -449,7 +466,7 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
         match literal {
             Literal::Atom(a) if std::ptr::eq(a, request) => {}
             Literal::Atom(a) => {
-                let always = has_rows(p, a.rel, &mut Vec::new())
+                let always = filled.never_empty.contains(&a.rel)
                     && a.version != Version::New
                     && !a.negated
                     && a.args.iter().all(|pat| takes_all(pat, &seen));
@@ -458,7 +475,7 @@ fn guard(p: &Protocol, rule: &Rule, request: &Atom) -> Guard {
                 // A request that some state has is kept already. What it writes itself is taken to be there.
                 let settled = match a.negated {
                     true => state && a.args.iter().any(its_req),
-                    false => a.version == Version::Now && fed.contains(&a.rel),
+                    false => a.version == Version::Now && filled.fed.contains(&a.rel),
                 };
                 if !always && !settled {
                     let text = atom_text(&asked(a, &seen), &names);

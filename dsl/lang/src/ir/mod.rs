@@ -5,6 +5,7 @@
 //! [`LeafId`], under which generated code offers it as a thunk. Spans travel with every part, but do not
 //! take part in equality, so that `parse(print(ir)) == ir`.
 
+mod indexed;
 mod instances;
 mod number;
 mod origin;
@@ -12,6 +13,7 @@ pub mod query;
 pub mod summary;
 pub mod visit;
 
+pub(crate) use indexed::Indexed;
 pub use number::number_leaves;
 pub use origin::Origins;
 

@@ -34,9 +34,10 @@ mod tests;
 mod told;
 mod ways;
 
-use crate::ir::{Head, Literal, Protocol, RelId, Relation, RelationKind, Rule};
+use crate::ir::{Head, Indexed, Literal, Protocol, RelId, Relation, RelationKind, Rule};
 use body::{Columns, Dependency, HERE, NOW, Term, close};
 use rule::{Compiled, Mark};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 pub use told::{is_range, told, whole};
@@ -85,17 +86,29 @@ impl<'p> Keys<'p> {
 
     fn find(p: &'p Protocol, senders: bool) -> Keys<'p> {
         let all = || (0..p.relations.len() as u32).map(RelId);
-        let mut keys = Keys { p, known: all().map(|rel| declared(p, rel)).collect(), writers: vec![] };
+        let indexed = &Indexed::new(p);
+        let mut keys = Keys { p, known: all().map(|rel| declared(indexed, rel)).collect(), writers: vec![] };
         let writers = |rel: RelId| match p.relation(rel).kind {
             RelationKind::Message if !senders => vec![],
             RelationKind::Table if !senders && p.relation(rel).durable => vec![],
-            _ => rule::writers(p, rel),
+            _ => rule::writers(indexed, rel),
         };
         let writers: Vec<Vec<Compiled>> = all().map(writers).collect();
-        let mut more = true;
-        while std::mem::take(&mut more) {
-            for rel in all() {
-                more |= keys.derive(rel, &writers[rel.index()]);
+        // The order of dependencies reaches plans, so relations take turns in ascending rounds. A round skips the
+        // relations for which nothing has changed.
+        let mut open: BTreeSet<RelId> = all().collect();
+        let mut dependents: Vec<BTreeSet<RelId>> = all().map(|rel| BTreeSet::from([rel])).collect();
+        let mut next = RelId(0);
+        while let Some(rel) = open.range(next..).next().or(open.first()).copied() {
+            open.remove(&rel);
+            next = RelId(rel.0 + 1);
+            let used: RefCell<BTreeSet<RelId>> = RefCell::default();
+            let more = keys.derive(rel, &writers[rel.index()], &used);
+            for source in used.into_inner() {
+                dependents[source.index()].insert(rel);
+            }
+            if more {
+                open.extend(&dependents[rel.index()]);
             }
         }
         keys.writers = writers;
@@ -145,14 +158,17 @@ impl<'p> Keys<'p> {
         close(&self.known[rel.index()], from)
     }
 
-    /// Adds what the rules show; whether anything was.
-    fn derive(&mut self, rel: RelId, writers: &[Compiled]) -> bool {
+    /// Adds what the rules show; whether anything was. `used` gets the relations whose dependencies were read.
+    fn derive(&mut self, rel: RelId, writers: &[Compiled], used: &RefCell<BTreeSet<RelId>>) -> bool {
         let relation = self.p.relation(rel);
         let (width, scope) = (relation.columns.len(), Scope::of(relation));
         let Some(scope) = scope.filter(|_| width < Columns::WIDEST && !writers.is_empty()) else {
             return false;
         };
-        let known = |rel: RelId| &self.known[rel.index()][..];
+        let known = |rel: RelId| {
+            used.borrow_mut().insert(rel);
+            &self.known[rel.index()][..]
+        };
         let follows = |from: Columns| {
             if !alone(writers, from) {
                 return from;
@@ -250,19 +266,18 @@ impl Scope {
 }
 
 /// What holds of a relation without looking at rules.
-fn declared(p: &Protocol, rel: RelId) -> Vec<Dependency> {
+fn declared(p: &Indexed<'_>, rel: RelId) -> Vec<Dependency> {
     let relation = p.relation(rel);
     let width = relation.columns.len();
     if width >= Columns::WIDEST {
         return vec![];
     }
     let (all, req) = (Columns::all(width), Columns::default().with(0));
-    let heads = || p.rules.iter().map(|r| &r.head);
+    let heads = || p.with_head(rel).map(|r| &r.head);
     match &relation.kind {
         RelationKind::Request(request) => {
             // Only a client that is redirected, or that may ask again, comes back.
-            let again =
-                request.resend || heads().any(|h| matches!(h, Head::Redirect { rel: x, .. } if *x == rel));
+            let again = request.resend || heads().any(|h| matches!(h, Head::Redirect { .. }));
             vec![Dependency { from: req, to: if again { all } else { all.and(Columns::NOW) } }]
         }
         RelationKind::Start => vec![Dependency { from: Columns::HERE, to: all.and(Columns::NOW) }],
@@ -274,8 +289,7 @@ fn declared(p: &Protocol, rel: RelId) -> Vec<Dependency> {
         }
         RelationKind::Table => {
             let merges = relation.columns.iter().any(|c| c.lattice.is_some());
-            let touched =
-                |h: &Head| matches!(h, Head::Delete { rel: x, .. } | Head::Next { rel: x, .. } if *x == rel);
+            let touched = |h: &Head| matches!(h, Head::Delete { .. } | Head::Next { .. });
             let stays = !merges && !relation.replicated && !heads().any(touched);
             let span = if stays { Columns::HERE } else { Columns::NOW };
             relation

@@ -387,12 +387,13 @@ fn hole(name: &str, holes: &[Term]) -> Option<Term> {
 }
 
 /// What derives rows of a relation.
-pub fn writers(p: &Protocol, rel: RelId) -> Vec<Compiled> {
+pub fn writers(p: &crate::ir::Indexed<'_>, rel: RelId) -> Vec<Compiled> {
     let relation = p.relation(rel);
     if let RelationKind::Timer(timer) = &relation.kind {
         return vec![Compiled::rows(p, &timer.rows, relation.columns.iter().map(|c| &c.name))];
     }
-    let writes = |r: &Rule| matches!(&r.head, Head::Now { rel: x, .. } | Head::Next { rel: x, .. } | Head::Send { rel: x, .. } if *x == rel);
-    let rules = p.rules.iter().enumerate().filter(|(_, r)| writes(r));
+    let rules = p.ids_with_head(rel).iter().map(|id| (id.index(), &p.rules[id.index()]));
+    let rules =
+        rules.filter(|(_, r)| matches!(r.head, Head::Now { .. } | Head::Next { .. } | Head::Send { .. }));
     rules.map(|(i, r)| Compiled::rule(p, i, r)).collect()
 }

@@ -36,30 +36,30 @@ impl Keys<'_> {
             }
         }
         let known = |rel: RelId| &self.known[rel.index()][..];
-        let mut found = BTreeSet::new();
-        loop {
-            let before = found.len();
-            for ((_, rel), rules) in &written {
-                // What was taken is there once, however many copies came.
-                let event = |rel: &RelId| self.p.relation(*rel).kind == RelationKind::Event;
-                let again = |literal: &Literal| match literal {
-                    Literal::Atom(a) => !a.negated && event(&a.rel) && found.contains(&a.rel),
-                    _ => false,
-                };
-                let apart = |(i, (_, a)): (usize, &(&Rule, Compiled))| {
-                    rules[..i]
-                        .iter()
-                        .all(|(_, b)| a.marks.iter().zip(&b.marks).any(|(a, b)| Mark::apart(a, b)))
-                };
-                let once = rules.iter().all(|(rule, of)| !rule.body.iter().any(again) && of.once(known))
-                    && rules.iter().enumerate().all(apart);
-                if !once {
-                    found.insert(*rel);
+        let mut open = Vec::new();
+        // For each event, what rules derive from it. A message that was taken is there once, however many copies came.
+        let mut derived: BTreeMap<RelId, Vec<RelId>> = BTreeMap::new();
+        for ((_, rel), rules) in &written {
+            for literal in rules.iter().flat_map(|(rule, _)| &rule.body) {
+                if let Literal::Atom(a) = literal
+                    && !a.negated
+                    && self.p.relation(a.rel).kind == RelationKind::Event
+                {
+                    derived.entry(a.rel).or_default().push(*rel);
                 }
             }
-            if found.len() == before {
-                return found;
+            let apart = |(i, (_, a)): (usize, &(&Rule, Compiled))| {
+                rules[..i].iter().all(|(_, b)| a.marks.iter().zip(&b.marks).any(|(a, b)| Mark::apart(a, b)))
+            };
+            if !(rules.iter().all(|(_, of)| of.once(known)) && rules.iter().enumerate().all(apart)) {
+                open.push(*rel);
             }
         }
+        let mut found = BTreeSet::new();
+        while let Some(rel) = open.pop() {
+            found.insert(rel);
+            open.extend(derived.remove(&rel).unwrap_or_default());
+        }
+        found
     }
 }

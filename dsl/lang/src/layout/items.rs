@@ -65,7 +65,9 @@ fn item(first: &Tok, what: What) -> Item {
 /// The length of the statement at the beginning of `toks`, and where its block opens if it has one.
 fn statement(toks: &[Tok]) -> (usize, Option<usize>) {
     // An attribute has a line of its own.
-    if let Some(end) = toks.iter().position(|t| t.is("]")).filter(|_| toks[0].is("#")) {
+    if toks[0].is("#")
+        && let Some(end) = toks.iter().position(|t| t.is("]"))
+    {
         return (end + 1, None);
     }
     let first = toks.iter().position(|t| !t.is_comment() && !t.is("forget")).unwrap_or(0);

@@ -28,9 +28,10 @@ pub struct Costly {
 /// All of a protocol, in the order of its text.
 pub fn costly(p: &Protocol) -> Vec<Costly> {
     let mut found = Vec::new();
+    let indexed = crate::ir::Indexed::new(p);
     for role in (0..p.roles.len() as u32).map(RoleId) {
         let plan = super::lower(p, role);
-        let mut costs = Costs { p, plan: &plan, found: &mut found };
+        let mut costs = Costs { p: &indexed, plan: &plan, found: &mut found };
         for step in &plan.steps {
             match step {
                 Step::Run(all) => all.iter().for_each(|pipeline| costs.pipeline(pipeline)),
@@ -53,7 +54,7 @@ fn position(place: Place) -> (usize, usize) {
 }
 
 struct Costs<'a> {
-    p: &'a Protocol,
+    p: &'a crate::ir::Indexed<'a>,
     plan: &'a RolePlan,
     found: &'a mut Vec<Costly>,
 }
@@ -100,8 +101,11 @@ impl Costs<'_> {
     /// Whether a rule, or its block, deletes from a table: then each row is read once.
     fn drains(&self, rule: RuleId, table: RelIx) -> bool {
         let rule = &self.p.rules[rule.index()];
-        let mut block =
-            self.p.rules.iter().filter(|other| rule.on.is_some() && other.on == rule.on).chain([rule]);
+        let mut block = self
+            .p
+            .in_block(rule.on.map(|(block, _)| block))
+            .filter(|other| other.on == rule.on)
+            .chain([rule]);
         block.any(|rule| matches!(rule.head, Head::Delete { rel, .. } if Some(rel) == self.plan.relation(table).source))
     }
 

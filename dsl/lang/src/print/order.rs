@@ -41,9 +41,8 @@ fn block(ir: &Protocol, role: usize) -> Vec<Entry> {
     let mut block = Vec::new();
     let mut done = 0;
     for entry in group(ir, &rules) {
-        let mentioned = mentions(ir, &entry);
-        let needed =
-            declared[done..].iter().rposition(|rel| mentioned.contains(&rel.index())).map_or(0, |i| i + 1);
+        let position = |rel: usize| declared[done..].binary_search(&RelId(rel as u32)).ok();
+        let needed = mentions(ir, &entry).into_iter().filter_map(position).max().map_or(0, |i| i + 1);
         block.extend(declared[done..done + needed].iter().map(|rel| Entry::Declare(*rel)));
         done += needed;
         block.push(entry);

@@ -13,7 +13,7 @@ use crate::syntax::ast::{self, Item, Kind};
 use crate::token::cursor::{Raw, split_commas};
 use proc_macro2::{Ident, TokenTree};
 use quote::ToTokens;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Resolver {
     /// Declares all relations, in canonical order.
@@ -37,13 +37,18 @@ impl Resolver {
             let n = self.column("n", "u64", place);
             self.push(plain("start", Some(id), RelationKind::Start, None, place), vec![n]);
         }
+        let mut anywhere = BTreeSet::new();
+        ast.items.iter().for_each(|item| mentioned(item, &mut anywhere));
         for item in &ast.items {
             if let Item::Relation(relation) = item {
                 self.communication(relation, errors);
-                self.gone(relation, &ast.items);
+                self.gone(relation, &anywhere);
             }
         }
         let locals = self.locals(ast, errors);
+        let mut by_role: BTreeMap<RoleId, BTreeSet<String>> = BTreeMap::new();
+        locals.iter().for_each(|(owner, item)| mentioned(item, by_role.entry(*owner).or_default()));
+        let mentions = |role: RoleId, name: &str| by_role.get(&role).is_some_and(|all| all.contains(name));
         let mut role = None;
         let mut late: Vec<(RoleId, &ast::Relation)> = Vec::new();
         for (owner, item) in &locals {
@@ -55,10 +60,7 @@ impl Resolver {
                 Item::Relation(relation) if relation.rule.is_some() => late.push((*owner, relation)),
                 Item::Relation(relation) => self.local(*owner, relation, errors),
                 Item::Machine(machine) => {
-                    let named = |part: &str| {
-                        let name = format!("{}.{part}", machine.name);
-                        locals.iter().any(|(role, item)| role == owner && names(item, &name))
-                    };
+                    let named = |part: &str| mentions(*owner, &format!("{}.{part}", machine.name));
                     self.machine(*owner, machine, named, errors);
                 }
                 _ => {}
@@ -68,7 +70,7 @@ impl Resolver {
         // Few roles ask for it.
         for i in 0..self.protocol.roles.len() {
             let id = RoleId(i as u32);
-            if locals.iter().any(|(owner, item)| *owner == id && names(item, "replaced")) {
+            if mentions(id, "replaced") {
                 let place = self.protocol.roles[i].place;
                 let rel =
                     self.push(plain("replaced", Some(id), RelationKind::Start, None, place), Vec::new());
@@ -224,11 +226,11 @@ impl Resolver {
     }
 
     /// `r.gone` for the request that was just declared, if a rule reads it: only then do nodes and clients look after it.
-    fn gone(&mut self, ast: &ast::Relation, items: &[Item]) {
+    fn gone(&mut self, ast: &ast::Relation, mentioned: &BTreeSet<String>) {
         let declared = |r: &&Relation| ast.name == r.name && matches!(r.kind, RelationKind::Request(_));
         let Some(request) = self.protocol.relations.last().filter(declared) else { return };
         let name = format!("{}.gone", ast.name);
-        if items.iter().any(|item| names(item, &name)) {
+        if mentioned.contains(&name) {
             let mut gone = plain(&name, request.role, RelationKind::Message, None, request.place);
             gone.call = Some(Call::Gone);
             let types = self.written.last().expect("each relation has its types");
@@ -482,23 +484,30 @@ impl Resolver {
     }
 }
 
-/// Whether a rule has an atom or a head of this name.
-fn names(item: &Item, name: &str) -> bool {
-    fn among(body: &[ast::Literal], name: &str) -> bool {
-        body.iter().any(|literal| match literal {
-            ast::Literal::Atom(atom) => atom.name.text() == name,
-            ast::Literal::NewJoin(all, _) => among(all, name),
-            _ => false,
-        })
+/// Collects the names of the atoms and heads in an item's rules.
+fn mentioned(item: &Item, out: &mut BTreeSet<String>) {
+    fn in_body(body: &[ast::Literal], out: &mut BTreeSet<String>) {
+        for literal in body {
+            match literal {
+                ast::Literal::Atom(atom) => _ = out.insert(atom.name.text()),
+                ast::Literal::NewJoin(all, _) => in_body(all, out),
+                _ => {}
+            }
+        }
     }
-    let any = |body: &[ast::Literal]| among(body, name);
-    let within = |rule: &ast::Rule| rule.head.name.text() == name || any(&rule.body);
+    fn in_rule(rule: &ast::Rule, out: &mut BTreeSet<String>) {
+        out.insert(rule.head.name.text());
+        in_body(&rule.body, out);
+    }
     match item {
-        Item::At(_, items) => items.iter().any(|item| names(item, name)),
-        Item::Rule(rule) => within(rule),
-        Item::On(on) => any(&on.prefix) || on.rules.iter().any(within),
-        Item::Relation(relation) => relation.rule.as_ref().is_some_and(|rule| any(&rule.body)),
-        _ => false,
+        Item::At(_, items) => items.iter().for_each(|item| mentioned(item, out)),
+        Item::Rule(rule) => in_rule(rule, out),
+        Item::On(on) => {
+            in_body(&on.prefix, out);
+            on.rules.iter().for_each(|rule| in_rule(rule, out));
+        }
+        Item::Relation(relation) => relation.rule.iter().for_each(|rule| in_body(&rule.body, out)),
+        _ => {}
     }
 }
 

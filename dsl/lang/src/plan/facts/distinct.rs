@@ -11,6 +11,7 @@
 //! An event that follows from itself, within a tick or by `<+`, is always a set: its copies could double in each round.
 
 use super::closure::{Body, visible};
+use crate::components::components;
 use crate::ir;
 use crate::plan::lower::aggregate;
 use crate::plan::pipeline::*;
@@ -87,8 +88,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         }
     }
 
-    let events = writers.keys().filter_map(|t| if let Target::Event(rel) = t { Some(*rel) } else { None });
-    recursive.extend(events.filter(|rel| follows_from_itself(&writers, *rel)));
+    recursive.extend(follow_from_themselves(&writers, plan.relations.len()));
 
     // From the outside inwards: first what must not repeat at all, then what may as often as it has ways, up to where
     // nothing repeats anyway.
@@ -163,13 +163,15 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
     }
 }
 
-fn follows_from_itself(writers: &BTreeMap<Target, Vec<Writer>>, event: RelIx) -> bool {
-    let (mut open, mut seen) = (vec![event], BTreeSet::new());
-    while let Some(rel) = open.pop() {
-        let reads = writers.get(&Target::Event(rel)).into_iter().flatten().flat_map(|w| &w.reads);
-        open.extend(reads.filter(|read| seen.insert(**read)));
-    }
-    seen.contains(&event)
+/// The events that lie on a cycle, among `count` relations.
+fn follow_from_themselves(writers: &BTreeMap<Target, Vec<Writer>>, count: usize) -> Vec<RelIx> {
+    let reads = |event: usize| -> Vec<usize> {
+        let own = writers.get(&Target::Event(RelIx(event as u32))).into_iter().flatten();
+        own.flat_map(|w| &w.reads).map(|rel| rel.index()).collect()
+    };
+    let needs: Vec<Vec<usize>> = (0..count).map(reads).collect();
+    let cycles = components(&needs).into_iter().filter(|c| c.len() > 1 || needs[c[0]].contains(&c[0]));
+    cycles.flatten().map(|event| RelIx(event as u32)).collect()
 }
 
 fn by_writers(own: &[Writer], sources: usize, apart: bool) -> (Dedup, bool) {

@@ -3,7 +3,7 @@
 
 use super::closure::Body;
 use crate::keys::Keys;
-use crate::plan::lower::logical::Rule;
+use crate::plan::lower::logical::{Rule, by_head};
 use crate::plan::pipeline::Emit;
 use crate::plan::step::RolePlan;
 use crate::plan::types::*;
@@ -18,15 +18,14 @@ pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule], keys: &Keys<'_>) {
             relation.known = keys.dependencies(source).to_vec();
         }
     }
+    let writers = by_head(rules, plan.relations.len());
     let mut more = true;
     while std::mem::take(&mut more) {
-        for i in 0..plan.relations.len() {
-            let rel = RelIx(i as u32);
+        for (i, writers) in writers.iter().enumerate() {
             if plan.relations[i].source.is_some() || !plan.relations[i].known.is_empty() {
                 continue;
             }
-            let mut writers = rules.iter().filter(|r| r.emit.now() == Some(rel));
-            let (Some(rule), None) = (writers.next(), writers.next()) else { continue };
+            let [rule] = writers[..] else { continue };
             let body = Body::of_rule(&plan.relations, rule);
             let found = match (&plan.relations[i].class, &rule.emit) {
                 (

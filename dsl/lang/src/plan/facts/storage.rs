@@ -2,17 +2,17 @@
 
 use super::closure::{Body, visible};
 use crate::ir::AggregateFn as F;
-use crate::plan::lower::logical::{Lit, Pat, Rule};
+use crate::plan::lower::logical::{Lit, Pat, Rule, by_head};
 use crate::plan::pipeline::*;
 use crate::plan::step::RolePlan;
 use crate::plan::types::*;
 
 /// Sets [`ViewStorage`], [`AggregateColumn::each_once`] and [`AggregateColumn::retracts`].
 pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule]) {
-    for i in 0..plan.relations.len() {
+    for (i, mut own) in by_head(rules, plan.relations.len()).into_iter().enumerate() {
         let view = RelIx(i as u32);
         let Class::View { kind, .. } = &plan.relations[i].class else { continue };
-        let own: Vec<&Rule> = rules.iter().filter(|r| r.state && r.emit.now() == Some(view)).collect();
+        own.retain(|r| r.state);
         let mut kind = kind.clone();
         let storage = match &mut kind {
             ViewKind::Recursive(_) => ViewStorage::Set,

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Builder<'a> {
     /// The program.
     pub protocol: &'a ir::Protocol,
+    /// The same, with indexes of its rules.
+    pub(super) indexed: ir::Indexed<'a>,
     /// The role.
     pub role: ir::RoleId,
     /// Relations so far.
@@ -39,6 +41,7 @@ impl<'a> Builder<'a> {
     pub fn new(protocol: &'a ir::Protocol, role: ir::RoleId) -> Builder<'a> {
         let mut b = Builder {
             protocol,
+            indexed: ir::Indexed::new(protocol),
             role,
             relations: vec![],
             of: BTreeMap::new(),
@@ -93,7 +96,7 @@ impl<'a> Builder<'a> {
         own.source = Some(id);
         own.single = self.single.contains(&id);
         match own.class {
-            Class::View { .. } if !groups_by_key(self.protocol, id, relation) => {
+            Class::View { .. } if !groups_by_key(&self.indexed, id, relation) => {
                 own.checked_key = relation.key
             }
             _ => own.key = relation.key,
@@ -189,11 +192,11 @@ pub fn constant(e: &ir::Expr) -> PExpr {
 }
 
 /// Whether a keyed view has one row per key by construction: an aggregate whose group is the key.
-fn groups_by_key(protocol: &ir::Protocol, id: ir::RelId, relation: &ir::Relation) -> bool {
+fn groups_by_key(protocol: &ir::Indexed<'_>, id: ir::RelId, relation: &ir::Relation) -> bool {
     use ir::AggregateFn as F;
     let Some(key) = relation.key else { return false };
-    let heads = protocol.rules.iter().filter_map(|r| match &r.head {
-        ir::Head::Now { rel, args } if *rel == id => Some(args),
+    let heads = protocol.with_head(id).filter_map(|r| match &r.head {
+        ir::Head::Now { args, .. } => Some(args),
         _ => None,
     });
     let mut heads = heads.collect::<Vec<_>>();

@@ -10,15 +10,16 @@ use std::collections::BTreeMap;
 
 /// Fuses what can be of the pipelines of a step. `blocks` says which block each comes from.
 pub fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pipeline> {
-    let mut out: Vec<(Option<ir::GroupId>, Pipeline)> = vec![];
+    let mut out: Vec<Pipeline> = vec![];
+    let mut first: BTreeMap<ir::GroupId, usize> = BTreeMap::new();
     for (pipeline, block) in pipelines.into_iter().zip(blocks) {
-        let at = out.iter().position(|(b, _)| b.is_some() && b == block);
-        match at.and_then(|i| join(&out[i].1, &pipeline).map(|joined| (i, joined))) {
-            Some((i, joined)) => out[i].1 = joined,
-            None => out.push((*block, pipeline)),
+        let at = block.map_or(out.len(), |block| *first.entry(block).or_insert(out.len()));
+        match out.get(at).and_then(|earlier| join(earlier, &pipeline)) {
+            Some(joined) => out[at] = joined,
+            None => out.push(pipeline),
         }
     }
-    out.into_iter().map(|(_, p)| p).collect()
+    out
 }
 
 /// One pipeline that does what both do; `None` if they do not start alike.

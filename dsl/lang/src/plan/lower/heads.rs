@@ -73,8 +73,8 @@ impl Builder<'_> {
             e.holes.is_empty() && bound && expr::calculates(&e.tokens.0)
         };
         let mut all: Vec<(Vec<&ir::Expr>, &ir::Expr, ir::Tokens)> = vec![];
-        let rules = || protocol.rules.iter().filter(|r| r.on.is_some_and(|(g, _)| g == group));
-        for rule in rules().filter(|_| rules().count() > 1) {
+        let rules: Vec<&ir::Rule> = self.indexed.in_block(Some(group)).collect();
+        for rule in rules.iter().copied().filter(|_| rules.len() > 1) {
             let own = rule.on.map_or(0, |(_, n)| n);
             let mut conditions: Vec<&ir::Expr> = vec![];
             let ends = rule.body[own..].iter().any(|literal| match literal {

@@ -10,60 +10,115 @@ use super::super::facts::closure::{Body, visible};
 use super::super::pipeline::*;
 use super::super::step::{RolePlan, Step};
 use super::super::types::*;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Where a head stands: step, pipeline, tail.
 type At = (usize, usize, usize);
 
+/// Where relations are written and read.
+#[derive(Default)]
+struct Uses {
+    /// The head that writes each relation.
+    heads: BTreeMap<RelIx, At>,
+    /// The pipelines that go over all rows of each relation: step and pipeline.
+    drivers: BTreeMap<RelIx, Vec<(usize, usize)>>,
+    /// Relations that need their list: several heads write them, or they are used in another way.
+    listed: BTreeSet<RelIx>,
+}
+
+impl Uses {
+    fn of(plan: &RolePlan) -> Uses {
+        let mut uses = Uses::default();
+        for (s, step) in plan.steps.iter().enumerate() {
+            match step {
+                Step::Run(all) => all.iter().enumerate().for_each(|(p, pipeline)| uses.add(s, p, pipeline)),
+                Step::Fixpoint(fix) => {
+                    uses.listed.extend(&fix.members);
+                    for p in fix.seeds.iter().chain(fix.deltas.iter().map(|d| &d.pipeline)) {
+                        uses.listed.extend(reads(p));
+                        if let Start::Rows { rel, .. } = &p.start {
+                            uses.listed.insert(*rel);
+                        }
+                    }
+                }
+                Step::Finish(rel) => {
+                    if let Class::Event { aggregate: Some(spec) } = &plan.relation(*rel).class {
+                        spec.head.iter().for_each(|e| e.lookups(&mut |r| _ = uses.listed.insert(r)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        uses
+    }
+
+    fn add(&mut self, s: usize, p: usize, pipeline: &Pipeline) {
+        self.listed.extend(reads(pipeline));
+        match &pipeline.start {
+            Start::Rows { rel, source: Source::All, .. } => {
+                self.drivers.entry(*rel).or_default().push((s, p))
+            }
+            Start::Rows { rel, .. } => _ = self.listed.insert(*rel),
+            Start::Unit => {}
+        }
+        for (t, tail) in pipeline.tails.iter().enumerate() {
+            let listed = match &tail.emit {
+                Emit::Row { rel, .. } => self.heads.insert(*rel, (s, p, t)).map(|_| *rel),
+                Emit::Next { rel, .. } => Some(*rel),
+                _ => None,
+            };
+            self.listed.extend(listed);
+        }
+    }
+}
+
 /// Inlines all events that can be.
 pub(crate) fn events(plan: &mut RolePlan) {
-    for i in 0..plan.relations.len() {
-        let event = RelIx(i as u32);
-        if let Some(at) = writer(plan, event)
-            && read_by_drivers_only(plan, event)
+    let Uses { mut heads, drivers, listed } = Uses::of(plan);
+    // Inlined pipelines keep their places until the end, so that positions stay valid.
+    let mut inlined: BTreeSet<(usize, usize)> = BTreeSet::new();
+    for (event, drivers) in drivers {
+        let Some(&(s, p, t)) = heads.get(&event) else { continue };
+        if listed.contains(&event)
+            || !writes_once(plan, event, (s, p, t))
+            || !drivers.iter().all(|&(s, p)| is_steady(plan, &run(plan, s)[p]))
         {
-            inline(plan, event, at);
+            continue;
+        }
+        let before = run(plan, s)[p].tails.len();
+        let taken = drivers.iter().map(|&at| take(plan, at)).collect();
+        inline(plan, event, (s, p, t), taken);
+        inlined.extend(drivers);
+        for (t, tail) in run(plan, s)[p].tails.iter().enumerate().skip(before) {
+            if let Emit::Row { rel, .. } = &tail.emit {
+                heads.insert(*rel, (s, p, t));
+            }
+        }
+    }
+    for (s, p) in inlined.into_iter().rev() {
+        if let Step::Run(all) = &mut plan.steps[s] {
+            all.remove(p);
         }
     }
     plan.steps.retain(|s| !matches!(s, Step::Run(all) if all.is_empty()));
 }
 
-/// The only head that writes the event, if it gives each row once.
-fn writer(plan: &RolePlan, event: RelIx) -> Option<At> {
+/// Whether the event is plain, and its only head gives each row once.
+fn writes_once(plan: &RolePlan, event: RelIx, (s, p, t): At) -> bool {
     let relation = plan.relation(event);
     let plain = matches!(relation.class, Class::Event { aggregate: None });
     if !plain || relation.durable || relation.key.is_some() {
-        return None;
+        return false;
     }
-    let mut found = None;
-    for (s, step) in plan.steps.iter().enumerate() {
-        let pipelines = match step {
-            Step::Run(all) => all,
-            Step::Fixpoint(fix) if fix.members.contains(&event) => return None,
-            _ => continue,
-        };
-        for (p, pipeline) in pipelines.iter().enumerate() {
-            for (t, tail) in pipeline.tails.iter().enumerate() {
-                let again = match &tail.emit {
-                    Emit::Row { rel, .. } if *rel == event => found.replace((s, p, t)).is_some(),
-                    Emit::Next { rel, .. } => *rel == event,
-                    _ => false,
-                };
-                if again {
-                    return None;
-                }
-            }
-        }
-    }
-    let (s, p, t) = found?;
     let pipeline = &run(plan, s)[p];
     let tail = &pipeline.tails[t];
-    let Emit::Row { args, .. } = &tail.emit else { return None };
+    let Emit::Row { args, .. } = &tail.emit else { return false };
     // What is drawn or calculated for the row must be so once: it needs a place that all rules share.
     let alone = pipeline.tails.len() == 1;
     let copied = args.iter().all(|a| matches!(a, PExpr::Var(_))) && !tail.ops.iter().any(draws);
     let once = Body::of_tail(&plan.relations, pipeline, tail)
         .determined_by(args.iter().flat_map(visible).collect::<Vec<_>>());
-    ((alone || copied) && once).then_some((s, p, t))
+    (alone || copied) && once
 }
 
 fn run(plan: &RolePlan, step: usize) -> &[Pipeline] {
@@ -73,49 +128,18 @@ fn run(plan: &RolePlan, step: usize) -> &[Pipeline] {
     }
 }
 
-fn drives(p: &Pipeline, event: RelIx) -> bool {
-    matches!(&p.start, Start::Rows { rel, source: Source::All, .. } if *rel == event)
+/// Whether a pipeline reads nothing that changes within a tick, besides its start.
+fn is_steady(plan: &RolePlan, p: &Pipeline) -> bool {
+    reads(p).iter().all(|r| matches!(plan.relation(*r).class, Class::Instances(_)))
+        && (p.tails.len() == 1 || !p.ops.iter().any(draws))
 }
 
-/// Whether all that read the event are rules that it drives, which read nothing else that changes.
-fn read_by_drivers_only(plan: &RolePlan, event: RelIx) -> bool {
-    let mut drivers = 0;
-    let steady = |p: &Pipeline| {
-        reads(p).iter().all(|r| matches!(plan.relation(*r).class, Class::Instances(_)))
-            && (p.tails.len() == 1 || !p.ops.iter().any(draws))
-    };
-    for step in &plan.steps {
-        let ok = match step {
-            Step::Run(all) => all.iter().all(|p| {
-                let driver = drives(p, event);
-                drivers += usize::from(driver);
-                if driver { steady(p) } else { !reads(p).contains(&event) && !starts(p, event) }
-            }),
-            Step::Fixpoint(fix) => {
-                let mut all = fix.seeds.iter().chain(fix.deltas.iter().map(|d| &d.pipeline));
-                all.all(|p| !reads(p).contains(&event) && !starts(p, event))
-            }
-            Step::Finish(rel) => match &plan.relation(*rel).class {
-                Class::Event { aggregate: Some(spec) } => !spec.head.iter().any(|e| looks_up(e, event)),
-                _ => true,
-            },
-            _ => true,
-        };
-        if !ok {
-            return false;
-        }
-    }
-    drivers > 0
-}
-
-fn starts(p: &Pipeline, event: RelIx) -> bool {
-    matches!(&p.start, Start::Rows { rel, .. } if *rel == event)
-}
-
-fn looks_up(e: &PExpr, rel: RelIx) -> bool {
-    let mut found = false;
-    e.lookups(&mut |r| found |= r == rel);
-    found
+/// Takes a pipeline out of a step, and leaves an empty one.
+fn take(plan: &mut RolePlan, (s, p): (usize, usize)) -> Pipeline {
+    let Step::Run(all) = &mut plan.steps[s] else { unreachable!("a driver is in a run") };
+    let (ops, tails) = (std::mem::take(&mut all[p].ops), std::mem::take(&mut all[p].tails));
+    let vars = std::mem::take(&mut all[p].vars);
+    Pipeline { ops, tails, vars, ..all[p].clone() }
 }
 
 fn draws(op: &Op) -> bool {
@@ -158,17 +182,8 @@ fn reads(p: &Pipeline) -> Vec<RelIx> {
 }
 
 /// Moves the rules that an event drives behind its head.
-fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At) {
+fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At, drivers: Vec<Pipeline>) {
     let types: Vec<_> = plan.relation(event).columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
-    let mut drivers = vec![];
-    for step in &mut plan.steps {
-        if let Step::Run(all) = step {
-            // The writer's position stays: what an event drives comes after it.
-            let (driven, rest) = std::mem::take(all).into_iter().partition(|p| drives(p, event));
-            *all = rest;
-            drivers.extend::<Vec<Pipeline>>(driven);
-        }
-    }
     let Step::Run(all) = &mut plan.steps[s] else { unreachable!("the writer is in a run") };
     let writer = &mut all[p];
     if let [tail] = &mut writer.tails[..] {

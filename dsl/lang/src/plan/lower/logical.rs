@@ -137,3 +137,14 @@ impl Rule {
         reads
     }
 }
+
+/// For each of `count` relations, the rules that derive it within a tick.
+pub(crate) fn by_head(rules: &[Rule], count: usize) -> Vec<Vec<&Rule>> {
+    let mut found = vec![Vec::new(); count];
+    for rule in rules {
+        if let Some(head) = rule.emit.now() {
+            found[head.index()].push(rule);
+        }
+    }
+    found
+}

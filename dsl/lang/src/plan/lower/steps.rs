@@ -5,7 +5,7 @@ use super::super::step::{Fixpoint, FixpointDelta, Step, Unit};
 use super::super::types::*;
 use super::builder::Builder;
 use super::fuse::fuse;
-use super::logical::{Lit, Rule};
+use super::logical::{Lit, Rule, by_head};
 use super::order::{From, Purpose, pipeline};
 use super::views::Views;
 use crate::components::components;
@@ -57,6 +57,7 @@ pub fn steps(b: &mut Builder<'_>, views: &Views) -> Vec<Step> {
         Class::View { .. } => Some(Unit::View(RelIx(v as u32))),
         _ => None,
     };
+    let writers = by_head(&rules, count);
     let mut steps = vec![];
     for component in components(&needs) {
         let first = component[0];
@@ -82,7 +83,7 @@ pub fn steps(b: &mut Builder<'_>, views: &Views) -> Vec<Step> {
             continue;
         }
         let rel = RelIx(first as u32);
-        let own: Vec<&Rule> = rules.iter().filter(|r| !r.state && r.emit.now() == Some(rel)).collect();
+        let own: Vec<&Rule> = writers[first].iter().copied().filter(|r| !r.state).collect();
         if !own.is_empty() {
             steps.push(run(b, &own));
         }
