@@ -13,6 +13,7 @@
 //! known of the Rust around a program, [`symbol`] what becomes of the rest.
 
 pub mod closed;
+mod integer;
 pub mod items;
 pub mod machine;
 pub mod parse;

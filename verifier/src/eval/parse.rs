@@ -1,10 +1,11 @@
 //! From Rust to trees.
 
+use super::integer::{self, U128};
 use super::items::{Fields, Items, Shape, Written};
 use super::pattern::{Constructor, Pat};
 use super::tree::{Arm, Function, Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
-use anabranch_core::data::Bytes;
+use anabranch_core::data::{Bytes, Data};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Protocol, RoleId};
 use proc_macro2::{TokenStream, TokenTree};
@@ -180,8 +181,11 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
         }
         syn::Lit::Int(n) => {
             let ty = Width::named(n.suffix()).or(want.width()).map_or(Ty::Unknown, Ty::Int);
-            let n = n.base10_parse::<i128>().map_err(|_| format!("the number {n}"))?;
-            Ok((Value::Int(n), ty))
+            let value = n
+                .base10_parse::<i128>()
+                .map(Value::Int)
+                .or_else(|_| n.base10_parse::<u128>().map(|n| n.to_value()));
+            Ok((value.map_err(|_| format!("the number {n}"))?, ty))
         }
         _ => Err(format!("the literal `{}`", text(lit))),
     }
@@ -528,15 +532,15 @@ impl Parser<'_> {
         let segments: Vec<String> = path.segments.iter().map(|s| s.ident.to_string()).collect();
         if let [.., ty, limit] = segments.as_slice() {
             let value = match (Width::named(ty), ty.as_str(), limit.as_str()) {
-                (Some(width), _, "MAX") => Some((width.max(), width)),
-                (Some(width), _, "MIN") => Some((width.min(), width)),
+                (Some(width), _, "MAX") => Some((integer::max(width), width)),
+                (Some(width), _, "MIN") => Some((Value::Int(width.min()), width)),
                 (None, "Duration", "ZERO") => {
                     return Ok((Tree::Const(Value::Duration(Default::default())), Ty::Duration));
                 }
                 _ => None,
             };
             if let Some((n, width)) = value {
-                return Ok((Tree::Const(Value::Int(n)), Ty::Int(width)));
+                return Ok((Tree::Const(n), Ty::Int(width)));
             }
         }
         let constant = self.run_path(&segments, &[], frame);
@@ -568,6 +572,12 @@ impl Parser<'_> {
             SubAssign(_) => (Op::Sub, true),
             MulAssign(_) => (Op::Mul, true),
             DivAssign(_) => (Op::Div, true),
+            RemAssign(_) => (Op::Rem, true),
+            BitAndAssign(_) => (Op::BitAnd, true),
+            BitOrAssign(_) => (Op::BitOr, true),
+            BitXorAssign(_) => (Op::BitXor, true),
+            ShlAssign(_) => (Op::Shl, true),
+            ShrAssign(_) => (Op::Shr, true),
             _ => return Err(format!("the operator in `{}`", text(e))),
         };
         let boolean = matches!(op, Op::And | Op::Or | Op::Eq | Op::Ne | Op::Lt | Op::Le | Op::Gt | Op::Ge);
@@ -580,17 +590,18 @@ impl Parser<'_> {
             want
         };
         let (left, ty) = self.expr(&e.left, want, frame)?;
-        if let Op::Shl | Op::Shr = op {
+        let (tree, ty) = if let Op::Shl | Op::Shr = op {
             let (by, _) = self.expr(&e.right, &Ty::Unknown, frame)?;
-            return Ok((Tree::Binary(op, Box::new(left), Box::new(by), ty.width()), ty));
-        }
-        // Both sides have one type: what one does not tell, the other may.
-        let (right, other) = self.expr(&e.right, &ty.clone().or(want.clone()), frame)?;
-        let operands = ty.clone().or(other).or(want.clone());
-        let left = if ty == Ty::Unknown { self.expr(&e.left, &operands, frame)?.0 } else { left };
-        let width = operands.width();
-        let ty = if boolean { Ty::Bool } else { operands };
-        let tree = Tree::Binary(op, Box::new(left), Box::new(right), width);
+            (Tree::Binary(op, Box::new(left), Box::new(by), ty.width()), ty)
+        } else {
+            // Both sides have one type: what one does not tell, the other may. The exception is `n * duration`.
+            let (right, other) = self.expr(&e.right, &ty.clone().or(want.clone()), frame)?;
+            let operands = if other == Ty::Duration { other } else { ty.clone().or(other).or(want.clone()) };
+            let learnt = ty == Ty::Unknown && operands != *want;
+            let left = if learnt { self.expr(&e.left, &operands, frame)?.0 } else { left };
+            let tree = Tree::Binary(op, Box::new(left), Box::new(right), operands.width());
+            (tree, if boolean { Ty::Bool } else { operands })
+        };
         Ok(if assigns {
             (Tree::Set(self.target(&e.left, frame)?.0, Box::new(tree)), Ty::Unit)
         } else {
@@ -768,9 +779,11 @@ impl Parser<'_> {
                         name => syn::parse_str(name).map_err(unknown)?,
                     };
                     let (value, ty) = self.expr(&value, &Ty::Unknown, frame)?;
-                    if let Ty::Named(name) = ty {
-                        return Err(format!("the text of a `{name}`"));
-                    }
+                    let value = match ty {
+                        Ty::Named(name) => return Err(format!("the text of a `{name}`")),
+                        Ty::Int(U128) => Tree::Method(Method::ToString, Box::new(value), vec![], None),
+                        _ => value,
+                    };
                     parts.push((before.to_string(), Some(value)));
                     rest = after;
                 }
@@ -857,6 +870,11 @@ impl Parser<'_> {
                 return Err(unknown());
             }
         }
+        if ty.width().is_some()
+            && let Some(same) = of_integer(e)
+        {
+            return self.expr(&same, want, frame);
+        }
         let method = Method::named(&name).ok_or_else(unknown)?;
         use Method::*;
         let width = ty.width().or(want.width());
@@ -883,11 +901,20 @@ impl Parser<'_> {
             }
             Min | Max if e.args.is_empty() => unary(receiver, option(ty.item())),
             WrappingAdd | WrappingSub | WrappingMul | SaturatingAdd | SaturatingSub | SaturatingMul
-            | RemEuclid | AbsDiff | DivCeil | Min | Max => {
+            | RemEuclid | DivCeil | Min | Max => {
                 let (a, other) = argument(0, &own)?;
                 Ok((Tree::Method(method, receiver, vec![a], width.or(other.width())), own.or(other)))
             }
-            Pow => Ok((Tree::Method(method, receiver, vec![argument(0, &number)?.0], width), own)),
+            AbsDiff => {
+                let (a, other) = argument(0, &ty)?;
+                let unsigned =
+                    ty.width().or(other.width()).map(|width| Ty::Int(Width { signed: false, ..width }));
+                Ok((Tree::Method(method, receiver, vec![a], None), unsigned.unwrap_or(own)))
+            }
+            Pow => {
+                let (exponent, _) = argument(0, &Ty::Int(Width { signed: false, bits: 32 }))?;
+                Ok((Tree::Method(method, receiver, vec![exponent], width), own))
+            }
             Clamp => {
                 let arguments = vec![argument(0, &own)?.0, argument(1, &own)?.0];
                 Ok((Tree::Method(method, receiver, arguments, width), own))
@@ -945,7 +972,8 @@ impl Parser<'_> {
             OrElse => Ok((Tree::Method(method, receiver, vec![argument(0, &ty)?.0], None), ty)),
             Flatten => unary(receiver, ty.item()),
             ToOption => unary(receiver, option(ty.item())),
-            Index | Len | Millis | Secs => unary(receiver, number),
+            Index | Len | Secs => unary(receiver, number),
+            Millis => unary(receiver, Ty::Int(U128)),
             Read if ty == Ty::Bytes => {
                 let span = vec![argument(0, &number)?.0, argument(1, &number)?.0];
                 Ok((Tree::Method(method, receiver, span, None), ty))
@@ -1105,6 +1133,21 @@ const IN_PLACE: [(&str, &str); 8] = [
     ("truncate", "take"),
     ("retain", "filter"),
 ];
+
+/// A method of integers, written with operators that have an arithmetic error for the same operands.
+fn of_integer(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
+    let a = &e.receiver;
+    Some(match (e.method.to_string().as_str(), e.args.first()) {
+        ("abs", None) => syn::parse_quote!(match (#a) { __a => if __a < 0 { -__a } else { __a } }),
+        ("div_euclid", Some(b)) => syn::parse_quote!(match (#a, #b) {
+            (__a, __b) => if __a % __b >= 0 { __a / __b } else if __b > 0 { __a / __b - 1 } else { __a / __b + 1 }
+        }),
+        ("next_multiple_of", Some(b)) => {
+            syn::parse_quote!(match (#a, #b) { (__a, __b) => __a.div_ceil(__b) * __b })
+        }
+        _ => return None,
+    })
+}
 
 /// A method of `Ordering`, written without it.
 fn of_ordering(e: &syn::ExprMethodCall) -> Option<syn::Expr> {

@@ -196,6 +196,8 @@ impl Pat {
             (Pat::Param(name), _) => scene.env.params.get(name) == Some(value),
             (Pat::Me, _) => matches!(value, Value::Addr(_, instance) if *instance == scene.env.seat.instance),
             (Pat::Within(from, to), Value::Int(n)) => from <= n && n <= to,
+            // An open range, and a `u128` above `i128::MAX`.
+            (Pat::Within(_, to), Value::Bytes(_)) => *to == i128::MAX,
             (Pat::Tuple(all, None), Value::Tuple(items)) => {
                 all.len() == items.len()
                     && all.iter().zip(items.iter()).all(|(p, v)| p.matches(v, bound, scene))

@@ -1,5 +1,6 @@
 //! Evaluates trees.
 
+use super::integer::{self, is_large};
 use super::symbol::{Reading, is_symbol};
 use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
@@ -29,7 +30,7 @@ pub enum Stop {
     Return(Value),
 }
 
-type Done<T = Value> = Result<T, Stop>;
+pub(super) type Done<T = Value> = Result<T, Stop>;
 
 /// How deeply functions may call each other.
 const DEPTH: usize = 64;
@@ -74,10 +75,10 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             }
         }
         Tree::Not(t, width) => match eval(t, frame, scene)? {
-            Value::Int(n) => Value::Int(wrapped(!n, *width)),
+            n @ (Value::Int(_) | Value::Bytes(_)) => integer::not(&n, *width)?,
             value => Value::Bool(!truth(&value, scene)?),
         },
-        Tree::Neg(t, width) => exact(int(&eval(t, frame, scene)?, scene)?.checked_neg(), *width)?,
+        Tree::Neg(t, width) => integer::negate(&number(&eval(t, frame, scene)?, scene)?, *width)?,
         Tree::Binary(op, a, b, width) => {
             let a = eval(a, frame, scene)?;
             match op {
@@ -179,7 +180,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
         }
         Tree::Cast(t, width) => match eval(t, frame, scene)? {
             Value::Bool(b) => Value::Int(i128::from(b)),
-            value => Value::Int(width.wrap(int(&value, scene)?)),
+            value => integer::cast(&number(&value, scene)?, *width)?,
         },
         Tree::Format(parts) => {
             let mut out = String::new();
@@ -266,6 +267,11 @@ fn int(value: &Value, scene: &Scene<'_>) -> Done<i128> {
     }
 }
 
+/// An integer of any type: unlike [`int`], also a `u128` above `i128::MAX`.
+fn number(value: &Value, scene: &Scene<'_>) -> Done {
+    if is_large(value) { Ok(value.clone()) } else { int(value, scene).map(Value::Int) }
+}
+
 fn truth(value: &Value, scene: &Scene<'_>) -> Done<bool> {
     match value {
         Value::Bool(b) => Ok(*b),
@@ -296,15 +302,6 @@ fn plain(value: Value) -> Value {
     }
 }
 
-fn wrapped(n: i128, width: Option<Width>) -> i128 {
-    width.map_or(n, |w| w.wrap(n))
-}
-
-/// The result of arithmetic, if its type holds it.
-fn exact(n: Option<i128>, width: Option<Width>) -> Done {
-    n.filter(|n| width.is_none_or(|w| w.holds(*n))).map(Value::Int).ok_or(Stop::Nothing)
-}
-
 /// A duration, so many times.
 fn times(time: Duration, n: i128) -> Option<Duration> {
     let nanos = time.as_nanos().checked_mul(u128::try_from(n).ok()?)?;
@@ -313,10 +310,9 @@ fn times(time: Duration, n: i128) -> Option<Duration> {
 }
 
 fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>) -> Done {
-    let arithmetic = |f: fn(i128, i128) -> Option<i128>| exact(f(int(a, scene)?, int(b, scene)?), width);
-    let bits = |f: fn(i128, i128) -> i128| Ok(Value::Int(wrapped(f(int(a, scene)?, int(b, scene)?), width)));
     // A symbol beside a number is compared as one.
     let order = || match (a, b) {
+        _ if is_large(a) || is_large(b) => Ok(a.cmp(b)),
         (Value::Int(_), _) | (_, Value::Int(_)) => Ok(int(a, scene)?.cmp(&int(b, scene)?)),
         _ => Ok(a.cmp(b)),
     };
@@ -324,25 +320,18 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>)
     match (op, a, b) {
         (Op::Add, Value::Duration(a), Value::Duration(b)) => time(a.checked_add(*b)),
         (Op::Sub, Value::Duration(a), Value::Duration(b)) => time(a.checked_sub(*b)),
-        (Op::Mul, Value::Duration(a), Value::Int(n)) => time(times(*a, *n)),
+        (Op::Mul, Value::Duration(a), Value::Int(n)) | (Op::Mul, Value::Int(n), Value::Duration(a)) => {
+            time(times(*a, *n))
+        }
         (Op::Div, Value::Duration(a), Value::Int(n)) => {
             time(u32::try_from(*n).ok().and_then(|n| a.checked_div(n)))
         }
-        (Op::Add, ..) => arithmetic(i128::checked_add),
-        (Op::Sub, ..) => arithmetic(i128::checked_sub),
-        (Op::Mul, ..) => arithmetic(i128::checked_mul),
-        (Op::Div, ..) => arithmetic(i128::checked_div),
-        (Op::Rem, ..) => arithmetic(i128::checked_rem),
         (Op::BitAnd, Value::Bool(a), Value::Bool(b)) => Ok(Value::Bool(a & b)),
         (Op::BitOr, Value::Bool(a), Value::Bool(b)) => Ok(Value::Bool(a | b)),
         (Op::BitXor, Value::Bool(a), Value::Bool(b)) => Ok(Value::Bool(a ^ b)),
-        (Op::BitAnd, ..) => bits(|a, b| a & b),
-        (Op::BitOr, ..) => bits(|a, b| a | b),
-        (Op::BitXor, ..) => bits(|a, b| a ^ b),
-        (Op::Shl | Op::Shr, ..) => {
-            let (n, by, most) = (int(a, scene)?, int(b, scene)?, width.map_or(64, |width| width.bits));
-            let by = u8::try_from(by).ok().filter(|by| *by < most).ok_or(Stop::Nothing)?;
-            Ok(Value::Int(wrapped(if op == Op::Shl { n << by } else { n >> by }, width)))
+        (Op::Add | Op::Sub | Op::Mul | Op::Div | Op::Rem, ..)
+        | (Op::BitAnd | Op::BitOr | Op::BitXor | Op::Shl | Op::Shr, ..) => {
+            integer::binary(op, &number(a, scene)?, &number(b, scene)?, width)
         }
         (_, Value::Bytes(_), Value::Str(_) | Value::List(_))
         | (_, Value::Str(_) | Value::List(_), Value::Bytes(_)) => Err(Stop::Fault),
@@ -447,7 +436,7 @@ fn method(
         (Then, Value::Bool(true)) => Ok(some(apply(&arguments[0], Value::Unit, frame, scene)?)),
         (ThenSome | Then, Value::Bool(false)) => Ok(Value::Option(None)),
         (Index, Value::Addr(_, instance)) => Ok(Value::Int(i128::from(instance))),
-        (ToString, Value::Int(n)) => Ok(Value::str(&n.to_string())),
+        (ToString, n @ (Value::Int(_) | Value::Bytes(_))) => integer::text(&n),
         (ToString, Value::Str(s)) => Ok(Value::Str(s)),
         (Trim, Value::Str(s)) => Ok(Value::str(s.trim())),
         (Lower, Value::Str(s)) => Ok(Value::str(&s.to_lowercase())),
@@ -492,42 +481,18 @@ fn method(
             Ok(match method {
                 Min => receiver.min(first),
                 Max => receiver.max(first),
-                _ => receiver.max(first).min(eval(&arguments[1], frame, scene)?),
+                _ => match eval(&arguments[1], frame, scene)? {
+                    most if most < first && !is_symbol(&first) => return Err(Stop::Panic),
+                    most => receiver.max(first).min(most),
+                },
             })
         }
-        (Fits, Value::Int(n)) if width.is_some_and(|width| width.holds(n)) => Ok(ok(Value::Int(n))),
-        (Fits, Value::Int(_)) => Ok(Value::Variant(1, "Err".into(), [Value::Unit].into())),
-        (_, Value::Int(a)) => {
-            let b = int(&first(frame)?, scene)?;
-            if width.is_none() && a < b && matches!(method, WrappingSub | SaturatingSub | CheckedSub) {
-                // That depends on whether the type has a sign.
-                return Err(Stop::Fault);
-            }
-            let width = width.unwrap_or(Width { signed: true, bits: 128 });
-            let exact = match method {
-                WrappingAdd | SaturatingAdd | CheckedAdd => a.checked_add(b),
-                WrappingSub | SaturatingSub | CheckedSub => a.checked_sub(b),
-                WrappingMul => Some(a.wrapping_mul(b)),
-                SaturatingMul | CheckedMul => Some(a.saturating_mul(b)),
-                CheckedDiv if b == 0 => return Ok(Value::Option(None)),
-                CheckedDiv => a.checked_div(b),
-                RemEuclid => a.checked_rem_euclid(b),
-                AbsDiff => a.checked_sub(b).map(i128::abs),
-                DivCeil => a.checked_div(b).map(|n| n + i128::from(a % b != 0)),
-                Pow => u32::try_from(b).ok().and_then(|b| a.checked_pow(b)).filter(|n| width.holds(*n)),
-                _ => None,
-            };
-            let exact = exact.ok_or(Stop::Nothing)?;
-            Ok(match method {
-                SaturatingAdd | SaturatingSub | SaturatingMul => {
-                    Value::Int(exact.clamp(width.min(), width.max()))
-                }
-                CheckedAdd | CheckedSub | CheckedMul | CheckedDiv if width.holds(exact) => {
-                    some(Value::Int(exact))
-                }
-                CheckedAdd | CheckedSub | CheckedMul | CheckedDiv => Value::Option(None),
-                _ => Value::Int(width.wrap(exact)),
-            })
+        (Fits, n @ (Value::Int(_) | Value::Bytes(_))) => Ok(match width {
+            Some(width) if integer::fits(&n, width) => ok(n),
+            _ => Value::Variant(1, "Err".into(), [Value::Unit].into()),
+        }),
+        (_, a @ (Value::Int(_) | Value::Bytes(_))) => {
+            integer::method(method, &a, &number(&first(frame)?, scene)?, width)
         }
         _ => Err(Stop::Fault),
     }
@@ -592,10 +557,13 @@ fn of_list(
         }
         Rev => made(items.iter().rev().cloned().collect()),
         Contains => Ok(Value::Bool(items.contains(&first(frame)?))),
-        Sum => {
-            let sum = items.iter().try_fold(0i128, |sum, v| Ok(sum.wrapping_add(int(v, scene)?)))?;
-            Ok(Value::Int(wrapped(sum, width)))
-        }
+        // Compiled rules do not guard this sum: where it overflows, it panics.
+        Sum => items.iter().try_fold(Value::Int(0), |sum, item| {
+            match integer::binary(Op::Add, &sum, &number(item, scene)?, width) {
+                Err(Stop::Nothing) => Err(Stop::Panic),
+                sum => sum,
+            }
+        }),
         Skip => {
             let n = size(int(&first(frame)?, scene)?);
             made(items.iter().skip(n).cloned().collect())

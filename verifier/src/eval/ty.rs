@@ -68,12 +68,12 @@ impl Width {
         Some(Width { signed, bits })
     }
 
-    /// The least value. (`u128` beyond `i128` is outside the closed subset.)
+    /// The least value.
     pub fn min(self) -> i128 {
         if self.signed { -1 << (self.bits - 1) } else { 0 }
     }
 
-    /// The greatest value.
+    /// The greatest value that an `i128` holds, too.
     pub fn max(self) -> i128 {
         match (self.signed, self.bits) {
             (_, 128) => i128::MAX,
