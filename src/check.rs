@@ -4,6 +4,7 @@ use crate::args::{Check, Format};
 use crate::exit::{Exit, Result};
 use crate::source;
 use anabranch::core::count;
+use anabranch::core::saved::BOM;
 use anabranch_dsl::diag::{Diagnostic, Severity};
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::plan::cost::Costly;
@@ -18,9 +19,10 @@ use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &Check) -> Result {
-    let (mut errors, mut warnings, mut notes, mut protocols) = (0, 0, 0, 0);
+    let (mut errors, mut warnings, mut notes, mut protocols) = (0_usize, 0, 0, 0);
     for file in &args.files {
         let text = source::read(file)?;
+        let text = Text::new(&text);
         let found = diagnose(file, &text);
         protocols += found.protocols;
         for report in &found.reports {
@@ -58,15 +60,19 @@ pub fn run(args: &Check) -> Result {
             count(warnings, "warning")
         );
     }
-    Ok(if errors > 0 { Exit::Violation } else { Exit::Ok })
+    Ok(match (errors, protocols) {
+        (1.., _) => Exit::Violation,
+        (0, 0) => Exit::Vacuous,
+        _ => Exit::Ok,
+    })
 }
 
 /// Says, in few lines, that a rule's work can exceed what changed.
-fn note(file: &Path, text: &str, costly: &Costly, format: Format) {
+fn note(file: &Path, text: &Text<'_>, costly: &Costly, format: Format) {
     let Costly { place, what, order, help } = costly;
     if format == Format::Json {
-        let mut json =
-            diagnostic_json(file, text, &Diagnostic::warning("cost", place.0, what).here(order).help(help));
+        let diagnostic = Diagnostic::warning("cost", place.0, what).here(order).help(help);
+        let mut json = to_json(file, text, &report(text, &diagnostic));
         json["severity"] = "note".into();
         return println!("{json}");
     }
@@ -92,15 +98,17 @@ pub(crate) struct Report {
 }
 
 /// Checks all protocols of a file's text.
-pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
-    let mut outcomes = source::protocols(file, text);
+fn diagnose(file: &Path, text: &Text<'_>) -> Found {
+    let mut outcomes = source::protocols(file, text.whole);
     for outcome in &mut outcomes {
         // Warnings are for the protocol that a person has written.
-        outcome.diagnostics.retain(|d| d.severity == Severity::Error || !crate::rewrite::has_written(text));
+        outcome
+            .diagnostics
+            .retain(|d| d.severity == Severity::Error || !crate::rewrite::has_written(text.whole));
         // Some mistakes show only when code is generated.
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
-        if !source::is_bare(text) {
+        if !source::is_bare(text.whole) {
             outcome.diagnostics.extend(anabranch_dsl::check::scope::unknown(p));
         }
     }
@@ -115,37 +123,63 @@ pub(crate) fn diagnose(file: &Path, text: &str) -> Found {
     }
 }
 
-fn report(text: &str, diagnostic: &Diagnostic) -> Report {
+fn report(text: &Text<'_>, diagnostic: &Diagnostic) -> Report {
     let places = std::iter::once(&diagnostic.primary).chain(&diagnostic.labels);
     Report {
         severity: diagnostic.severity,
         code: diagnostic.code,
         message: diagnostic.message.clone(),
-        places: places.map(|(span, label)| (bytes(text, *span), label.clone())).collect(),
+        places: places.map(|(span, label)| (text.bytes(*span), label.clone())).collect(),
         help: diagnostic.help.clone(),
     }
 }
 
-/// A span in bytes of the text. `proc_macro2` counts characters in a range, so that lines and columns are
-/// what to start from.
-fn bytes(text: &str, span: Span) -> Range<usize> {
-    let offset = |line: usize, column: usize| {
-        let start: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
-        let rest = &text[start..];
-        start + rest.char_indices().nth(column).map_or(rest.len(), |(i, _)| i)
-    };
-    let (start, end) = (span.start(), span.end());
-    let from = offset(start.line, start.column);
-    from..offset(end.line, end.column).max(from)
+/// A file's text as it was saved, with the starts of its lines.
+struct Text<'a> {
+    whole: &'a str,
+    /// In bytes. The first line starts after the byte order mark.
+    starts: Vec<usize>,
+}
+
+impl<'a> Text<'a> {
+    fn new(whole: &'a str) -> Text<'a> {
+        let first = if whole.starts_with(BOM) { BOM.len() } else { 0 };
+        let others = whole.match_indices('\n').map(|(at, _)| at + 1);
+        Text { whole, starts: std::iter::once(first).chain(others).collect() }
+    }
+
+    /// The line of a byte, from 0.
+    fn line(&self, at: usize) -> usize {
+        self.starts.partition_point(|start| *start <= at).saturating_sub(1)
+    }
+
+    /// The first byte of a line, or the end of the text.
+    fn start(&self, line: usize) -> usize {
+        self.starts.get(line).copied().unwrap_or(self.whole.len())
+    }
+
+    /// A span in bytes. `proc_macro2` counts characters in a range, so lines and columns are used instead.
+    fn bytes(&self, span: Span) -> Range<usize> {
+        let offset = |line: usize, column: usize| {
+            let start = self.start(line.saturating_sub(1));
+            let rest = &self.whole[start..];
+            start + rest.char_indices().nth(column).map_or(rest.len(), |(i, _)| i)
+        };
+        let (start, end) = (span.start(), span.end());
+        let from = offset(start.line, start.column);
+        from..offset(end.line, end.column).max(from)
+    }
 }
 
 /// A diagnostic as rustc would print it; `text` is what its places are in.
 pub(crate) fn render_diagnostic(file: &Path, text: &str, diagnostic: &Diagnostic, styled: bool) -> String {
+    let text = &Text::new(text);
     render(file, text, &report(text, diagnostic), styled)
 }
 
 /// A diagnostic as JSON.
 pub(crate) fn diagnostic_json(file: &Path, text: &str, diagnostic: &Diagnostic) -> Value {
+    let text = &Text::new(text);
     to_json(file, text, &report(text, diagnostic))
 }
 
@@ -155,18 +189,26 @@ pub(crate) fn styled() -> bool {
 }
 
 /// A report as rustc would print it.
-fn render(file: &Path, text: &str, report: &Report, styled: bool) -> String {
+fn render(file: &Path, text: &Text<'_>, report: &Report, styled: bool) -> String {
     let path = file.display().to_string();
     let level = match report.severity {
         Severity::Error => Level::ERROR,
         Severity::Warning => Level::WARNING,
     };
+    // The renderer takes time for every line that it is given, so it gets only those around the places.
+    let ranges = || report.places.iter().map(|(range, _)| range);
+    let first = text.line(ranges().map(|range| range.start).min().unwrap_or(0)).saturating_sub(1);
+    let last = text.line(ranges().map(|range| range.end).max().unwrap_or(0));
+    let (from, to) = (text.start(first), text.start(last + 2));
     let annotations = report.places.iter().enumerate().map(|(i, (range, label))| {
         let kind = if i == 0 { AnnotationKind::Primary } else { AnnotationKind::Context };
-        let annotation = kind.span(range.clone());
+        let annotation = kind.span(range.start - from..range.end - from);
         if label.is_empty() { annotation } else { annotation.label(label.as_str()) }
     });
-    let snippet = Snippet::source(text).path(path.as_str()).annotations(annotations);
+    let snippet = Snippet::source(&text.whole[from..to])
+        .line_start(first + 1)
+        .path(path.as_str())
+        .annotations(annotations);
     let mut group: Group<'_> = level.primary_title(report.message.as_str()).id(report.code).element(snippet);
     if let Some(help) = &report.help {
         group = group.element(Level::HELP.message(help.as_str()));
@@ -175,13 +217,12 @@ fn render(file: &Path, text: &str, report: &Report, styled: bool) -> String {
     renderer.decor_style(DecorStyle::Ascii).render(&[group])
 }
 
-fn to_json(file: &Path, text: &str, report: &Report) -> Value {
+fn to_json(file: &Path, text: &Text<'_>, report: &Report) -> Value {
     let place = |(range, label): &(Range<usize>, String)| {
         let position = |at: usize| {
-            let before = &text[..at];
-            let line = before.matches('\n').count() + 1;
-            let column = before[before.rfind('\n').map_or(0, |i| i + 1)..].chars().count() + 1;
-            json!({ "line": line, "column": column, "byte": at })
+            let line = text.line(at);
+            let column = text.whole[text.start(line)..at].chars().count() + 1;
+            json!({ "line": line + 1, "column": column, "byte": at })
         };
         json!({ "start": position(range.start), "end": position(range.end), "label": label })
     };

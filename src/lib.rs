@@ -175,15 +175,16 @@ fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Res
 
 #[cfg(feature = "tools")]
 fn use_tool(tool: Tool, protocols: &Protocols, preconditions: bool) -> Result {
-    match tool {
-        Tool::Check(args) => check::run(&args),
-        Tool::Fmt(args) => fmt::run(&args),
-        Tool::Graph(args) => graph::run(&args),
-        Tool::Explain(args) => explain::run(&args),
-        Tool::Rewrite(args) => rewrite::run(&args, preconditions),
-        Tool::Verify(args) => verify::run(&args, protocols),
-        Tool::Replay(args) => replay::run(&args, protocols),
-        Tool::Bench(args) => bench::run(&args, protocols),
+    use source::on_large_stack;
+    match &tool {
+        Tool::Check(args) => on_large_stack(|| check::run(args)),
+        Tool::Fmt(args) => on_large_stack(|| fmt::run(args)),
+        Tool::Graph(args) => on_large_stack(|| graph::run(args)),
+        Tool::Explain(args) => on_large_stack(|| explain::run(args)),
+        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, preconditions)),
+        Tool::Verify(args) => on_large_stack(|| verify::run(args, protocols)),
+        Tool::Replay(args) => on_large_stack(|| replay::run(args, protocols)),
+        Tool::Bench(args) => bench::run(args, protocols),
     }
 }
 

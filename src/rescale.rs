@@ -4,6 +4,7 @@ use crate::Protocols;
 use crate::args::{Format, Rescale};
 use crate::deployment::{file_of, load};
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::core::saved;
 use anabranch::deploy::Deployment;
 use anabranch::rescale::{RescaleError, rescale};
 use serde_json::json;
@@ -30,7 +31,13 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
     let path = &file_of(&args.deployment);
     let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
     let edited = crate::deployment::read(path).ok().and_then(|text| edit(&text, role, n));
-    let edited = edited.filter(|text| Deployment::parse(path, text, protocol).is_ok_and(|d| says(&d)));
+    let parsed = edited.as_ref().map(|text| Deployment::parse(path, text, protocol));
+    let mut errors = parsed.iter().filter_map(|parsed| parsed.as_ref().err()).flat_map(|all| &all.errors);
+    // Editing the file by hand, which is advised below, would not help.
+    if let Some(error) = errors.find(|error| error.message.contains("the limit")) {
+        return Err(CommandError::usage(error.message.clone()));
+    }
+    let edited = edited.filter(|_| matches!(&parsed, Some(Ok(d)) if says(d)));
     // Of other roles, and of no partitions, `rescale` tells what is wrong.
     let is_partitioned =
         protocol.roles().iter().zip(protocol.role_infos()).any(|(r, i)| *r == role && i.partitioned);
@@ -88,7 +95,8 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
 }
 
 /// Sets `partitions` of a role in the text of a deployment file; `None` if it is not written as usual.
-fn edit(text: &str, role: &str, partitions: u32) -> Option<String> {
+fn edit(file: &str, role: &str, partitions: u32) -> Option<String> {
+    let text = saved::normalize(file);
     let mut lines: Vec<String> = text.lines().map(str::to_string).collect();
     // Such a program chooses them itself.
     if text.starts_with("# Written by the program") {
@@ -118,7 +126,7 @@ fn edit(text: &str, role: &str, partitions: u32) -> Option<String> {
         }
         None => return None,
     }
-    Some(lines.join("\n") + "\n")
+    Some(saved::like(file, &(lines.join("\n") + "\n")))
 }
 
 #[cfg(test)]
@@ -134,5 +142,11 @@ mod tests {
         assert!(with.starts_with("[roles.a]\npartitions = 2\ninstances = 1\n"), "{with}");
         assert!(edit(file, "part", 2).unwrap().ends_with("\n[roles.part]\npartitions = 2\n"));
         assert_eq!(edit("roles = { b = { instances = 1 } }", "b", 2), None);
+    }
+
+    #[test]
+    fn a_byte_order_mark_and_line_ends_are_kept() {
+        let edited = edit("\u{feff}[roles.a]\r\n\tinstances\t= 1\r\n", "a", 2).unwrap();
+        assert_eq!(edited, "\u{feff}[roles.a]\r\npartitions = 2\r\n\tinstances\t= 1\r\n");
     }
 }

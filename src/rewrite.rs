@@ -19,7 +19,7 @@ pub fn run(args: &Rewrite, preconditions: bool) -> Result {
     let text = source::read(&args.file)?;
     let (plan, chosen) = match &args.plan {
         Some(path) => {
-            let plan_text = source::read(path)?;
+            let plan_text = anabranch::core::saved::normalize(&source::read(path)?);
             let plan = plan::parse(&plan_text).map_err(|e| {
                 let place = e.line_column(&plan_text);
                 let place = place.map_or(String::new(), |(line, column)| format!(":{line}:{column}"));

@@ -2,28 +2,47 @@
 
 pub use crate::deployment::read;
 use crate::exit::{CommandError, Exit, Result};
+use anabranch::core::saved::BOM;
 use anabranch::deploy::parse_duration;
 use anabranch_dsl::Outcome;
 use anabranch_dsl::fmt::protocol_blocks;
-use anabranch_dsl::ir::{Constant, Param, Protocol, Tokens};
+use anabranch_dsl::ir::{Constant, Param, Place, Protocol, Tokens};
+use anabranch_dsl::syntax::limits::STACK_BYTES;
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
 use proc_macro2::{TokenStream, TokenTree};
 use std::path::Path;
 
+/// Runs a subcommand with enough stack for all source within the language's limits. The whole subcommand moves to the
+/// new thread, because spans are valid only on the thread that parsed them.
+pub fn on_large_stack(command: impl Fn() -> Result + Sync) -> Result {
+    std::thread::scope(|scope| {
+        match std::thread::Builder::new()
+            .name("main".into())
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, &command)
+        {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            // Address space is limited. The present stack is enough for ordinary source.
+            Err(_) => command(),
+        }
+    })
+}
+
 /// Whether a file holds a protocol's text itself, as the printer writes it, rather than Rust.
 pub fn is_bare(text: &str) -> bool {
-    begins(text, "protocol ")
+    begins(text, "protocol")
 }
 
 /// Whether a file holds modules, which protocols name by `use "path";`.
 pub fn is_modules(text: &str) -> bool {
-    begins(text, "module ")
+    begins(text, "module")
 }
 
 fn begins(text: &str, word: &str) -> bool {
+    let text = text.strip_prefix(BOM).unwrap_or(text);
     let mut lines = text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with("//"));
-    lines.next().is_some_and(|l| l.starts_with(word))
+    lines.next().and_then(|l| l.split_whitespace().next()) == Some(word)
 }
 
 /// All protocols in a file, checked; spans count from the beginning of the file. Files that they name are found from there.
@@ -40,6 +59,11 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
     let file = path.display();
     let mut found = Vec::new();
     for outcome in protocols(path, text) {
+        if let Some(limit) = outcome.diagnostics.iter().find(|d| d.code == "limit") {
+            let help = limit.help.as_ref().map_or(String::new(), |help| format!("\n  help: {help}"));
+            let message = format!("{file}:{:?}: {}{help}", Place(limit.primary.0), limit.message);
+            return Err(CommandError { exit: Exit::Violation, message });
+        }
         match outcome
             .protocol
             .filter(|protocol| anabranch_dsl::codegen::generate(protocol, &Default::default()).is_ok())

@@ -109,10 +109,11 @@ impl Files<'_> {
         let file = self.configured(&addresses, "/data", "/tls", Some("0.0.0.0:9100"))?;
         let mut text = self.fill(include_str!("target/compose.head.yaml"), &[("subnet", SUBNET)]);
         let names = (0..nodes).map(|node| self.deployment.node_name(NodeIndex(node as u32)));
+        let tls = file.contains("\ntls = ");
         for (i, node) in names.clone().enumerate() {
             text +=
                 &self.fill(include_str!("target/compose.node.yaml"), &[("node", &node), ("host", &host(i))]);
-            if file.contains("\ntls = ") {
+            if tls {
                 text += "      - ./tls:/tls:ro\n";
             }
         }
@@ -121,7 +122,7 @@ impl Files<'_> {
         self.put("deployment.toml", &file)?;
         self.put("compose.yaml", &text)?;
         self.image()?;
-        if file.contains("\ntls = ") {
+        if tls {
             println!(
                 "cp -r FOLDER {0}/tls && rm {0}/tls/authority.key && chown -R 10001 {0}/tls",
                 self.out.display()

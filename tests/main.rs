@@ -4,6 +4,7 @@ mod against;
 mod cli;
 mod deploy;
 mod exported;
+mod inputs;
 mod kv;
 mod main_job;
 mod new;

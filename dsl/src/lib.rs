@@ -99,5 +99,5 @@ pub mod syntax {
     };
     pub use anabranch_lang::file::{Found, parse_file, parse_file_with};
     pub use anabranch_lang::syntax::*;
-    pub use anabranch_lang::token::cursor;
+    pub use anabranch_lang::token::{cursor, limits};
 }

@@ -303,6 +303,9 @@ impl Deployment {
 
     /// Problems that the protocol itself finds: `require`, parameters; and nodes that are open to everybody.
     pub fn check(&self, protocol: &dyn Protocol) -> Vec<String> {
+        if let Some(problem) = too_many_nodes(&self.roles) {
+            return vec![problem];
+        }
         let mut problems = protocol.check(&self.layout(), &self.params);
         problems.extend(
             self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
@@ -369,6 +372,23 @@ impl Deployment {
     pub fn node_dir(&self, seat: Seat) -> PathBuf {
         self.data_dir.join(self.seat_name(seat))
     }
+}
+
+/// The most nodes of a deployment: instances times partitions, over all roles.
+const MAX_NODES: u64 = 50_000;
+
+/// The problem, if roles have more than [`MAX_NODES`] nodes. Their layout must not be used then: its sums may overflow.
+pub(crate) fn too_many_nodes(roles: &[RoleDeployment]) -> Option<String> {
+    let size = |role: &RoleDeployment| u64::from(role.instances) * u64::from(role.partitions);
+    let nodes = roles.iter().map(size).fold(0, u64::saturating_add);
+    let largest = roles.iter().max_by_key(|role| size(role))?;
+    (nodes > MAX_NODES).then(|| {
+        format!(
+            "this deployment has {nodes} nodes, more than the limit of {MAX_NODES}\n  \
+             help: reduce `instances` or `partitions` of `{}`",
+            largest.name
+        )
+    })
 }
 
 /// Whether the rules of a role declare a machine.

@@ -441,6 +441,11 @@ fn check(
     if partitions == 0 {
         return impossible(format!("`{role}` cannot have zero partitions"));
     }
+    let mut roles = deployment.roles.clone();
+    roles[number].partitions = partitions;
+    if let Some(problem) = crate::deploy::too_many_nodes(&roles) {
+        return impossible(problem);
+    }
     if deployment.durability == Durability::Off {
         return impossible(
             "nothing is durable in this deployment: change `partitions` in its file".to_string(),

@@ -64,7 +64,8 @@ mod text;
 mod world;
 
 use anabranch_core::node::Protocol;
-use script::{Line, split};
+use anabranch_core::saved;
+use script::{Line, single_spaced, split};
 use std::fmt;
 use std::path::Path;
 use world::World;
@@ -87,6 +88,7 @@ impl std::error::Error for TranscriptError {}
 
 /// Runs a script and gives it back with what the nodes did below each step. What stood there is replaced.
 pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, TranscriptError> {
+    let script = &saved::normalize(script);
     let shown = split(script).filter_map(|(_, line)| match line {
         Line::Step(text) if text.starts_with("show") => text.split_whitespace().last().map(String::from),
         _ => None,
@@ -97,7 +99,9 @@ pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, Tran
         match line {
             Line::Keep(text) => out += text,
             Line::Step(text) => {
-                let lines = world.step(text).map_err(|message| TranscriptError { line: number, message })?;
+                let lines = world
+                    .step(&single_spaced(text))
+                    .map_err(|message| TranscriptError { line: number, message })?;
                 out += &format!("> {text}\n");
                 out.extend(lines.into_iter().map(|l| l + "\n"));
                 continue;
@@ -113,19 +117,20 @@ pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, Tran
 pub fn check(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
     let path = path.as_ref();
     let shown = path.display();
-    let expected = match std::fs::read_to_string(path) {
+    let file = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) => panic!("{shown} cannot be read: {error}"),
     };
+    let expected = saved::normalize(&file);
     let got = match run(protocol, &expected) {
         Ok(text) => text,
         Err(error) => panic!("{shown}: {error}"),
     };
-    if got == expected {
+    if got.lines().map(single_spaced).eq(expected.lines().map(single_spaced)) {
         return;
     }
     if std::env::var_os("ANABRANCH_UPDATE").is_some_and(|v| !v.is_empty()) {
-        if let Err(error) = std::fs::write(path, got) {
+        if let Err(error) = std::fs::write(path, saved::like(&file, &got)) {
             panic!("{shown} cannot be written: {error}");
         }
         return;

@@ -6,7 +6,7 @@ use crate::ir::{self, Protocol, RelationKind};
 use crate::print::order::normalize_traced;
 use crate::print::{normalize, print};
 use crate::syntax::{Files, allowed, items, lexical, modules};
-use crate::token::cursor;
+use crate::token::{cursor, limits, tokenize};
 use proc_macro2::{Span, TokenStream};
 use std::collections::BTreeSet;
 
@@ -47,10 +47,19 @@ pub fn parse_without_warnings(tokens: TokenStream, files: Files) -> Outcome {
 }
 
 fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
+    if let Some(error) = limits::exceeded(&tokens) {
+        return Outcome { protocol: None, diagnostics: vec![error] };
+    }
     let mut diagnostics = Vec::new();
     let is_error = |d: &Diagnostic| d.severity == Severity::Error;
     let written = cursor::flatten(tokens);
     let (trees, used) = modules::expand(written.clone(), files, &mut diagnostics);
+    // A module's text and its arguments may exceed a limit together.
+    if !used.is_empty()
+        && let Some(error) = limits::exceeded(&trees.iter().cloned().collect())
+    {
+        return Outcome { protocol: None, diagnostics: vec![error] };
+    }
     // What a module would have declared is missing then, which is no mistake of its own.
     let complete = !diagnostics.iter().any(is_error);
     let ast = items::protocol(&trees, &mut diagnostics);
@@ -82,7 +91,7 @@ pub fn parse_str(text: &str) -> Outcome {
 
 /// The same where files can be read.
 pub fn parse_str_with(text: &str, files: Files) -> Outcome {
-    match text.parse::<TokenStream>() {
+    match tokenize(text) {
         Ok(tokens) => parse_protocol_with(tokens, files),
         Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
     }
@@ -164,7 +173,7 @@ fn settled(ir: &Protocol) -> Result<(Protocol, Protocol), Vec<Diagnostic>> {
 }
 
 fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic>> {
-    let tokens = text.parse::<TokenStream>().map_err(|error| vec![lexical(&error, text)])?;
+    let tokens = tokenize(text).map_err(|error| vec![lexical(&error, text)])?;
     let mut outcome = parse(tokens, files, false);
     outcome.diagnostics.retain(|d| d.severity == Severity::Error);
     outcome.protocol.ok_or(outcome.diagnostics)

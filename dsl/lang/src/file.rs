@@ -3,6 +3,7 @@
 use crate::driver::{Outcome, no_files, parse_protocol_with};
 use crate::syntax::{Files, lexical};
 use crate::token::cursor::{is_punct, is_word};
+use crate::token::{limits, tokenize};
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 
 /// One invocation.
@@ -19,24 +20,27 @@ pub struct Found {
 }
 
 /// All invocations in a file, under any path (`anabranch::protocol!`), also inside modules and functions.
-/// A file that is not even tokens gives one outcome with that error.
+/// A file that is not even tokens, or is nested too deeply, gives one outcome with that error.
 pub fn parse_file(text: &str) -> Vec<Found> {
     parse_file_with(text, &no_files)
 }
 
 /// The same where the protocols may name files of modules.
 pub fn parse_file_with(text: &str, files: Files) -> Vec<Found> {
-    let mut found = Vec::new();
-    match text.parse::<TokenStream>() {
-        Ok(tokens) => search(tokens, files, &mut found),
-        Err(error) => found.push(Found {
-            outcome: Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
-            tokens: TokenStream::new(),
-            span: error.span(),
-            whole: error.span(),
-        }),
-    }
-    found
+    let error = match tokenize(text) {
+        Ok(tokens) => match limits::too_deep(&tokens) {
+            None => {
+                let mut found = Vec::new();
+                search(tokens, files, &mut found);
+                return found;
+            }
+            Some(error) => error,
+        },
+        Err(error) => lexical(&error, text),
+    };
+    let span = error.primary.0;
+    let outcome = Outcome { protocol: None, diagnostics: vec![error] };
+    vec![Found { outcome, tokens: TokenStream::new(), span, whole: span }]
 }
 
 fn search(tokens: TokenStream, files: Files, found: &mut Vec<Found>) {

@@ -13,6 +13,8 @@ pub mod id;
 pub mod log;
 pub mod machine;
 pub mod node;
+#[doc(hidden)]
+pub mod saved;
 pub mod session;
 pub mod sessions;
 pub mod store;

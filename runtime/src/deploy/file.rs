@@ -111,6 +111,7 @@ pub(super) fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, D
 }
 
 pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
+    let text = &anabranch_core::saved::normalize(text);
     let (document, syntax) = DeTable::parse_recoverable(text);
     let mut parser = Parser { text, errors: Vec::new() };
     for error in syntax {
@@ -143,6 +144,9 @@ struct Parser<'t> {
     text: &'t str,
     errors: Vec<DeployError>,
 }
+
+/// The most instances of a role, and the most partitions of an instance.
+const MAX_COUNT: u64 = 10_000;
 
 const KEYS: &[&str] = &[
     "protocol",
@@ -195,7 +199,11 @@ impl Parser<'_> {
         let tls = top.get("tls").and_then(|found| self.string(found));
         let insecure = top.get("insecure").is_some_and(|found| self.boolean(found));
         let base = path.parent().unwrap_or(Path::new(""));
-        let roles = self.roles(top, protocol);
+        let mut roles = self.roles(top, protocol);
+        if let Some(problem) = super::too_many_nodes(&roles) {
+            self.error(top.get("roles").map_or(0..0, Spanned::span), problem, None);
+            roles.clear();
+        }
         let params = self.params(top, protocol);
         let limits = self.limits(top);
         let syncs = self.syncs(top);
@@ -319,9 +327,11 @@ impl Parser<'_> {
                     let help = Some("every role needs at least one instance".into());
                     self.error(found.span(), format!("`{}` has zero instances", role.name), help);
                 }
-                Some(n) if n > 10_000 => {
-                    self.error(found.span(), format!("{n} instances are too many"), None)
-                }
+                Some(n) if n > MAX_COUNT => self.error(
+                    found.span(),
+                    format!("{n} instances are too many: the limit is {MAX_COUNT}"),
+                    None,
+                ),
                 Some(n) => role.instances = n as u32,
                 None => {}
             },
@@ -336,7 +346,11 @@ impl Parser<'_> {
                 let help = Some("every instance has at least one partition".into());
                 self.error(found.span(), format!("`{}` has zero partitions", role.name), help);
             }
-            Some(n) if n > 10_000 => self.error(found.span(), format!("{n} partitions are too many"), None),
+            Some(n) if n > MAX_COUNT => self.error(
+                found.span(),
+                format!("{n} partitions are too many: the limit is {MAX_COUNT}"),
+                None,
+            ),
             Some(n) if n > 1 && !partitioned => {
                 let help = Some("leave `partitions` out".into());
                 self.error(

@@ -21,6 +21,23 @@ pub(super) fn split(script: &str) -> impl Iterator<Item = (usize, Line<'_>)> {
     })
 }
 
+/// A line with one space in place of each run of spaces and tabs outside of strings.
+pub(super) fn single_spaced(line: &str) -> String {
+    let (mut out, mut quoted) = (String::new(), false);
+    let mut chars = line.trim_end().chars();
+    while let Some(c) = chars.next() {
+        match c {
+            ' ' | '\t' if !quoted => out.extend((!out.ends_with(' ')).then_some(' ')),
+            '\\' if quoted => out.extend(std::iter::once(c).chain(chars.next())),
+            _ => {
+                quoted ^= c == '"';
+                out.push(c);
+            }
+        }
+    }
+    out
+}
+
 /// A name and the arguments in parentheses behind it, and what follows.
 pub(super) fn call(text: &str) -> Option<(&str, Vec<&str>, &str)> {
     let open = text.find('(')?;
@@ -99,6 +116,11 @@ mod tests {
             before_and(r#"a("x) and y") at n.0 and r1 at n.0"#),
             (r#"a("x) and y") at n.0"#, "r1 at n.0")
         );
+    }
+
+    #[test]
+    fn tabs_are_spaces_outside_of_strings() {
+        assert_eq!(single_spaced("\tput(\"a\t \\\"  b\")\t at\tn.0 "), " put(\"a\t \\\"  b\") at n.0");
     }
 
     #[test]

@@ -87,7 +87,9 @@ impl Items {
 
     /// Adds those of another file.
     pub fn add_file(&mut self, text: &str) {
-        syn::parse_file(text).iter().for_each(|file| self.take(&file.items));
+        syn::parse_file(&anabranch_core::saved::normalize(text))
+            .iter()
+            .for_each(|file| self.take(&file.items));
     }
 
     fn take(&mut self, items: &[syn::Item]) {

@@ -53,7 +53,7 @@ pub fn write(history: &History) -> String {
 /// Reads a history. Empty lines are skipped; without `index`, events are numbered as they come.
 pub fn read(text: &str) -> Result<History, LineError> {
     let mut events = Vec::new();
-    for (at, line) in text.lines().enumerate() {
+    for (at, line) in anabranch_core::saved::normalize(text).lines().enumerate() {
         if line.trim().is_empty() {
             continue;
         }

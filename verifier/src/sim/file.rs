@@ -173,7 +173,8 @@ impl Counterexample {
 
     /// Reads a file's text.
     pub fn parse(text: &str) -> Result<Counterexample, FileError> {
-        serde_json::from_str(text).map_err(|error| FileError(format!("not a counterexample file: {error}")))
+        serde_json::from_str(&anabranch_core::saved::normalize(text))
+            .map_err(|error| FileError(format!("not a counterexample file: {error}")))
     }
 
     /// The file's text.

@@ -97,6 +97,6 @@ impl Trace {
 
     /// Reads what [`Trace::to_json`] wrote.
     pub fn from_json(text: &str) -> Result<Trace, serde_json::Error> {
-        serde_json::from_str(text)
+        serde_json::from_str(&anabranch_core::saved::normalize(text))
     }
 }

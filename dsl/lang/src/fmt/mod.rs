@@ -6,7 +6,9 @@
 //! text is formatted text.
 
 use crate::layout::arrange;
-use crate::layout::source::{blocks, lex_lines, line_of, same};
+use crate::layout::source::{blocks, lex_lines, line_end, line_of, same};
+use crate::token::BOM;
+use crate::token::lex::advance;
 
 pub use crate::layout::source::{FormatError, format_body, protocol_blocks};
 
@@ -14,12 +16,12 @@ pub use crate::layout::source::{FormatError, format_body, protocol_blocks};
 pub fn format_file(source: &str) -> Result<String, FormatError> {
     let toks = lex_lines(source)?;
     let mut out = String::with_capacity(source.len());
-    let mut done = 0;
+    let (mut done, newline) = (0, line_end(source));
     for (open, close) in blocks(source, &toks)? {
         let from = toks[open].start + 1;
         let line_start = source[..from].rfind('\n').map_or(0, |i| i + 1);
-        let line = &source[line_start..];
-        let indent = line.len() - line.trim_start_matches(' ').len();
+        let line = source[line_start..].trim_start_matches(BOM);
+        let indent = line.chars().take_while(|c| matches!(c, ' ' | '\t')).fold(0, advance);
         let inside = &toks[open + 1..close];
         out.push_str(&source[done..from]);
         let body = arrange(inside, indent + 4);
@@ -29,8 +31,8 @@ pub fn format_file(source: &str) -> Result<String, FormatError> {
             return Err(FormatError::Changed { line: line_of(source, from) });
         }
         if !inside.is_empty() {
-            out.push('\n');
-            out.push_str(&body);
+            out.push_str(newline);
+            out.push_str(&body.replace('\n', newline));
             out.extend(std::iter::repeat_n(' ', indent));
         }
         done = toks[close].start;

@@ -2,6 +2,7 @@
 
 use super::arrange;
 use crate::token::lex::{Kind, LexError, Tok, lex};
+use crate::token::{BOM, limits};
 use std::fmt;
 
 /// Why a file was left as it is.
@@ -41,12 +42,21 @@ impl fmt::Display for FormatError {
 }
 impl std::error::Error for FormatError {}
 
-/// Formats the inside of a `protocol!` block, without indentation.
+/// Formats the inside of a `protocol!` block, without indentation. A byte order mark and the kind of line ends are kept.
 pub fn format_body(source: &str) -> Result<String, FormatError> {
     let toks = lex_lines(source)?;
     partners(source, &toks)?;
     let body = arrange(&toks, 0);
-    if same(&toks, &body) { Ok(body) } else { Err(FormatError::Changed { line: 1 }) }
+    if !same(&toks, &body) {
+        return Err(FormatError::Changed { line: 1 });
+    }
+    let mark = if source.starts_with(BOM) { BOM } else { "" };
+    Ok(format!("{mark}{}", body.replace('\n', line_end(source))))
+}
+
+/// The first line end of a file, which formatted lines get.
+pub(crate) fn line_end(source: &str) -> &'static str {
+    if source.split_once('\n').is_some_and(|(line, _)| line.ends_with('\r')) { "\r\n" } else { "\n" }
 }
 
 /// The `protocol!` blocks of a Rust file: the text within the braces, and where it begins in bytes.
@@ -78,6 +88,9 @@ fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatErro
     };
     for (i, tok) in toks.iter().enumerate() {
         match tok.kind {
+            Kind::Open if open.len() == limits::MAX_NESTING => {
+                return Err(FormatError::Lex { line: line_of(source, tok.start), message: limits::TOO_DEEP });
+            }
             Kind::Open => open.push(i),
             Kind::Close => {
                 let from = open.pop().ok_or_else(|| lonely(i))?;

@@ -76,16 +76,24 @@ pub(crate) fn operator(text: &str) -> &str {
     long.map_or(&text[..one], |op| &text[..op.len()])
 }
 
-/// Cuts source text into tokens and comments.
+/// The column after a character. Tab stops are one level of indentation apart.
+pub(crate) fn advance(column: usize, c: char) -> usize {
+    match c {
+        '\n' => 0,
+        '\t' => (column + 1).next_multiple_of(4),
+        _ => column + 1,
+    }
+}
+
+/// Cuts source text into tokens and comments. A byte order mark is skipped, and CRLF within a token becomes LF.
 pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
     let mut toks: Vec<Tok> = Vec::new();
-    let (mut at, mut newlines, mut line_start, mut angles) = (0, 0, 0, Angles::default());
+    let mut at = if source.starts_with(super::BOM) { super::BOM.len() } else { 0 };
+    let (mut newlines, mut column, mut angles) = (0, 0, Angles::default());
     while let Some(c) = source[at..].chars().next() {
         if c.is_whitespace() {
-            if c == '\n' {
-                newlines += 1;
-                line_start = at + 1;
-            }
+            newlines += usize::from(c == '\n');
+            column = advance(column, c);
             at += c.len_utf8();
             continue;
         }
@@ -98,12 +106,9 @@ pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
             angles.bracket(kind);
             angles.word(&rest[..len]);
         }
-        let column = source[line_start..at].chars().count();
-        let text = rest[..len].trim_end_matches('\r').to_string();
-        if let Some(last) = text.rfind('\n') {
-            line_start = at + last + 1;
-        }
+        let text = rest[..len].trim_end_matches('\r').replace("\r\n", "\n");
         toks.push(Tok { kind, text, newlines, column, start: at });
+        column = rest[..len].chars().fold(column, advance);
         newlines = 0;
         at += len;
     }

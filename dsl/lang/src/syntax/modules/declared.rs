@@ -6,7 +6,7 @@ use crate::syntax::lexical;
 use crate::syntax::rules::docs_of;
 use crate::syntax::statements::whole;
 use crate::token::cursor::{Cursor, Raw, find_assign, flatten, is_punct, split_commas};
-use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, Ident, Span, TokenTree};
 
 /// Words of declarations and rules. They keep their meaning within a module, so nothing in it may be called so.
 pub(super) const WORDS: &[&str] = &[
@@ -180,7 +180,11 @@ impl Module {
 
     /// The modules in a text of its own.
     pub fn all(text: &str, origin: Origin, errors: &mut Vec<Diagnostic>) -> Vec<Module> {
-        let tokens = match text.parse::<TokenStream>() {
+        let tokens = match crate::token::tokenize(text) {
+            Ok(tokens) if let Some(error) = crate::token::limits::exceeded(&tokens) => {
+                errors.push(error);
+                return Vec::new();
+            }
             Ok(tokens) => flatten(tokens),
             Err(error) => {
                 errors.push(lexical(&error, text));
