@@ -73,8 +73,6 @@ use anabranch::core::node::Protocol;
 use args::{Arguments, Command, Migrate, MoreBench, MoreRewrite, Scale, Tool};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
-#[cfg(feature = "tools")]
-use scale::run as scale;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -183,16 +181,22 @@ fn use_tool(tool: Tool, protocols: &Protocols, matches: &ArgMatches) -> Result {
         let given = matches.subcommand().map_or(matches, |(_, given)| given);
         T::from_arg_matches(given).map_err(|error| CommandError::usage(error.to_string()))
     }
-    match tool {
-        Tool::Check(args) => check::run(&args),
-        Tool::Fmt(args) => fmt::run(&args),
-        Tool::Graph(args) => graph::run(&args),
-        Tool::Explain(args) => explain::run(&args),
-        Tool::Rewrite(args) => rewrite::run(&args, &more(matches)?),
-        Tool::Verify(args) => verify::run(&args, protocols),
-        Tool::Replay(args) => replay::run(&args, protocols),
-        Tool::Bench(args) => bench::run(&args, &more(matches)?, protocols),
+    use source::on_large_stack;
+    match &tool {
+        Tool::Check(args) => on_large_stack(|| check::run(args)),
+        Tool::Fmt(args) => on_large_stack(|| fmt::run(args)),
+        Tool::Graph(args) => on_large_stack(|| graph::run(args)),
+        Tool::Explain(args) => on_large_stack(|| explain::run(args)),
+        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(matches)?)),
+        Tool::Verify(args) => on_large_stack(|| verify::run(args, protocols)),
+        Tool::Replay(args) => on_large_stack(|| replay::run(args, protocols)),
+        Tool::Bench(args) => bench::run(args, &more(matches)?, protocols),
     }
+}
+
+#[cfg(feature = "tools")]
+fn scale(args: &Scale) -> Result {
+    source::on_large_stack(|| scale::run(args))
 }
 
 #[cfg(not(feature = "tools"))]

@@ -157,7 +157,7 @@ pub(crate) fn read_workload(path: &Path, protocol: &Protocol) -> Result<Workload
         protocol.relations.iter().filter(|relation| matches!(relation.kind, RelationKind::Request(_)));
     let requests: Vec<_> =
         requests.map(|r| (&*r.name, r.columns[1..].iter().map(|c| &*c.name).collect())).collect();
-    let file = WorkloadFile::parse(&source::read(path)?);
+    let file = WorkloadFile::parse(&source::read_normalized(path)?);
     let file = file.and_then(|file| file.check_names(&roles, &requests).map(|()| file));
     file.map_err(|error| CommandError::usage(format!("{}:{error}", path.display())))
 }

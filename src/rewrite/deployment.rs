@@ -23,7 +23,7 @@ impl DeploymentFile {
             .into_iter()
             .flat_map(|root| ["deployment", protocol].map(|name| root.join(format!("{name}.toml"))));
         for path in given.map(PathBuf::from).into_iter().chain(own.filter(|path| path.exists())) {
-            let table = source::read(&path)?.parse::<Table>();
+            let table = source::read_normalized(&path)?.parse::<Table>();
             let table = table.map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))?;
             if table.get("protocol").and_then(Value::as_str) == Some(protocol) {
                 let directory = std::path::absolute(&path).unwrap_or_default().with_file_name("");

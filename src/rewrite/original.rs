@@ -95,7 +95,7 @@ impl Original {
 
 /// Reads a plan file.
 pub fn read_plan(path: &Path) -> Result<Plan> {
-    let text = source::read(path)?;
+    let text = source::read_normalized(path)?;
     plan::parse(&text).map_err(|e| {
         let place = e.line_column(&text).map_or(String::new(), |(line, column)| format!(":{line}:{column}"));
         CommandError::usage(format!("{}{place}: {e}", path.display()))

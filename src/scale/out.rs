@@ -90,7 +90,7 @@ impl Out {
             put(&plan_file, plan::file::write(plan))?;
         }
         let mut deployment_file = out.join(format!("{name}.toml"));
-        if std::fs::read_to_string(&deployment_file).is_ok_and(|old| is_edited(&old)) {
+        if crate::source::read_normalized(&deployment_file).is_ok_and(|old| is_edited(&old)) {
             println!("{} was edited, so it is left as it is", deployment_file.display());
             deployment_file.add_extension("new");
         }

@@ -202,7 +202,7 @@ impl Package {
     /// Copies what only a workspace's root can say: patches and profiles.
     fn inherit(&self, manifest: &mut Table, to: &Path, main: Main) -> Result<()> {
         let path = self.workspace.join("Cargo.toml");
-        let mut root: Table = source::read(&path)?
+        let mut root: Table = source::read_normalized(&path)?
             .parse()
             .map_err(|e| CommandError::usage(format!("{}: {e}", path.display())))?;
         let patches =

@@ -156,6 +156,7 @@ impl Program<'_> {
     /// The protocol's file, with `@profile` at the start of the macro's input. Lines keep their numbers.
     fn with_probes(&self) -> String {
         let Original { file, text, base, .. } = self.original;
+        let text = &anabranch::core::saved::normalize(text);
         let files = |named: &str| source::read(&file.with_file_name(named)).map_err(|error| error.message);
         let mut blocks = anabranch_dsl::parse_file_with(text, &files).into_iter();
         let block = blocks.find(|found| found.outcome.protocol.as_ref().is_some_and(|p| p.name == base.name));
