@@ -148,6 +148,7 @@ fn write(path: &Path, text: &str) -> Result<()> {
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh);
     file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
         .and_then(|()| fs::rename(&fresh, path))
+        .and_then(|()| anabranch::storage::sync_directories(path))
         .map_err(|e| failed(path, &e))
 }
 

@@ -14,6 +14,7 @@ use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::launch::Supervised;
 use anabranch::logs::{self, Stream};
+use anabranch::storage::sync_directories;
 use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
 use clap::{Args, FromArgMatches};
@@ -107,9 +108,11 @@ pub fn run(args: &Kv) -> Result {
     let file = dir.join(CLUSTER);
     let id = args.id.map_or(String::new(), |id| format!(" --id {id}"));
     let mut new = groups.iter().map(|group| &group.data_dir).filter(|group| !has_nodes(group));
-    new.try_for_each(|group| std::fs::create_dir(group.join(FIRST_NODE)))
-        .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
-        .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
+    new.try_for_each(|group| {
+        std::fs::create_dir(group.join(FIRST_NODE)).and_then(|()| sync_directories(group))
+    })
+    .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
+    .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     let known = vec![None; groups.len()];
     let (mut crew, mut nodes) = (Crew { args, groups, known, who: Vec::new() }, Vec::new());
     crew.muster(&mut nodes)?;
@@ -359,6 +362,7 @@ fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
         return Ok(());
     }
     std::fs::create_dir_all(folder)?;
+    sync_directories(folder)?;
     anabranch::storage::write_whole(file, &text)
 }
 

@@ -4,7 +4,7 @@
 //! after a crash those of records behind the last snapshot: at least once. An observer that returns has taken them
 //! over: the node may then forget them.
 
-use crate::storage::{open_lines, unwritten};
+use crate::storage::{open_lines, sync_directories, unwritten};
 use anabranch_core::data::Schema;
 use anabranch_core::node::{Batch, Protocol, Seat};
 use anabranch_core::value::Value;
@@ -93,7 +93,7 @@ pub(crate) struct EventFile {
 impl EventFile {
     pub fn open(path: &Path, protocol: &dyn Protocol) -> io::Result<EventFile> {
         let file = Arc::new(open_lines(path).map_err(unwritten(path))?);
-        File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all()).map_err(unwritten(path))?;
+        sync_directories(path).map_err(unwritten(path))?;
         Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles().to_vec(), lines: String::new() })
     }
 

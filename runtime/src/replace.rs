@@ -155,7 +155,7 @@ fn begin_anew(
     }
     let mut begin = || -> Result<(), ReplaceError> {
         if !empty {
-            moved(&folder, &aside).map_err(own)?;
+            moved(&folder, &aside).and_then(|()| storage::sync_directories(&aside)).map_err(own)?;
         }
         store::draw_origin(&mut disk, &deployment.data_dir, &node)?;
         Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)

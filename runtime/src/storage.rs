@@ -7,8 +7,8 @@
 mod fs;
 
 pub use anabranch_core::log::{Cut, Identity, LogError, OpenError, Recovered};
-pub use fs::FsDisk;
 pub(crate) use fs::LOCK;
+pub use fs::{FsDisk, sync_directories};
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};

@@ -382,6 +382,7 @@ fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreErro
         }
         (true, false) => File::create(copy_mark(folder))
             .and_then(|mark| mark.sync_all())
+            .and_then(|()| storage::sync_directories(&copy_mark(folder)))
             .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error)),
         _ => Ok(()),
     }
@@ -634,7 +635,7 @@ impl Nodes {
         let torn = fs::read(&self.path)?.last().is_some_and(|last| *last != b'\n');
         file.write_all(format!("{}{node}{least}\n", if torn { "\n" } else { "" }).as_bytes())?;
         file.sync_all()?;
-        File::open(data)?.sync_all()
+        storage::sync_directories(data)
     }
 }
 

@@ -47,6 +47,29 @@ fn look_up(path: &Path) -> io::Result<(FileId, u64)> {
     fs::metadata(path).map(|file| (id(&file), file.len()))
 }
 
+/// Makes the name of a new file or directory durable, by fsyncing each directory on its path. A file's contents are not synced.
+///
+/// Ancestors that already existed are included, because whoever created them may not have synced them yet.
+pub fn sync_directories(path: &Path) -> io::Result<()> {
+    // A link to a pipe has no canonical path.
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let mut device = None;
+    for directory in path.ancestors().skip(usize::from(!path.is_dir())) {
+        let found = fs::metadata(directory)?.dev();
+        // A mount point is older than anything below it.
+        if *device.get_or_insert(found) != found {
+            break;
+        }
+        // Nothing can be done about an ancestor that is not readable, or a file system that cannot sync directories.
+        let impossible = [ErrorKind::PermissionDenied, ErrorKind::InvalidInput, ErrorKind::Unsupported];
+        match File::open(directory).and_then(|directory| directory.sync_all()) {
+            Err(error) if !impossible.contains(&error.kind()) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// An open folder. Files are found through it, not by their paths: if another folder is mounted or renamed into its place, that
 /// one stays untouched.
 #[derive(Debug)]
@@ -122,10 +145,7 @@ impl FsDisk {
         let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { fs::create_dir_all(path) };
         made.map_err(|error| fault("create the directory", &shown, &error))?;
         // Else a power failure could take the folder with the first commits in it.
-        if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            let synced = File::open(parent).and_then(|parent| parent.sync_all());
-            synced.map_err(|error| fault("sync the parent of", &shown, &error))?;
-        }
+        sync_directories(path).map_err(|error| fault("sync the parent of", &shown, &error))?;
         let folder = Arc::new(Folder(File::open(path).map_err(|error| fault("open", &shown, &error))?));
         let lock = folder.open(LOCK, OFlag::O_CREAT | OFlag::O_WRONLY);
         let lock = lock.map_err(|error| fault("open the lock of", &shown, &error))?;
