@@ -70,6 +70,30 @@ fn connect(port: u16) -> TcpStream {
 }
 
 #[test]
+fn refused_scripts_are_logged_once() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    let mut child = Command::new(BIN)
+        .args(["kv", "--port", "0", "--nodes", "1", "--format", "json"])
+        .env_remove("RUST_LOG")
+        .stdout(Stdio::piped())
+        .stderr(log.reopen().expect("the same file"))
+        .spawn()
+        .expect("the command starts");
+    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let mut running = Running(child);
+    let serving = lines.find(|line| line.contains("\"serving\"")).expect("it serves");
+    let port = serde_json::from_str::<Value>(&serving).expect("an object")["port"].as_u64().expect("a port");
+    for name in ["EVAL", "EVAL", "evalsha"] {
+        let refusal = format!("-ERR unknown command '{name}', with args beginning with: 'x' '0' \r\n");
+        ask(&mut connect(port as u16), &format!("{name} x 0\r\n"), &refusal);
+    }
+    kill("-TERM", &running.0.id().to_string());
+    running.0.wait().expect("it exits");
+    let log = std::fs::read_to_string(log.path()).expect("text");
+    assert_eq!(log.matches("loses concurrent updates").count(), 1, "{log}");
+}
+
+#[test]
 fn nodes_are_killed_and_come_back() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-command");
     let _ = std::fs::remove_dir_all(&dir);

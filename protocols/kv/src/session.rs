@@ -11,7 +11,7 @@ use crate::slot::{shard, slot};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::wire::Reader;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 /// Clients that look for a version find that of the Redis whose replies the tests compare with.
 const VERSION: &str = "7.0.15";
@@ -31,6 +31,12 @@ const OWN: [(&str, i8); 17] = [
     ("auth", -2), ("client", -2), ("command", -1), ("config", -2), ("discard", 1), ("echo", 2), ("exec", 1), ("hello", -1), ("info", -1),
     ("multi", 1), ("ping", -1), ("quit", -1), ("reset", 1), ("select", 2), ("shard", -1), ("unwatch", 1), ("watch", -2),
 ];
+
+/// The reply to data commands after a refused `SELECT`.
+const NO_DATABASE: &str = "ERR this connection asked for another database, and the store has only database 0: \
+                           configure the client for it, or send SELECT 0";
+/// The commands that load or run scripts.
+const SCRIPTING: [&str; 7] = ["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "script"];
 
 /// What is to be done next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,6 +60,8 @@ pub struct Session {
     password: Option<Arc<[u8]>>,
     /// Whether this one has.
     known: bool,
+    /// Whether the last `SELECT` was refused. Some libraries ignore that error, and would take database 0 for their own.
+    select_refused: bool,
     /// How many groups of nodes share the keys; 0 is one as well.
     shards: usize,
     /// The one that commands without keys are for.
@@ -108,6 +116,9 @@ impl Session {
     /// The group that a command is for, or why none takes it. Its keys must have one slot, also if one group has them all now: so another number of groups
     /// changes no program. Within a transaction it is the slot of the others, too.
     fn shard(&mut self, op: Op, args: &[&[u8]], within: bool) -> Result<usize, &'static str> {
+        if self.select_refused && op != Op::Time {
+            return Err(NO_DATABASE);
+        }
         op.has_room(args)?;
         // Each knows what time it is.
         if self.shards <= 1 || op == Op::Time {
@@ -288,6 +299,9 @@ impl Session {
 
     /// What concerns the connection, transactions, and mistakes.
     fn answer(&mut self, op: Option<Op>, name: &[u8], args: &[&[u8]]) -> Option<Next> {
+        if op.is_none() && !self.is_stranger() {
+            warn_about_scripts(name);
+        }
         match (name.to_ascii_uppercase().as_slice(), args) {
             // A web page can have a browser send a request here, with commands in its body.
             (b"POST" | b"HOST:", _) => return Some(Next::Close),
@@ -347,8 +361,9 @@ impl Session {
             _ => {
                 let shard = op.map_or(Ok(0), |op| self.shard(op, args, true));
                 let reply = if op.is_none() { self.aside(name, args) } else { None };
-                // What else is wrong with these two than their length, Redis finds only when it carries them out.
-                let later = || matches!(own(name), Some(("ping" | "select", arity)) if commands::fits(*arity, args.len()));
+                // Redis finds extra arguments of PING only when it executes the transaction.
+                let later =
+                    || matches!(own(name), Some(("ping", arity)) if commands::fits(*arity, args.len()));
                 let (op, args) = match &reply {
                     Some(error) if error.starts_with(b"-") && !later() => {
                         self.transaction.as_mut()?.broken = true;
@@ -444,11 +459,16 @@ impl Session {
                 out.ok();
                 self.discard();
             }
-            (b"SELECT", [number]) => match integer(number) {
-                Some(0) => out.ok(),
-                Some(_) => out.error("ERR DB index is out of range"),
-                None => out.error("ERR value is not an integer or out of range"),
-            },
+            (b"SELECT", [number]) => {
+                let number = integer(number);
+                // A queued `SELECT 0` lifts no refusal, since its transaction may be discarded.
+                self.select_refused = number != Some(0) || (self.select_refused && self.transaction.is_some());
+                match number {
+                    Some(0) => out.ok(),
+                    Some(_) => out.error("ERR DB index is out of range"),
+                    None => out.error("ERR value is not an integer or out of range"),
+                }
+            }
             (b"AUTH", [said]) if self.password.is_some() => self.auth(b"default", said),
             (b"AUTH", [_]) => out.error(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -574,6 +594,21 @@ impl Session {
         out.bulk(b"modules");
         out.array(0);
     }
+}
+
+/// Warns once per process, because a library that hides the error repeats the command for every operation.
+fn warn_about_scripts(name: &[u8]) {
+    static WARNING: Once = Once::new();
+    let Some(command) = SCRIPTING.iter().find(|command| command.as_bytes().eq_ignore_ascii_case(name)) else {
+        return;
+    };
+    WARNING.call_once(|| {
+        tracing::warn!(
+            "refused a client's {}, because the store runs no scripts. A library that falls back to GET and SET loses \
+             concurrent updates without an error, as `incr` of django-redis does. Use INCRBY or WATCH; see docs/kv.md",
+            command.to_ascii_uppercase()
+        );
+    });
 }
 
 fn checked_name(name: &[u8]) -> Result<Vec<u8>, &'static str> {

@@ -126,6 +126,33 @@ fn a_transaction_outlives_the_unit_before_it() {
     assert_eq!(talk.say(b"EXEC\n").0, b"-TRYAGAIN not done: no\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
 }
 
+/// The first word of each line of the replies.
+fn first_words(talk: &mut Talk, requests: &str) -> String {
+    let replies = String::from_utf8(talk.say(requests.as_bytes()).0).expect("text");
+    replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_refused_select_keeps_the_client_out_of_database_0() {
+    for (select, back) in [("SELECT 1", "SELECT 0"), ("SELECT -1", "RESET"), ("SELECT x", "SELECT 0")] {
+        let mut talk = Talk::new();
+        let pipeline = format!("SET a 1\n{select}\nFLUSHDB\nGET a\nWATCH a\nUNWATCH\nPING\n");
+        assert_eq!(first_words(&mut talk, &pipeline), "+OK -ERR -ERR -ERR -ERR +OK +PONG");
+        assert!(String::from_utf8_lossy(&talk.say(b"DEL a\n").0).contains("send SELECT 0"));
+        assert_eq!(first_words(&mut talk, "MULTI\nDEL a\nEXEC\n"), "+OK -ERR -EXECABORT");
+        assert_eq!(first_words(&mut talk, "MULTI\nSELECT 0\nDISCARD\nDEL a\n"), "+OK +QUEUED +OK -ERR");
+        talk.say(format!("{back}\n").as_bytes());
+        assert_eq!(first_words(&mut talk, "GET a\n"), "$1 1", "after {select} and {back}");
+    }
+}
+
+#[test]
+fn a_refused_select_aborts_its_transaction() {
+    let mut talk = Talk::new();
+    let requests = "SET a 1\nMULTI\nINCR a\nSELECT 1\nFLUSHDB\nEXEC\nDEL a\nSELECT 0\nGET a\n";
+    assert_eq!(first_words(&mut talk, requests), "+OK +OK +QUEUED -ERR -ERR -EXECABORT -ERR +OK $1 1");
+}
+
 #[test]
 fn keys_that_watch_refuses_take_no_room() {
     let mut talk = Talk::new();
