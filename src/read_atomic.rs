@@ -47,6 +47,8 @@ pub fn run(args: &ReadAtomic) -> Result {
         io::ErrorKind::InvalidInput => CommandError::usage(error.to_string()),
         _ => failure(error),
     })?;
+    // Warnings about the storage must not be lost if the command exits soon.
+    anabranch::logs::flush();
     if args.export {
         return runtime.block_on(export(storage));
     }
@@ -162,6 +164,7 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     };
     // This process serves nobody, and the next one need not wait for it.
     let removed = storage.remove(vec![mark()]).await;
+    anabranch::logs::flush();
     let keys = exported.map_err(|error| undone(&error))?;
     println!("exported {keys} keys: each has its newest value under its own name");
     removed.map_err(failure)?;

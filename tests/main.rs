@@ -3,6 +3,7 @@
 mod against;
 mod cli;
 mod deploy;
+mod durability;
 mod exported;
 mod kv;
 mod main_job;

@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | `memory:` | this process | nothing survives it: for tests |
 //! | `file:PATH` | an embedded store in one file | the disk keeps what was synced |
-//! | `redis://[:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | durable as `appendfsync` says: with `always`, all that was acknowledged |
-//! | `postgres://…` | PostgreSQL (feature `postgres`) | `synchronous_commit` is on |
+//! | `redis://[:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
+//! | `rediss://…` | the same over TLS (feature `tls`) | the same |
+//! | `postgres://…` | PostgreSQL (feature `postgres`) | `fsync` and `synchronous_commit` are on |
 //! | `s3://BUCKET[/PREFIX]` | an S3-compatible store (feature `s3`) | reads and listings see what was written before, as S3's do |
 
 mod embedded;
@@ -16,6 +17,8 @@ mod queue;
 mod redis;
 #[cfg(feature = "s3")]
 mod s3;
+#[cfg(feature = "tls")]
+mod tls;
 
 pub use embedded::Embedded;
 pub use memory::Memory;
@@ -80,23 +83,38 @@ pub trait Storage: Send + Sync + 'static {
 /// What the names of the shim begin with. All others are the user's.
 pub const OWN: &str = "anabranch/";
 
-/// The engine of a URL.
+/// The engine of a URL. Logs a warning for each setting of the engine that can lose commits, or cannot be read.
 pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
     let wrong = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     let Some((scheme, rest)) = url.split_once(':') else {
         let said = "this is no URL of storage\n  help: file:PATH, redis://HOST, postgres://… or s3://BUCKET";
         return Err(wrong(said.into()));
     };
-    Ok(match scheme {
-        "memory" => Arc::new(Memory::default()),
-        "file" => Arc::new(Embedded::open(rest.strip_prefix("//").unwrap_or(rest).as_ref())?),
-        "redis" => Arc::new(Queued::new(Redis::connect(url).await?, Redis::connect(url).await?)),
+    let (storage, warnings) = match scheme {
+        "memory" => (Arc::new(Memory::default()) as Arc<dyn Storage>, Vec::new()),
+        "file" => {
+            let file = Embedded::open(rest.strip_prefix("//").unwrap_or(rest).as_ref())?;
+            let warnings = file.warnings();
+            (Arc::new(file) as Arc<dyn Storage>, warnings)
+        }
+        "redis" | "rediss" => {
+            let (reader, writer) = (Redis::connect(url).await?, Redis::connect(url).await?);
+            let warnings = writer.warnings().await;
+            (Arc::new(Queued::new(reader, writer)) as Arc<dyn Storage>, warnings)
+        }
         #[cfg(feature = "postgres")]
         "postgres" | "postgresql" => {
-            Arc::new(Queued::new(Postgres::connect(url, false).await?, Postgres::connect(url, true).await?))
+            let (reader, writer) =
+                (Postgres::connect(url, false).await?, Postgres::connect(url, true).await?);
+            let warnings = writer.warnings().await;
+            (Arc::new(Queued::new(reader, writer)) as Arc<dyn Storage>, warnings)
         }
         #[cfg(feature = "s3")]
-        "s3" => Arc::new(S3::open(rest.trim_start_matches('/'))?),
+        "s3" => {
+            let bucket = S3::open(rest.trim_start_matches('/'))?;
+            let warnings = bucket.warnings().await;
+            (Arc::new(bucket) as Arc<dyn Storage>, warnings)
+        }
         other => {
             let engines = [("postgres", cfg!(feature = "postgres")), ("s3", cfg!(feature = "s3"))];
             let (there, missing): (Vec<_>, Vec<_>) = engines.into_iter().partition(|(_, built)| *built);
@@ -107,7 +125,11 @@ pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
                 .for_each(|(name, _)| help += &format!("; {name}: if it is built with `--features {name}`"));
             return Err(wrong(format!("this program knows no storage `{other}:`\n  help: {help}")));
         }
-    })
+    };
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(storage)
 }
 
 /// For so long a server may neither take nor say anything. Then its connection is given up.

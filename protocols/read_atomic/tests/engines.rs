@@ -1,7 +1,7 @@
 //! What every engine owes, asked of each; and transactions over it, through the typed client and over HTTP.
 //!
-//! For S3 there is a server in `s3`. Redis and PostgreSQL are started if their programs are installed (Debian: `redis-server`,
-//! `postgresql`). With `ANABRANCH_SERVERS=1` it is a failure if they are not.
+//! Real servers are started if they are installed; `servers` says where they are sought. With `ANABRANCH_SERVERS=1` it is a
+//! failure if they are not.
 
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, instance_of};
@@ -21,6 +21,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+#[cfg(feature = "tls")]
+mod certificates;
+#[cfg(feature = "s3")]
+mod minio;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod redis;
 #[cfg(feature = "s3")]
 mod s3;
 #[path = "servers/mod.rs"]
@@ -34,6 +41,24 @@ fn runtime() -> tokio::runtime::Runtime {
 
 fn bytes(text: &str) -> Option<Bytes> {
     Some(Bytes::from(text.to_string()))
+}
+
+/// Asserts that there is one warning for each of these phrases, in their order.
+#[track_caller]
+fn assert_warnings(warnings: &[String], phrases: &[&str]) {
+    let all_match = warnings.iter().zip(phrases).all(|(warning, phrase)| warning.contains(phrase));
+    assert!(warnings.len() == phrases.len() && all_match, "expected {phrases:?}, got {warnings:?}");
+}
+
+/// Asserts that a URL connects, or that its error contains `refusal`.
+#[cfg(feature = "tls")]
+#[track_caller]
+fn assert_connects(url: &str, refusal: Option<&str>) {
+    match (connect(url).err().map(|error| error.to_string()), refusal) {
+        (None, None) => {}
+        (Some(error), Some(refusal)) if error.contains(refusal) => {}
+        (error, _) => panic!("{url}: expected {refusal:?}, got {error:?}"),
+    }
 }
 
 /// The contract of [`Storage`].
@@ -190,21 +215,6 @@ fn memory() {
 fn one_file() {
     let folder = Folder::new("file");
     all(&format!("file:{}", folder.path().join("all.redb").display()));
-}
-
-#[cfg(feature = "s3")]
-#[test]
-fn s3() {
-    let address = s3::start();
-    let get = |name: &str| {
-        Some(match name {
-            "AWS_ENDPOINT_URL" => format!("http://{address}"),
-            "AWS_REGION" => "us-east-1".into(),
-            _ => "secret".into(),
-        })
-    };
-    let bucket = anabranch_read_atomic::storage::S3::with("bucket/some/folder", get);
-    all_over(Arc::new(bucket.expect("opened")));
 }
 
 /// Whoever puts a backup in its place would lose all that is acknowledged from then on.

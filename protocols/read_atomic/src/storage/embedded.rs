@@ -64,6 +64,17 @@ fn number_of(path: &Path) -> Option<u64> {
     return path.exists().then_some(0);
 }
 
+#[cfg(target_os = "linux")]
+fn is_in_memory(path: &Path) -> nix::Result<bool> {
+    use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+    Ok(statfs(path)?.filesystem_type() == TMPFS_MAGIC)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_in_memory(_: &Path) -> nix::Result<bool> {
+    Ok(false)
+}
+
 fn database_at(path: &Path) -> Result<Database, DatabaseError> {
     Database::builder().set_cache_size(CACHE).create(path)
 }
@@ -88,6 +99,8 @@ impl Embedded {
         })?;
         // Readers need the table to be there.
         apply(&database, &[]).map_err(said)?;
+        // `redb` syncs the file, but not its name.
+        anabranch::storage::sync_directories(path).map_err(said)?;
         let number = number_of(path);
         let file = Arc::new(File { path: path.to_path_buf(), number, database: RwLock::new(Some(database)) });
         let written = file.clone();
@@ -104,6 +117,18 @@ impl Embedded {
             Box::pin(async { tokio::task::spawn_blocking(write).await.map_err(io::Error::other)? })
         });
         Ok(Embedded { file, changes })
+    }
+
+    /// Why commits would not survive a power failure, as far as that can be detected.
+    pub fn warnings(&self) -> Vec<String> {
+        let path = self.file.path.display();
+        match is_in_memory(&self.file.path) {
+            Ok(false) => Vec::new(),
+            Ok(true) => {
+                vec![format!("{path} is on a tmpfs, so a reboot loses all commits: put the file on a disk")]
+            }
+            Err(error) => vec![format!("cannot tell whether {path} is on a disk: {error}")],
+        }
     }
 }
 

@@ -2,6 +2,11 @@
 //!
 //! A table that is there already is used as it is, if it has these columns; its rows are what was there before. Names are
 //! compared by bytes, whatever the database's language.
+//!
+//! Nothing is kept in the session, neither settings nor prepared statements, so a pooler may run each transaction on another
+//! server connection.
+
+mod url;
 
 use super::{Answer, Change, Moves, PATIENCE, Storage};
 use anabranch::Bytes;
@@ -12,7 +17,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio_postgres::config::Host;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, NoTls, Statement};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Row};
 
 /// After so long the server gives up a write by itself: it must not come when nobody waits for it any more.
 const WRITES_WITHIN: Duration = Duration::from_secs(20);
@@ -23,7 +29,8 @@ const READ: &str = "select name, value from anabranch where name = any($1)";
 const CHANGE: &str = "with removed as (delete from anabranch where name = any($3)) \
                       insert into anabranch (name, value) select * from unnest($1::text[], $2::bytea[]) \
                       on conflict (name) do update set value = excluded.value";
-const LIST: &str = "select name from anabranch where name collate \"C\" > $1 and starts_with(name, $2) \
+/// With an explicit upper bound: PostgreSQL 14 derives none from `starts_with`, and reads to the end of the index.
+const LIST: &str = "select name from anabranch where name collate \"C\" > $1 and name collate \"C\" < $2 \
                     order by name collate \"C\" limit $3";
 
 /// The columns of a table that is there; and of those the ones that are used, and that a row must fill.
@@ -32,24 +39,24 @@ const HAS: &str = "select string_agg(has, ', '), coalesce(string_agg(has, ', ' o
                    attname in ('name', 'value') or attnotnull and not atthasdef and attidentity = '' as counts \
                    from pg_attribute where attrelid = 'anabranch'::regclass and attnum > 0 and not attisdropped) as columns";
 
+/// The settings that must not be `off`, and then whether the table is unlogged.
+const DURABILITY: &str = "select current_setting('fsync'), current_setting('synchronous_commit'), \
+                          current_setting('full_page_writes'), relpersistence = 'u' from pg_class where oid = 'anabranch'::regclass";
+
 /// A PostgreSQL server, over one connection.
 pub struct Postgres {
-    config: Config,
+    target: url::Target,
     /// Made anew when it has broken.
-    connection: Mutex<Option<Connection>>,
-    writes: bool,
+    connection: Mutex<Option<Client>>,
+    /// Begins a transaction, and sets its time limits.
+    begin: String,
     /// Whether it has found or made the table.
     begun: AtomicBool,
     moves: Moves,
 }
 
-/// With what the server has prepared.
-struct Connection {
-    client: Client,
-    read: Statement,
-    change: Statement,
-    list: Statement,
-}
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+type Rows = Result<Vec<Row>, tokio_postgres::Error>;
 
 /// What the server says stands behind "db error".
 fn why(error: &tokio_postgres::Error) -> String {
@@ -67,14 +74,36 @@ fn failed(error: tokio_postgres::Error) -> Error {
     Error::other(why(&error) + help)
 }
 
+/// Whether the handshake failed, or `pg_hba.conf` has no entry for the connection. Another TLS mode may then succeed.
+fn depends_on_tls(error: &tokio_postgres::Error) -> bool {
+    error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) || error.to_string().contains("TLS")
+}
+
 /// A connection that was not made.
 fn refused(error: tokio_postgres::Error) -> Error {
     let why = why(&error);
     let password = [&SqlState::INVALID_PASSWORD, &SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
-    if !(error.code().is_some_and(|code| password.contains(&code)) || why.contains("password")) {
-        return Error::other(why);
+    let denied = error.code().is_some_and(|code| password.contains(&code)) || why.contains("password");
+    let help = if depends_on_tls(&error) {
+        "\n  help: check the user and the TLS parameters: postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full&sslrootcert=FILE"
+    } else if denied {
+        "\n  help: postgres://USER:PASSWORD@HOST/DATABASE"
+    } else {
+        ""
+    };
+    Error::new(if denied { ErrorKind::InvalidInput } else { ErrorKind::Other }, why + help)
+}
+
+/// The least text that is greater than all that begin with `prefix`.
+fn upper_bound(prefix: &str) -> String {
+    let mut bound = prefix.to_string();
+    while let Some(last) = bound.pop() {
+        if let Some(next) = (last..=char::MAX).nth(1) {
+            bound.push(next);
+            return bound;
+        }
     }
-    Error::new(ErrorKind::InvalidInput, format!("{why}\n  help: postgres://USER:PASSWORD@HOST/DATABASE"))
+    char::MAX.to_string()
 }
 
 fn wrong(what: &str) -> Error {
@@ -85,21 +114,24 @@ fn wrong(what: &str) -> Error {
 impl Postgres {
     /// Connects, and makes the table if there is none. What `writes` has a limit of its own at the server.
     pub async fn connect(url: &str, writes: bool) -> io::Result<Postgres> {
-        let config = url.parse::<Config>().map_err(|e| {
-            Error::new(ErrorKind::InvalidInput, format!("the URL of PostgreSQL: {}", why(&e)))
-        })?;
+        // A statement that waits for a lock stays at the server when its connection is given up, and they would use up its connections.
+        // So does a transaction whose `commit` never arrives.
+        let wait = (PATIENCE * 4 / 5).as_millis();
+        let mut begin = format!(
+            "begin; set local lock_timeout = {wait}; set local idle_in_transaction_session_timeout = {wait}"
+        );
+        if writes {
+            begin += &format!("; set local statement_timeout = {}", WRITES_WITHIN.as_millis());
+        }
         let postgres = Postgres {
-            config,
+            target: url::parse(url)?,
             connection: Mutex::new(None),
-            writes,
+            begin,
             begun: AtomicBool::new(false),
             moves: Moves::default(),
         };
         // Without a key this is refused, though it changes nothing. Whatever else is wrong may pass, and is told when something is written.
-        let (names, values) = (Vec::<String>::new(), Vec::<Vec<u8>>::new());
-        let nothing =
-            async |c: &Connection| Ok(c.client.execute(&c.change, &[&names, &values, &names]).await);
-        if let Err(error) = postgres.ask(nothing).await?
+        if let Err(error) = postgres.try_change(&[]).await?
             && error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE)
         {
             return Err(postgres.named(wrong("no key")));
@@ -107,28 +139,69 @@ impl Postgres {
         Ok(postgres)
     }
 
+    /// The settings of the server and the table that can lose acknowledged commits, or why they cannot be read.
+    pub async fn warnings(&self) -> Vec<String> {
+        let rows = match self.ask(DURABILITY, &[]).await {
+            Ok(rows) => rows,
+            Err(error) => {
+                return vec![format!(
+                    "cannot read the durability settings; check that `fsync` and `synchronous_commit` are on: {error}"
+                )];
+            }
+        };
+        let mut warnings = Vec::new();
+        for row in rows {
+            for (column, name) in ["fsync", "synchronous_commit", "full_page_writes"].into_iter().enumerate()
+            {
+                if row.get::<_, &str>(column) == "off" {
+                    warnings.push(format!(
+                        "`{name}` is off, so a crash can lose acknowledged commits: turn it on"
+                    ));
+                }
+            }
+            if row.get::<_, bool>(3) {
+                warnings.push(
+                    "the table is unlogged, so a crash empties it: run `alter table anabranch set logged`"
+                        .to_string(),
+                );
+            }
+        }
+        warnings.into_iter().map(|warning| self.named(Error::other(warning)).to_string()).collect()
+    }
+
     fn named(&self, error: Error) -> Error {
-        let hosts = self.config.get_hosts().iter().map(|host| match host {
+        let hosts = self.target.config.get_hosts().iter().map(|host| match host {
             Host::Tcp(name) => name.clone(),
             #[cfg(unix)]
             Host::Unix(path) => path.display().to_string(),
         });
         let hosts = hosts.collect::<Vec<_>>().join(", ");
-        let ports: Vec<String> = self.config.get_ports().iter().map(|port| format!(":{port}")).collect();
+        let ports: Vec<String> =
+            self.target.config.get_ports().iter().map(|port| format!(":{port}")).collect();
         Error::new(error.kind(), format!("PostgreSQL at {hosts}{}: {error}", ports.join("")))
     }
 
-    async fn dial(&self) -> io::Result<Connection> {
-        let (client, talk) = self.config.connect(NoTls).await.map_err(refused)?;
+    async fn dial(&self) -> io::Result<Client> {
+        let url::Target { config, fallback, tls } = &self.target;
+        let mut connected = config.connect(tls.clone()).await;
+        if let Some(mode) = *fallback
+            && connected.as_ref().is_err_and(depends_on_tls)
+        {
+            let mut other = config.clone();
+            other.ssl_mode(mode);
+            let second = other.connect(tls.clone()).await;
+            // The first error stands, unless the second attempt got further.
+            if !second.as_ref().is_err_and(depends_on_tls) {
+                connected = second;
+            }
+        }
+        let (client, talk) = connected.map_err(refused)?;
         let moves = self.moves.clone();
         tokio::spawn(async move {
             if let Err(error) = moves.noted(talk).await {
                 tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
-        // A statement that waits for a lock stays at the server when its connection is given up, and they would use up its connections.
-        let limit = format!("set lock_timeout = {}", (PATIENCE * 4 / 5).as_millis());
-        client.batch_execute(&limit).await.map_err(failed)?;
         // Whoever may not create tables may use one that is there.
         let table = format!(
             "do $$ begin if to_regclass('anabranch') is null then \
@@ -136,49 +209,85 @@ impl Postgres {
         );
         // One that goes away later was renamed or dropped: commits in a new one would be lost when it is put back.
         if !self.begun.load(Ordering::Relaxed) {
-            client.batch_execute(&table).await.map_err(failed)?;
+            self.transact(&client, &table, &[]).await.map_err(failed)?;
             self.begun.store(true, Ordering::Relaxed);
         }
-        let has = client.query_one(HAS, &[]).await.map_err(failed)?;
-        if !matches!(has.get(1), "name text, value bytea" | "name character varying, value bytea") {
-            let all: Option<&str> = has.get(0);
-            return Err(wrong(&format!("the columns ({})", all.unwrap_or_default())));
+        for has in self.transact(&client, HAS, &[]).await.map_err(failed)? {
+            if !matches!(
+                has.get::<_, &str>(1),
+                "name text, value bytea" | "name character varying, value bytea"
+            ) {
+                let all: Option<&str> = has.get(0);
+                return Err(wrong(&format!("the columns ({})", all.unwrap_or_default())));
+            }
         }
-        if self.writes {
-            let limit = format!("set statement_timeout = {}", WRITES_WITHIN.as_millis());
-            client.batch_execute(&limit).await.map_err(failed)?;
-        }
-        let prepare = async |statement| client.prepare(statement).await.map_err(failed);
-        let (read, change, list) = (prepare(READ).await?, prepare(CHANGE).await?, prepare(LIST).await?);
-        Ok(Connection { client, read, change, list })
+        Ok(client)
     }
 
-    /// What a statement gives, if it does so in time.
-    async fn ask<T>(
-        &self,
-        statement: impl AsyncFnOnce(&Connection) -> Result<T, tokio_postgres::Error>,
-    ) -> io::Result<T> {
+    /// Runs a statement in a transaction of its own, in one round trip.
+    async fn transact(&self, client: &Client, statement: &str, parameters: &[Parameter<'_>]) -> Rows {
+        // Each request is queued when it is first polled. After an error, `commit` rolls back.
+        let (begun, rows, committed) = tokio::join!(
+            biased;
+            client.batch_execute(&self.begin),
+            client.query_typed(statement, parameters),
+            client.batch_execute("commit")
+        );
+        begun?;
+        let rows = rows?;
+        committed.map(|()| rows)
+    }
+
+    /// The server's response to a statement. The outer error is a failure to connect, or a timeout.
+    async fn try_ask(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Rows> {
         let mut connection = self.connection.lock().await;
-        let kept = connection.take().filter(|connection| !connection.client.is_closed());
+        let kept = connection.take().filter(|client| !client.is_closed());
         let talk = async {
             let open = match kept {
                 Some(open) => open,
                 None => self.dial().await?,
             };
-            let result = statement(&open).await;
-            Ok((open, result))
+            let result = self.transact(&open, statement, parameters).await;
+            Ok::<_, Error>((open, result))
         };
         let (open, result) = self.moves.wait(talk).await.map_err(|e| self.named(e))?;
         // What is wrong may be this connection's alone: it is read-only, or leads to a standby.
         *connection = result.is_ok().then_some(open);
-        result.map_err(|e| self.named(failed(e)))
+        Ok(result)
     }
+
+    async fn ask(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Vec<Row>> {
+        self.try_ask(statement, parameters).await?.map_err(|e| self.named(failed(e)))
+    }
+
+    async fn try_change(&self, changes: &[Change]) -> io::Result<Rows> {
+        let (mut names, mut values, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, value) in changes {
+            match value {
+                Some(value) => {
+                    names.push(name);
+                    values.push(&value[..]);
+                }
+                None => removed.push(name),
+            }
+        }
+        let parameters = [
+            typed(&names, Type::TEXT_ARRAY),
+            typed(&values, Type::BYTEA_ARRAY),
+            typed(&removed, Type::TEXT_ARRAY),
+        ];
+        self.try_ask(CHANGE, &parameters).await
+    }
+}
+
+fn typed(value: &(dyn ToSql + Sync), kind: Type) -> Parameter<'_> {
+    (value, kind)
 }
 
 impl Storage for Postgres {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         Box::pin(async move {
-            let rows = self.ask(async |c| c.client.query(&c.read, &[&names]).await).await?;
+            let rows = self.ask(READ, &[typed(&names, Type::TEXT_ARRAY)]).await?;
             let mut found = HashMap::new();
             for row in &rows {
                 found.insert(row.get::<_, String>(0), Bytes::from(row.get::<_, Vec<u8>>(1)));
@@ -187,28 +296,16 @@ impl Storage for Postgres {
         })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        Box::pin(async move {
-            let (mut names, mut values, mut removed) = (Vec::new(), Vec::new(), Vec::new());
-            for (name, value) in &changes {
-                match value {
-                    Some(value) => {
-                        names.push(name);
-                        values.push(&value[..]);
-                    }
-                    None => removed.push(name),
-                }
-            }
-            self.ask(async |c| c.client.execute(&c.change, &[&names, &values, &removed]).await)
-                .await
-                .map(drop)
-        })
+        Box::pin(async move { self.try_change(&changes).await?.map(drop).map_err(|e| self.named(failed(e))) })
     }
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
         Box::pin(async move {
             // No name ends with the prefix's last `/`, so nothing is left out when it begins there.
             let from = if after < prefix { &prefix } else { &after };
             let most = i64::try_from(most).unwrap_or(i64::MAX);
-            let rows = self.ask(async |c| c.client.query(&c.list, &[from, &prefix, &most]).await).await?;
+            let to = upper_bound(&prefix);
+            let parameters = [typed(from, Type::TEXT), typed(&to, Type::TEXT), typed(&most, Type::INT8)];
+            let rows = self.ask(LIST, &parameters).await?;
             Ok(rows.iter().map(|row| row.get(0)).collect())
         })
     }

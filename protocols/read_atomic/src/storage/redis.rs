@@ -3,12 +3,16 @@
 //! One connection, for one request at a time. Redis keeps no order among names: those of the shim stand in a sorted set as well,
 //! and `MULTI` has both written, or neither. A name is deleted first, and then taken from the set.
 
+#[cfg(feature = "tls")]
+mod tls;
+
 use super::{Answer, Change, Moves, OWN, Storage, only_removes};
 use crate::http::decoded;
 use anabranch::Bytes;
 use std::fmt::Display;
 use std::io::{self, Error, ErrorKind};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
@@ -16,6 +20,14 @@ use tokio::sync::Mutex;
 const NAMES: &str = "anabranch-names";
 
 const CLOSED: &str = "it has closed the connection";
+
+/// The pause between attempts to connect while Redis loads its data.
+const LOADING_PAUSE: Duration = Duration::from_millis(200);
+
+/// A connection, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+type Connection = BufReader<Box<dyn Stream>>;
 
 /// What Redis answers.
 #[derive(Debug, PartialEq)]
@@ -31,7 +43,7 @@ enum Reply {
 pub struct Redis {
     server: Server,
     /// Made anew when it has broken.
-    connection: Mutex<Option<BufReader<TcpStream>>>,
+    connection: Mutex<Option<Connection>>,
     moves: Moves,
 }
 
@@ -39,6 +51,8 @@ struct Server {
     address: String,
     /// What every connection begins with.
     greeting: Vec<Vec<u8>>,
+    #[cfg(feature = "tls")]
+    tls: Option<tls::Tls>,
 }
 
 /// A command as it travels: an array of byte strings.
@@ -54,13 +68,22 @@ fn command<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 impl Server {
-    /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`
+    /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://…[?PARAMETERS]`
     fn of(url: &str) -> io::Result<Server> {
         // Without the URL, which may hold a password.
         let wrong = |what: &str| Error::new(ErrorKind::InvalidInput, format!("the URL of Redis {what}"));
-        let rest = url.strip_prefix("redis://").ok_or_else(|| wrong("does not begin with redis://"))?;
+        let (encrypted, rest) = match url.split_once("://") {
+            Some(("redis", rest)) => (false, rest),
+            Some(("rediss", rest)) if cfg!(feature = "tls") => (true, rest),
+            Some(("rediss", _)) => return Err(wrong("asks for TLS\n  help: build with `--features tls`")),
+            _ => return Err(wrong("does not begin with redis:// or rediss://")),
+        };
         let (account, rest) =
             rest.rsplit_once('@').map_or((None, rest), |(account, rest)| (Some(account), rest));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        if !encrypted && !query.is_empty() {
+            return Err(wrong("has parameters, which only rediss:// takes"));
+        }
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         if host.is_empty() {
             return Err(wrong("names no host"));
@@ -80,25 +103,54 @@ impl Server {
         // Without a password it answers this with what it lacks.
         greeting.push(command(["PING".as_bytes()]));
         let port = if host.rsplit(']').next().unwrap_or(host).contains(':') { "" } else { ":6379" };
-        Ok(Server { address: format!("{host}{port}"), greeting })
+        let address = format!("{host}{port}");
+        #[cfg(feature = "tls")]
+        let tls = encrypted.then(|| tls::Tls::new(&address, query)).transpose()?;
+        Ok(Server {
+            address,
+            greeting,
+            #[cfg(feature = "tls")]
+            tls,
+        })
     }
 
-    async fn dial(&self) -> io::Result<BufReader<TcpStream>> {
+    async fn open(&self) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
-        let mut stream = BufReader::new(stream);
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            return Ok(Box::new(tls.handshake(stream).await?));
+        }
+        Ok(Box::new(stream))
+    }
+
+    async fn dial(&self) -> io::Result<Connection> {
+        let mut stream = BufReader::new(self.open().await?);
         stream.write_all(&self.greeting.concat()).await?;
+        stream.flush().await?;
         for _ in &self.greeting {
             if let Reply::Failed(why) = reply(&mut stream).await? {
-                return Err(Error::new(ErrorKind::InvalidInput, why));
+                return Err(Error::new(handshake_error(&why), why));
             }
         }
         Ok(stream)
     }
 }
 
+/// Classifies an error reply to the handshake. Only `InvalidInput` is not retried.
+fn handshake_error(why: &str) -> ErrorKind {
+    let transient = ["BUSY", "MASTERDOWN", "MISCONF", "TRYAGAIN", "ERR max number of clients"];
+    if why.starts_with("LOADING") {
+        ErrorKind::ResourceBusy
+    } else if transient.iter().any(|code| why.starts_with(code)) {
+        ErrorKind::Other
+    } else {
+        ErrorKind::InvalidInput
+    }
+}
+
 /// Sends commands and reads the answers. Both at once, since each side stops when nobody reads what it writes.
-async fn converse(stream: &mut BufReader<TcpStream>, commands: &[Vec<u8>]) -> io::Result<Vec<Reply>> {
+async fn converse(stream: &mut Connection, commands: &[Vec<u8>]) -> io::Result<Vec<Reply>> {
     let (input, mut output) = tokio::io::split(stream);
     let mut input = BufReader::new(input);
     let read = async {
@@ -172,22 +224,84 @@ async fn item(stream: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Item> {
 }
 
 impl Redis {
-    /// Connects, and does so again whenever the connection breaks.
+    /// Connects, and does so again whenever the connection breaks. Waits for a server that is loading its data.
     pub async fn connect(url: &str) -> io::Result<Redis> {
         let redis = Redis { server: Server::of(url)?, connection: Mutex::default(), moves: Moves::default() };
+        let mut logged = false;
         // What is wrong with the address is told at once.
-        redis.ask(Vec::new()).await?;
-        // Not everybody may ask that.
-        let memory = redis.ask(vec![command([&b"INFO"[..], b"memory"])]).await.unwrap_or_default();
-        let Some(Reply::Bytes(Some(text))) = memory.first() else { return Ok(redis) };
-        let text = String::from_utf8_lossy(text);
-        let says = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-        if says("maxmemory:") != "0" && says("maxmemory_policy:").starts_with("allkeys") {
+        while let Err(error) = redis.ask(Vec::new()).await {
+            if error.kind() != ErrorKind::ResourceBusy {
+                return Err(error);
+            }
+            if !std::mem::replace(&mut logged, true) {
+                tracing::info!("waiting for {error}");
+            }
+            tokio::time::sleep(LOADING_PAUSE).await;
+        }
+        // If the settings cannot be read, `warnings` says so.
+        if redis.evicts().await.unwrap_or(false) {
             let why = "it evicts keys when its memory is full, which loses acknowledged writes\n  \
                  help: CONFIG SET maxmemory-policy noeviction";
             return Err(redis.failed(ErrorKind::InvalidInput, why));
         }
         Ok(redis)
+    }
+
+    /// The server's settings that can lose acknowledged commits, or cannot be read.
+    pub async fn warnings(&self) -> Vec<String> {
+        let address = &self.server.address;
+        let mut warnings = Vec::new();
+        if let Err(error) = self.evicts().await {
+            warnings.push(format!(
+                "cannot read the eviction policy; check that it is `maxmemory-policy noeviction`: {error}"
+            ));
+        }
+        // Hosted servers often allow INFO but not CONFIG.
+        let appendonly = self.info("persistence", "aof_enabled").await;
+        let settings = [
+            ("appendonly", "yes", appendonly.map(|on| String::from(if on == "1" { "yes" } else { "no" }))),
+            ("appendfsync", "always", self.config("appendfsync").await),
+            ("no-appendfsync-on-rewrite", "no", self.config("no-appendfsync-on-rewrite").await),
+        ];
+        for (name, safe, found) in settings {
+            match found {
+                Ok(value) if value == safe => {}
+                Ok(value) => warnings.push(format!(
+                    "Redis at {address} has `{name} {value}`, so a crash can lose acknowledged commits: set `{name} {safe}`"
+                )),
+                Err(error) => warnings.push(format!("cannot read a durability setting; check that it is `{name} {safe}`: {error}")),
+            }
+        }
+        warnings
+    }
+
+    /// Whether the server evicts keys without a TTL, such as ours.
+    async fn evicts(&self) -> io::Result<bool> {
+        let policy = self.info("memory", "maxmemory_policy").await?;
+        Ok(policy.starts_with("allkeys")
+            && !self.info("memory", "maxmemory").await.is_ok_and(|limit| limit == "0"))
+    }
+
+    /// A field of `INFO`.
+    async fn info(&self, section: &str, field: &str) -> io::Result<String> {
+        let replies = self.ask(vec![command([&b"INFO"[..], section.as_bytes()])]).await?;
+        let text = match replies.first() {
+            Some(Reply::Bytes(Some(text))) => String::from_utf8_lossy(text).into_owned(),
+            _ => String::new(),
+        };
+        let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        value.map(String::from).ok_or_else(|| self.failed(ErrorKind::Other, format!("INFO has no {field}")))
+    }
+
+    /// A parameter of `CONFIG GET`.
+    async fn config(&self, name: &str) -> io::Result<String> {
+        let replies = self.ask(vec![command([&b"CONFIG"[..], b"GET", name.as_bytes()])]).await?;
+        if let Some(Reply::List(pair)) = replies.first()
+            && let [_, Reply::Bytes(Some(value))] = pair.as_slice()
+        {
+            return Ok(String::from_utf8_lossy(value).into_owned());
+        }
+        Err(self.failed(ErrorKind::Other, format!("CONFIG GET has no {name}")))
     }
 
     fn failed(&self, kind: ErrorKind, why: impl Display) -> Error {

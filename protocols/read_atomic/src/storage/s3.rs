@@ -1,21 +1,30 @@
-//! S3 and what speaks like it: an object for each name.
+//! S3 and compatible stores: an object for each name.
 //!
-//! Key and secret are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, the region is `AWS_REGION`, and `AWS_ENDPOINT_URL` names a
-//! store other than Amazon's. There are no batches: objects are read and written at the same time.
+//! Credentials, region and endpoint come from the environment or an AWS profile. There are no batches: objects are read and
+//! written concurrently.
 
-use super::{Answer, Change, Storage};
+mod credentials;
+mod names;
+
+use super::{Answer, Change, OWN, Storage, tls};
 use anabranch::Bytes;
+use credentials::Account;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use std::io::{self, Error, ErrorKind};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use ureq::Agent;
 use ureq::tls::TlsConfig;
+use ureq::{Agent, Proxy};
 
-/// How long a request may take, and its signature holds.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a request may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a signature is valid.
+const VALIDITY: Duration = Duration::from_secs(15 * 60);
 /// Objects that one batch moves at the same time.
 const TOGETHER: usize = 64;
 
@@ -25,35 +34,90 @@ pub struct S3(Arc<Place>);
 
 struct Place {
     bucket: Bucket,
-    credentials: Credentials,
+    account: Account,
     /// Before all names.
     prefix: String,
     agent: Agent,
+    /// Seconds by which the store's clock is ahead of ours.
+    skew: AtomicI64,
+    /// Whether `a//b` and `a/b` are different objects, once that is known.
+    keeps_empty_segments: OnceLock<bool>,
 }
 
-/// What was sent, and the status and body that came back.
-type Heard = io::Result<(u16, Vec<u8>)>;
+#[derive(Clone, Copy)]
+enum Method<'a> {
+    Get,
+    Put(&'a [u8]),
+    Delete,
+}
+
+struct Reply {
+    status: u16,
+    body: Vec<u8>,
+}
 
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::other(format!("S3: {error}"))
 }
 
-fn heard(response: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Heard {
-    let mut response = response.map_err(failed)?;
-    let body = response.body_mut().with_config().limit(u64::MAX).read_to_vec().map_err(failed)?;
-    Ok((response.status().as_u16(), body))
+/// The content of the first XML element with this name.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once(&format!("</{name}>"))?.0)
 }
 
-fn good((status, body): (u16, Vec<u8>)) -> io::Result<Vec<u8>> {
-    match status {
-        200..300 => Ok(body),
-        _ => Err(failed(format!("status {status}: {}", String::from_utf8_lossy(&body)))),
+impl Reply {
+    fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// The code of an error, or nothing.
+    fn code(&self) -> &str {
+        if self.is_success() {
+            return "";
+        }
+        std::str::from_utf8(&self.body).ok().and_then(|xml| element(xml, "Code")).unwrap_or_default()
+    }
+
+    fn is_absent(&self) -> bool {
+        self.status == 404 && self.code() != "NoSuchBucket"
+    }
+
+    fn refuses_name(&self) -> bool {
+        let codes = ["InvalidObjectName", "InvalidResourceName", "InvalidURI", "KeyTooLong"];
+        self.status == 400 && codes.iter().any(|code| self.code().contains(code))
+    }
+
+    fn into_body(self) -> io::Result<Vec<u8>> {
+        if self.is_success() {
+            return Ok(self.body);
+        }
+        Err(failed(format!("status {}: {}", self.status, String::from_utf8_lossy(&self.body))))
     }
 }
 
-#[expect(deprecated, reason = "no key exchange that withstands quantum computers")]
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+fn agent(proxy: Option<Proxy>, connect_timeout: Option<Duration>) -> Agent {
+    Agent::config_builder()
+        .tls_config(TlsConfig::builder().unversioned_rustls_crypto_provider(tls::provider()).build())
+        .proxy(proxy)
+        .timeout_connect(connect_timeout)
+        .timeout_global(Some(TIMEOUT))
+        .http_status_as_error(false)
+        // A redirect would address another object or host.
+        .max_redirects(0)
+        .max_idle_connections_per_host(TOGETHER)
+        .build()
+        .into()
+}
+
+/// Whether a lifecycle rule deletes objects whose names begin with `prefix`.
+fn expires(rule: &str, prefix: &str) -> bool {
+    let scope = element(rule, "Prefix").unwrap_or_default();
+    let expiration = element(rule, "Expiration").unwrap_or_default();
+    element(rule, "Status") == Some("Enabled")
+        && (expiration.contains("<Days>") || expiration.contains("<Date>"))
+        && (prefix.starts_with(scope) || scope.starts_with(prefix))
+        && !rule.contains("<Tag>")
 }
 
 impl S3 {
@@ -65,28 +129,52 @@ impl S3 {
     /// The same where something else than the environment says what `AWS_REGION` is, and so on.
     pub fn with(place: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
         let wrong = |text: String| Error::new(ErrorKind::InvalidInput, text);
-        let set = |name: &str| get(name).ok_or_else(|| wrong(format!("S3 needs {name} in the environment")));
         let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let region = get("AWS_REGION").unwrap_or_else(|| "us-east-1".into());
+        if name.is_empty() || names::is_relative(place) {
+            let help = "write s3://BUCKET or s3://BUCKET/PREFIX, without segments `.` and `..`";
+            return Err(wrong(format!("invalid S3 location {place:?}\n  help: {help}")));
+        }
+        let account = Account::open(get)?;
+        let region = account.region.clone().unwrap_or_else(|| "us-east-1".into());
         // Stores other than Amazon's seldom have a host name for each bucket.
-        let (endpoint, style) = match get("AWS_ENDPOINT_URL") {
+        let (endpoint, style) = match account.endpoint.clone() {
             Some(url) => (url, UrlStyle::Path),
             None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
         };
         let url = endpoint.parse().map_err(|e| wrong(format!("AWS_ENDPOINT_URL {endpoint:?}: {e}")))?;
         let bucket =
             Bucket::new(url, style, name.to_string(), region).map_err(|e| wrong(format!("{name:?}: {e}")))?;
-        let credentials = Credentials::new(set("AWS_ACCESS_KEY_ID")?, set("AWS_SECRET_ACCESS_KEY")?);
-        let agent = Agent::config_builder()
-            .tls_config(TlsConfig::builder().unversioned_rustls_crypto_provider(provider()).build())
-            .timeout_global(Some(PATIENCE))
-            .http_status_as_error(false)
-            .max_idle_connections_per_host(TOGETHER)
-            .build()
-            .into();
         let prefix =
             if prefix.is_empty() || prefix.ends_with('/') { prefix.into() } else { format!("{prefix}/") };
-        Ok(S3(Arc::new(Place { bucket, credentials, prefix, agent })))
+        Ok(S3(Arc::new(Place {
+            bucket,
+            account,
+            prefix,
+            agent: agent(Proxy::try_from_env(), None),
+            skew: AtomicI64::new(0),
+            keeps_empty_segments: OnceLock::new(),
+        })))
+    }
+
+    /// The bucket's lifecycle rules that delete committed data, or why they cannot be read.
+    pub async fn warnings(&self) -> Vec<String> {
+        let (bucket, own) = (self.0.bucket.name(), self.0.name(OWN));
+        let rules = match self.clone().each(vec![()], |place, ()| place.lifecycle()).await {
+            Ok(rules) => rules.concat(),
+            Err(error) => {
+                return vec![format!(
+                    "cannot read the lifecycle rules of bucket {bucket}: allow s3:GetLifecycleConfiguration, or check that no \
+                     rule expires {own}: {error}"
+                )];
+            }
+        };
+        let warning = |rule: &str| {
+            let id = element(rule, "ID").unwrap_or_default();
+            format!(
+                "the lifecycle rule {id:?} of bucket {bucket} deletes committed data: exclude {own} from the rule"
+            )
+        };
+        rules.split("<Rule>").filter(|rule| expires(rule, &own)).map(warning).collect()
     }
 
     /// Does something for each item, several at the same time, and gives the results in their order.
@@ -118,53 +206,168 @@ impl Place {
         format!("{}{name}", self.prefix)
     }
 
+    /// Sends a request to the URL that `sign` returns. If the store refuses it and has another time, signs it again with that time.
+    fn request(
+        &self,
+        method: Method<'_>,
+        sign: impl Fn(&Credentials, &Timestamp) -> String,
+    ) -> io::Result<Reply> {
+        let (credentials, mut corrected) = (self.account.credentials(), false);
+        loop {
+            let skew = self.skew.load(Ordering::Relaxed);
+            let now = Timestamp::from_second(Timestamp::now().as_second() + skew).map_err(failed)?;
+            let url = sign(&credentials, &now);
+            let response = match method {
+                Method::Get => self.agent.get(url.as_str()).call(),
+                Method::Put(value) => self.agent.put(url.as_str()).send(value),
+                Method::Delete => self.agent.delete(url.as_str()).call(),
+            };
+            let mut response = response.map_err(failed)?;
+            let body = response.body_mut().with_config().limit(u64::MAX).read_to_vec().map_err(failed)?;
+            let reply = Reply { status: response.status().as_u16(), body };
+            if !matches!(reply.status, 400 | 403) {
+                return Ok(reply);
+            }
+            let date = response.headers().get("date").and_then(|date| date.to_str().ok());
+            let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+            let measured = date.map_or(skew, |date| date.as_second() - Timestamp::now().as_second());
+            // The header has whole seconds, and took time to arrive.
+            if measured.abs_diff(skew) > 2 && !corrected {
+                self.skew.store(measured, Ordering::Relaxed);
+                corrected = true;
+                continue;
+            }
+            if reply.code().contains("Token") || reply.code() == "InvalidAccessKeyId" {
+                self.account.reject();
+            }
+            return Ok(reply);
+        }
+    }
+
+    /// A request for the object with exactly this name.
+    fn object(&self, method: Method<'_>, name: &str) -> io::Result<Reply> {
+        let name = self.name(name);
+        self.request(method, |credentials, now| {
+            let credentials = Some(credentials);
+            String::from(match method {
+                Method::Get => self.bucket.get_object(credentials, &name).sign_with_time(VALIDITY, now),
+                Method::Put(_) => self.bucket.put_object(credentials, &name).sign_with_time(VALIDITY, now),
+                Method::Delete => self.bucket.delete_object(credentials, &name).sign_with_time(VALIDITY, now),
+            })
+        })
+    }
+
+    /// Whether a request for this name reaches no object with another name.
+    fn is_addressable(&self, name: &str) -> io::Result<bool> {
+        if name.is_empty() || names::is_relative(name) {
+            return Ok(false);
+        }
+        if !names::has_empty_segment(name) {
+            return Ok(true);
+        }
+        if let Some(keeps) = self.keeps_empty_segments.get() {
+            return Ok(*keeps);
+        }
+        // `anabranch/name` exists while nodes serve, so a store that drops the empty segment finds that object.
+        let probe = self.object(Method::Get, &format!("{OWN}/name"))?;
+        let keeps = probe.is_absent();
+        if !(keeps || probe.refuses_name() || (300..400).contains(&probe.status)) {
+            probe.into_body()?;
+        }
+        Ok(*self.keeps_empty_segments.get_or_init(|| keeps))
+    }
+
+    /// A request for the object that holds a name's value: the object of that name, or else its alias.
+    fn stored(&self, method: Method<'_>, name: &str) -> io::Result<Reply> {
+        if self.is_addressable(name)? {
+            let reply = self.object(method, name)?;
+            let inconclusive = match method {
+                Method::Get => reply.is_absent(),
+                Method::Put(_) => false,
+                Method::Delete => reply.is_absent() || reply.is_success(),
+            };
+            if !(reply.refuses_name() || (inconclusive && names::is_long(&self.prefix, name))) {
+                return Ok(reply);
+            }
+        }
+        let alias = names::alias(name);
+        if matches!(method, Method::Put(_)) && !name.starts_with(OWN) {
+            tracing::warn!(
+                "the store cannot keep the name {name:?}: writing its value to {}",
+                self.name(&alias)
+            );
+        }
+        self.object(method, &alias)
+    }
+
     fn read(&self, name: String) -> io::Result<Option<Bytes>> {
-        let name = self.name(&name);
-        let url = self.bucket.get_object(Some(&self.credentials), &name).sign(PATIENCE);
-        match heard(self.agent.get(url.as_str()).call())? {
-            (404, _) => Ok(None),
-            other => good(other).map(|body| Some(Bytes::from(body))),
+        let mut reply = self.stored(Method::Get, &name)?;
+        // A store that drops empty segments may hold a version that was written without an alias. Only committed versions are
+        // read, so this finds no stranger's object.
+        if reply.is_absent()
+            && name.starts_with(OWN)
+            && names::has_empty_segment(&name)
+            && !names::is_relative(&name)
+        {
+            let plain = self.object(Method::Get, &name)?;
+            if !plain.refuses_name() {
+                reply = plain;
+            }
         }
+        if reply.is_absent() { Ok(None) } else { reply.into_body().map(|body| Some(Bytes::from(body))) }
     }
 
-    fn write(&self, name: &str, value: &[u8]) -> io::Result<()> {
-        let name = self.name(name);
-        let url = self.bucket.put_object(Some(&self.credentials), &name).sign(PATIENCE);
-        good(heard(self.agent.put(url.as_str()).send(value))?).map(drop)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        let name = self.name(name);
-        let url = self.bucket.delete_object(Some(&self.credentials), &name).sign(PATIENCE);
-        match heard(self.agent.delete(url.as_str()).call())? {
-            (404, _) => Ok(()),
-            other => good(other).map(drop),
-        }
+    fn change(&self, (name, value): Change) -> io::Result<()> {
+        let method = match &value {
+            Some(value) => Method::Put(&value[..]),
+            None => Method::Delete,
+        };
+        let reply = self.stored(method, &name)?;
+        if value.is_none() && reply.is_absent() { Ok(()) } else { reply.into_body().map(drop) }
     }
 
     fn list(&self, (prefix, after, most): (String, String, usize)) -> io::Result<Vec<String>> {
         let mut token: Option<String> = None;
         loop {
-            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-            action.with_prefix(self.name(&prefix));
-            action.with_max_keys(most);
-            if after >= prefix {
-                action.with_start_after(self.name(&after));
-            }
-            if let Some(token) = token.take() {
-                action.with_continuation_token(token);
-            }
-            let body = good(heard(self.agent.get(action.sign(PATIENCE).as_str()).call())?)?;
+            let reply = self.request(Method::Get, |credentials, now| {
+                let mut action = self.bucket.list_objects_v2(Some(credentials));
+                action.with_prefix(self.name(&prefix));
+                action.with_max_keys(most);
+                if after >= prefix {
+                    action.with_start_after(self.name(&after));
+                }
+                if let Some(token) = token.clone() {
+                    action.with_continuation_token(token);
+                }
+                String::from(action.sign_with_time(VALIDITY, now))
+            })?;
+            let body = reply.into_body()?;
             let listed = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).map_err(failed)?;
-            let own = |name: String| name.strip_prefix(&self.prefix).map(str::to_string);
-            let names: Vec<String> =
-                listed.contents.into_iter().filter_map(|object| own(object.key)).collect();
+            let mut found = Vec::new();
+            for object in &listed.contents {
+                // Skipping the name would hide a commit.
+                let foreign = || failed(format!("a listing of {:?} contains {:?}", self.prefix, object.key));
+                found.push(object.key.strip_prefix(&self.prefix).ok_or_else(foreign)?.to_string());
+            }
             token = listed.next_continuation_token;
             // A page may be empty although there is more, where much was deleted.
-            if !names.is_empty() || token.is_none() {
-                return Ok(names);
+            if !found.is_empty() || token.is_none() {
+                return Ok(found);
             }
         }
+    }
+
+    /// The bucket's lifecycle configuration as XML, or nothing.
+    fn lifecycle(&self) -> io::Result<String> {
+        let reply = self.request(Method::Get, |credentials, now| {
+            let mut action = self.bucket.get_object(Some(credentials), "");
+            action.query_mut().insert("lifecycle", "");
+            String::from(action.sign_with_time(VALIDITY, now))
+        })?;
+        if reply.is_absent() {
+            return Ok(String::new());
+        }
+        Ok(String::from_utf8_lossy(&reply.into_body()?).into_owned())
     }
 }
 
@@ -173,10 +376,7 @@ impl Storage for S3 {
         Box::pin(self.clone().each(names, Place::read))
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        let changed = self.clone().each(changes, |place, (name, value)| match value {
-            Some(value) => place.write(&name, &value),
-            None => place.remove(&name),
-        });
+        let changed = self.clone().each(changes, Place::change);
         Box::pin(async { changed.await.map(drop) })
     }
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {

@@ -1,34 +1,184 @@
-//! A store that speaks as much of S3 as is asked of one: it keeps, gives, deletes and lists objects.
+//! A mock of what MinIO cannot show: Amazon's names, a wrong clock, and the services that issue credentials to roles.
 
+use super::servers::Folder;
+use super::{all_over, bytes, runtime};
 use anabranch_read_atomic::http::decoded;
-use anabranch_read_atomic::storage::{Memory, Storage};
+use anabranch_read_atomic::storage::{Memory, OWN, S3, Storage};
+use anabranch_read_atomic::versions::Versions;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use std::convert::Infallible;
 use std::fmt::Write;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
-/// Serves an empty store until the program ends.
-pub fn start() -> SocketAddr {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.set_nonblocking(true).expect("a socket");
-    let address = listener.local_addr().expect("an address");
-    std::thread::spawn(move || super::runtime().block_on(serve(listener)));
-    address
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+/// Opens a bucket at `url`, with only these variables in the environment. Credentials are never sought outside the test.
+pub fn open(url: &str, place: &str, variables: &[(&str, &str)]) -> io::Result<S3> {
+    let own = [
+        ("AWS_ENDPOINT_URL", url),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", url),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ];
+    S3::with(place, |name| {
+        variables.iter().chain(&own).find(|(key, _)| *key == name).map(|(_, value)| value.to_string())
+    })
 }
 
-async fn serve(listener: std::net::TcpListener) {
+/// Valid keys that a URL, a listing or a store might change or refuse.
+pub fn awkward_keys() -> Vec<String> {
+    let short = [
+        "a b+c",
+        "a?b#c%2F",
+        "tab\there",
+        "trail/",
+        "/lead",
+        "//lead",
+        "/other/x",
+        "/anabranch/name",
+        "x//y",
+        "x/y",
+        "dots/ ../b",
+    ];
+    let long = ["k".repeat(256), "é".repeat(128), vec!["s".repeat(179); 5].join("/")];
+    short.into_iter().map(String::from).chain(long).collect()
+}
+
+/// Commits each awkward key with itself as its value, and reads it back. Returns the stored names, without their version.
+pub async fn commit_awkward_keys(versions: &Versions, storage: &dyn Storage) -> Vec<String> {
+    let (home, keys) = (versions.claim(true).await.expect("named"), awkward_keys());
+    for key in &keys {
+        assert_eq!(versions.fetch(key.clone(), (0, 0)).await.expect("read"), None, "{key:?}");
+    }
+    let pairs = keys.iter().map(|key| (key.clone(), anabranch::Bytes::from(key.clone()))).collect();
+    versions.write((1, 1), home, pairs).await.expect("written");
+    versions.record((1, 1), home, keys.clone()).await.expect("recorded");
+    for key in &keys {
+        assert_eq!(versions.fetch(key.clone(), (1, 1)).await.expect("read"), bytes(key), "{key:?}");
+    }
+    let stored = storage.list(format!("{OWN}data/"), String::new(), 100).await.expect("listed");
+    assert_eq!(stored.len(), keys.len(), "{stored:?}");
+    stored.iter().map(|name| name.splitn(4, '/').nth(3).expect("a key").to_string()).collect()
+}
+
+#[test]
+fn transactions_work() {
+    let (url, _) = start(Store::default());
+    all_over(Arc::new(open(&url, "bucket/some/folder", &KEYS).expect("opened")));
+}
+
+#[test]
+fn a_store_that_takes_any_name_gets_no_aliases() {
+    let (url, _) = start(Store::default());
+    let storage = Arc::new(open(&url, "bucket", &KEYS).expect("opened"));
+    let stored = runtime().block_on(commit_awkward_keys(&Versions::new(storage.clone(), 0), &*storage));
+    let mut keys = awkward_keys();
+    keys.sort();
+    assert_eq!(stored, keys);
+}
+
+#[test]
+fn a_store_that_drops_empty_segments_keeps_keys_apart() {
+    let (url, store) = start(Store { drops_empty_segments: true, ..Store::default() });
+    let storage = Arc::new(open(&url, "bucket", &KEYS).expect("opened"));
+    runtime().block_on(commit_awkward_keys(&Versions::new(storage.clone(), 0), &*storage));
+    // A version without an alias stays readable.
+    store.objects.all().insert(format!("{OWN}data/7/a/b"), "old".into());
+    assert_eq!(
+        runtime().block_on(storage.read(vec![format!("{OWN}data/7/a//b")])).expect("read"),
+        [bytes("old")]
+    );
+}
+
+#[test]
+fn a_wrong_clock_does_not_matter() {
+    for ahead in [-7200, -11, 11, 7200] {
+        let (url, store) = start(Store { ahead, ..Store::default() });
+        let storage = open(&url, "bucket", &KEYS).expect("opened");
+        runtime().block_on(storage.write(vec![("k".into(), "1".into())])).expect("written");
+        assert!(store.objects.all().contains_key("k"));
+    }
+}
+
+#[test]
+fn credentials_of_roles_are_found_and_renewed() {
+    let folder = Folder::new("web-identity");
+    let token = folder.path().join("token");
+    std::fs::write(&token, "signed").expect("written");
+    for source in ["instance", "container", "web"] {
+        let (url, store) = start(Store::default());
+        let container = format!("{url}/container");
+        let variables = match source {
+            "instance" => vec![("AWS_EC2_METADATA_DISABLED", "false")],
+            "container" => vec![("AWS_CONTAINER_CREDENTIALS_FULL_URI", container.as_str())],
+            _ => vec![
+                ("AWS_WEB_IDENTITY_TOKEN_FILE", token.to_str().expect("text")),
+                ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/shop"),
+            ],
+        };
+        let storage = open(&url, "bucket", &variables).expect(source);
+        assert_eq!(runtime().block_on(storage.read(vec!["k".into()])).expect("read"), [None]);
+        // The first credentials expire within a minute, and are never used.
+        assert_eq!(*store.last_signer.lock().expect("no panic"), format!("{source}-1 token-1"));
+    }
+}
+
+#[test]
+fn bad_settings_are_refused_at_the_start() {
+    let (url, _) = start(Store::default());
+    for (place, variables, why) in [
+        ("bucket", &KEYS[..0], "S3 needs credentials"),
+        ("bucket", &KEYS[..1], "S3 needs AWS_SECRET_ACCESS_KEY"),
+        ("bucket/../other", &KEYS[..], "invalid S3 location"),
+        ("", &KEYS[..], "invalid S3 location"),
+    ] {
+        assert!(open(&url, place, variables).is_err_and(|error| error.to_string().contains(why)), "{why}");
+    }
+}
+
+#[derive(Default)]
+struct Store {
+    objects: Memory,
+    /// Seconds by which its clock is ahead.
+    ahead: i64,
+    drops_empty_segments: bool,
+    /// How many credentials it has issued.
+    issued: AtomicUsize,
+    /// The access key and session token of the last request to the bucket.
+    last_signer: Mutex<String>,
+}
+
+/// Serves a store until the program ends, and returns its URL.
+fn start(store: Store) -> (String, Arc<Store>) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    listener.set_nonblocking(true).expect("a socket");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let store = Arc::new(store);
+    let served = store.clone();
+    std::thread::spawn(move || runtime().block_on(serve(listener, served)));
+    (url, store)
+}
+
+async fn serve(listener: std::net::TcpListener, store: Arc<Store>) {
     let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
-    let all = Arc::new(Memory::default());
     loop {
         let (socket, _) = listener.accept().await.expect("a connection");
-        let all = all.clone();
+        let store = store.clone();
         let service = hyper::service::service_fn(move |request| {
-            let all = all.clone();
-            async move { Ok::<_, Infallible>(answer(&all, request).await) }
+            let store = store.clone();
+            async move {
+                let (status, body) = answer(&store, request).await;
+                let date =
+                    DateTimePrinter::new().timestamp_to_rfc9110_string(&store.time(0)).expect("a date");
+                let response = Response::builder().status(status).header("date", date).body(Full::new(body));
+                Ok::<_, Infallible>(response.expect("a response"))
+            }
         });
         tokio::spawn(
             hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service),
@@ -36,40 +186,85 @@ async fn serve(listener: std::net::TcpListener) {
     }
 }
 
-async fn answer(all: &Memory, request: Request<Incoming>) -> Response<Full<Bytes>> {
+impl Store {
+    /// Its time, so many seconds from now.
+    fn time(&self, seconds: i64) -> Timestamp {
+        Timestamp::from_second(Timestamp::now().as_second() + self.ahead + seconds).expect("a time")
+    }
+
+    /// New credentials, in the format of their source.
+    fn issue(&self, source: &str) -> String {
+        let (n, end) = (self.issued.fetch_add(1, Ordering::Relaxed), self.time(60));
+        if source != "web" {
+            return format!(
+                r#"{{"Code":"Success","AccessKeyId":"{source}-{n}","SecretAccessKey":"s","Token":"token-{n}","Expiration":"{end}"}}"#
+            );
+        }
+        format!(
+            "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>web-{n}</AccessKeyId>\
+             <SecretAccessKey>s</SecretAccessKey><SessionToken>token-{n}</SessionToken><Expiration>{end}</Expiration>\
+             </Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
+        )
+    }
+}
+
+fn parameter(query: Option<&str>, name: &str) -> Option<String> {
+    let mut pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    pairs.find(|(key, _)| *key == name).map(|(_, value)| decoded(value).expect("text"))
+}
+
+async fn answer(store: &Store, request: Request<Incoming>) -> (StatusCode, Bytes) {
     let (parts, body) = request.into_parts();
-    let respond = |status: StatusCode, body: Bytes| {
-        let mut response = Response::new(Full::new(body));
-        *response.status_mut() = status;
-        response
+    let body = body.collect().await.expect("a body").to_bytes();
+    let mut path = decoded(parts.uri.path()).expect("text");
+    while store.drops_empty_segments && path.contains("//") {
+        path = path.replace("//", "/");
+    }
+    let Some(name) = path.strip_prefix("/bucket/").map(String::from) else {
+        let text = match path.as_str() {
+            "/latest/api/token" | "/latest/meta-data/iam/security-credentials/" => "shop".to_string(),
+            "/latest/meta-data/iam/security-credentials/shop" => store.issue("instance"),
+            "/container" => store.issue("container"),
+            "/" if String::from_utf8_lossy(&body).contains("WebIdentityToken=signed") => store.issue("web"),
+            other => panic!("a request for {other} has left the bucket"),
+        };
+        return (StatusCode::OK, text.into());
     };
-    let path = decoded(parts.uri.path()).expect("text");
-    let (_, name) = path[1..].split_once('/').expect("a bucket, and what is in it");
-    let name = name.to_string();
+
+    let query = parts.uri.query();
+    let [signed, validity, scope, token] =
+        ["X-Amz-Date", "X-Amz-Expires", "X-Amz-Credential", "X-Amz-Security-Token"]
+            .map(|name| parameter(query, name).unwrap_or_default());
+    // MinIO accepts a signature from 15 minutes before its date until it expires.
+    let [earliest, latest] = [-validity.parse::<i64>().expect("a number"), 900]
+        .map(|seconds| store.time(seconds).strftime("%Y%m%dT%H%M%SZ").to_string());
+    if !(earliest..=latest).contains(&signed) {
+        return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>".into());
+    }
+    *store.last_signer.lock().expect("no panic") =
+        format!("{} {token}", scope.split('/').next().unwrap_or_default());
+
+    let all = &store.objects;
     match parts.method {
-        Method::GET if name.is_empty() => respond(StatusCode::OK, list(all, parts.uri.query()).await.into()),
+        Method::GET if name.is_empty() => (StatusCode::OK, list(all, query).await.into()),
         Method::GET => match all.read(vec![name]).await.expect("memory").remove(0) {
-            Some(value) => respond(StatusCode::OK, Bytes::copy_from_slice(&value)),
-            None => respond(StatusCode::NOT_FOUND, Bytes::new()),
+            Some(value) => (StatusCode::OK, Bytes::copy_from_slice(&value)),
+            None => (StatusCode::NOT_FOUND, Bytes::new()),
         },
         Method::PUT => {
-            let value = body.collect().await.expect("a body").to_bytes();
-            all.write(vec![(name, value.into())]).await.expect("memory");
-            respond(StatusCode::OK, Bytes::new())
+            all.write(vec![(name, body.into())]).await.expect("memory");
+            (StatusCode::OK, Bytes::new())
         }
         Method::DELETE => {
             all.remove(vec![name]).await.expect("memory");
-            respond(StatusCode::NO_CONTENT, Bytes::new())
+            (StatusCode::NO_CONTENT, Bytes::new())
         }
         other => panic!("nobody asks for {other}"),
     }
 }
 
 async fn list(all: &Memory, query: Option<&str>) -> String {
-    let get = |name: &str| {
-        let mut pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-        pairs.find(|(key, _)| *key == name).map(|(_, value)| decoded(value).expect("text"))
-    };
+    let get = |name: &str| parameter(query, name);
     let most = get("max-keys").map_or(1000, |most| most.parse().expect("a number"));
     let after = get("start-after").unwrap_or_default();
     let names = all.list(get("prefix").unwrap_or_default(), after, most).await.expect("memory");

@@ -1,4 +1,5 @@
-//! Servers that tests start, and that end with them: Debian's `redis-server` and `postgresql`.
+//! Servers that tests start, and that end with them: Debian's `redis-server`, `postgresql` and `pgbouncer`, and conda-forge's
+//! `minio-server` and `postgresql=14` in the environment that `ANABRANCH_CONDA` names.
 
 #![allow(dead_code, reason = "each test program uses some of this")]
 
@@ -67,6 +68,11 @@ pub fn program(places: &[PathBuf]) -> Option<PathBuf> {
     found
 }
 
+fn in_conda(name: &str) -> PathBuf {
+    let environment = std::env::var_os("ANABRANCH_CONDA").unwrap_or_else(|| "$ANABRANCH_CONDA".into());
+    Path::new(&environment).join("bin").join(name)
+}
+
 pub fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("an address").port()
@@ -83,6 +89,7 @@ pub trait Durable {
 pub struct Redis {
     program: PathBuf,
     pub port: u16,
+    options: Vec<String>,
     running: Option<Server>,
     folder: Folder,
 }
@@ -90,10 +97,24 @@ pub struct Redis {
 impl Redis {
     /// `None` if it is not installed.
     pub fn start(name: &str) -> Option<Redis> {
+        Redis::start_with(name, &[])
+    }
+
+    /// The same with further options, which take precedence.
+    pub fn start_with(name: &str, options: &[&str]) -> Option<Redis> {
+        let options = options.iter().map(ToString::to_string).collect();
         let program = program(&["/usr/bin/redis-server".into(), "/usr/local/bin/redis-server".into()])?;
-        let mut redis = Redis { program, port: free_port(), running: None, folder: Folder::new(name) };
+        let mut redis =
+            Redis { program, port: free_port(), options, running: None, folder: Folder::new(name) };
         redis.restart();
         Some(redis)
+    }
+
+    /// What `redis-cli` prints for a command.
+    pub fn cli(&self, words: &[&str]) -> String {
+        let mut command = Command::new(self.program.with_file_name("redis-cli"));
+        let output = command.args(["-p", &self.port.to_string()]).args(words).output().expect("redis-cli");
+        String::from_utf8_lossy(&output.stdout).trim().to_string()
     }
 }
 
@@ -110,6 +131,7 @@ impl Durable for Redis {
         let mut command = Command::new(&self.program);
         command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
         command.args(["--port", &self.port.to_string(), "--dir"]).arg(self.folder.path());
+        command.args(["--bind", "127.0.0.1"]).args(&self.options);
         self.running = Some(Server::start(&mut command, self.port));
     }
 }
@@ -117,7 +139,8 @@ impl Durable for Redis {
 /// A PostgreSQL with its own data.
 pub struct Postgres {
     program: PathBuf,
-    port: u16,
+    pub port: u16,
+    settings: Vec<String>,
     running: Option<Server>,
     folder: Folder,
 }
@@ -136,22 +159,44 @@ fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|me| std::os::unix::fs::MetadataExt::uid(&me) == 0)
 }
 
+/// Gives a file to the user that `as_other` runs programs as.
+pub fn hand_over(path: &Path) {
+    if is_root() {
+        std::os::unix::fs::chown(path, Some(65534), Some(65534)).expect("root may");
+    }
+}
+
 impl Postgres {
     /// `None` if it is not installed.
     pub fn start(name: &str) -> Option<Postgres> {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let mut places: Vec<PathBuf> = versions.map(|version| version.path().join("bin/initdb")).collect();
         places.push("/usr/local/bin/initdb".into());
-        let initdb = program(&places)?;
+        Postgres::start_from(name, &places)
+    }
+
+    /// The same with the oldest supported version.
+    pub fn start_14(name: &str) -> Option<Postgres> {
+        Postgres::start_from(name, &[in_conda("initdb"), "/usr/lib/postgresql/14/bin/initdb".into()])
+    }
+
+    /// Restarts the server with these settings, each as `NAME=VALUE`.
+    pub fn reconfigure(&mut self, settings: &[String]) {
+        self.kill();
+        self.settings = settings.to_vec();
+        self.restart();
+    }
+
+    fn start_from(name: &str, places: &[PathBuf]) -> Option<Postgres> {
+        let initdb = program(places)?;
         let folder = Folder::new(name);
-        if is_root() {
-            std::os::unix::fs::chown(folder.path(), Some(65534), Some(65534)).expect("its folder");
-        }
+        hand_over(folder.path());
         let mut command = as_other(&initdb);
         command.args(["-A", "trust", "-U", "postgres", "-D"]).arg(folder.path().join("data"));
         assert!(command.stdout(Stdio::null()).status().expect("initdb").success());
         let program = initdb.with_file_name("postgres");
-        let mut postgres = Postgres { program, port: free_port(), running: None, folder };
+        let mut postgres =
+            Postgres { program, port: free_port(), settings: Vec::new(), running: None, folder };
         postgres.restart();
         Some(postgres)
     }
@@ -176,6 +221,87 @@ impl Durable for Postgres {
         let mut command = as_other(&self.program);
         command.args(["-p", &self.port.to_string(), "-k", "", "-h", "127.0.0.1", "-D"]);
         command.arg(self.folder.path().join("data"));
+        command.args(self.settings.iter().map(|setting| format!("--{setting}")));
         self.running = Some(Server::start(&mut command, self.port));
+    }
+}
+
+/// A PgBouncer in transaction mode, with one server connection.
+pub struct PgBouncer {
+    port: u16,
+    running: Server,
+    folder: Folder,
+}
+
+impl PgBouncer {
+    /// `None` if it is not installed.
+    pub fn start(name: &str, server: &Postgres) -> Option<PgBouncer> {
+        let program = program(&["/usr/sbin/pgbouncer".into(), "/usr/local/bin/pgbouncer".into()])?;
+        let (folder, port) = (Folder::new(name), free_port());
+        let file = folder.path().join("pgbouncer.ini");
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
+             listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n",
+            server.port
+        );
+        std::fs::write(&file, settings).expect("written");
+        Some(PgBouncer { port, running: Server::start(as_other(&program).arg(file), port), folder })
+    }
+
+    pub fn url(&self) -> String {
+        format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
+    }
+}
+
+/// A MinIO with the empty buckets `bucket` and `other`.
+pub struct Minio {
+    port: u16,
+    running: Server,
+    folder: Folder,
+}
+
+impl Minio {
+    pub const USER: &str = "tester";
+    pub const PASSWORD: &str = "password1";
+
+    /// `None` if it or `curl` is not installed.
+    pub fn start(name: &str) -> Option<Minio> {
+        program(&["/usr/bin/curl".into()])?;
+        let mut command = Command::new(program(&[in_conda("minio"), "/usr/local/bin/minio".into()])?);
+        let (folder, port) = (Folder::new(name), free_port());
+        let data = folder.path().join("data");
+        for bucket in ["bucket", "other"] {
+            std::fs::create_dir_all(data.join(bucket)).expect("created");
+        }
+        command.envs([("MINIO_ROOT_USER", Minio::USER), ("MINIO_ROOT_PASSWORD", Minio::PASSWORD)]);
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        command.args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}"), "--certs-dir"]);
+        command.arg(folder.path().join("certs")).arg(data);
+        let minio = Minio { port, running: Server::start(&mut command, port), folder };
+        // It listens before it serves.
+        let began = Instant::now();
+        while !minio
+            .curl("sts", "/", &["-d", "Action=AssumeRole&Version=2011-06-15"])
+            .contains("<SessionToken>")
+        {
+            assert!(began.elapsed() < Duration::from_secs(30), "MinIO does not become ready");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Some(minio)
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// The body of the response to a signed request.
+    pub fn curl(&self, service: &str, path: &str, options: &[&str]) -> String {
+        let mut command = Command::new("curl");
+        command.args(["-s", "-m", "30", "--aws-sigv4", &format!("aws:amz:us-east-1:{service}")]);
+        command
+            .args(["-u", &format!("{}:{}", Minio::USER, Minio::PASSWORD)])
+            .args(options)
+            .arg(self.url() + path);
+        String::from_utf8_lossy(&command.output().expect("curl").stdout).into_owned()
     }
 }

@@ -1,0 +1,32 @@
+//! Names that not every store can keep, and the aliases that replace them there.
+//!
+//! Amazon keeps any name of up to 1024 bytes. Stores that map names to file paths, such as MinIO, refuse long or empty segments,
+//! or drop the empty ones and so address another object.
+
+use crate::storage::OWN;
+use ring::digest::{SHA256, digest};
+
+/// Whether a URL cannot carry the name, because parsers resolve `.` and `..`.
+pub(super) fn is_relative(name: &str) -> bool {
+    name.split('/').any(|segment| matches!(segment, "." | ".."))
+}
+
+pub(super) fn has_empty_segment(name: &str) -> bool {
+    name.starts_with('/') || name.contains("//")
+}
+
+/// Whether the name may be too long. MinIO refuses to write such a name, but a read only finds nothing.
+pub(super) fn is_long(prefix: &str, name: &str) -> bool {
+    // MinIO appends a marker of 9 bytes to a last segment that ends with a slash.
+    prefix.len() + name.len() > 1024 || name.split('/').any(|segment| segment.len() > 255 - 9)
+}
+
+/// The name with its key replaced by `anabranch-` and the key's SHA-256. No key begins like that. A version stays under
+/// `anabranch/data/VERSION/`, where garbage collection lists it.
+pub(super) fn alias(name: &str) -> String {
+    let start = name.match_indices('/').nth(2).filter(|_| name.starts_with(OWN)).map_or(0, |(at, _)| at + 1);
+    let (directory, key) = name.split_at(start);
+    let hash: Vec<String> =
+        digest(&SHA256, key.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{directory}anabranch-{}", hash.concat())
+}

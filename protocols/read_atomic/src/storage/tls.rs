@@ -1,0 +1,141 @@
+//! TLS client settings for Redis, PostgreSQL and S3.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::fmt::Display;
+use std::io::{self, Error, ErrorKind};
+use std::sync::Arc;
+
+/// What is checked of the server's certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Verify {
+    Nothing,
+    /// A trusted authority has signed it.
+    Authority,
+    /// It also names the host.
+    #[default]
+    Host,
+}
+
+/// The TLS parameters of a URL. Files are in PEM format.
+#[derive(Default)]
+pub(super) struct Options {
+    pub verify: Verify,
+    /// The file of trusted authorities, in place of the system's.
+    pub authorities: Option<String>,
+    /// The file of the client's certificate.
+    pub certificate: Option<String>,
+    /// The file of the client's key, unless the key is in the certificate's file.
+    pub key: Option<String>,
+}
+
+#[expect(deprecated, reason = "no key exchange that withstands quantum computers")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn unusable(path: &str, what: &str, why: impl Display) -> Error {
+    Error::new(ErrorKind::InvalidInput, format!("cannot read {what} from {path}: {why}"))
+}
+
+fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let read = CertificateDer::pem_file_iter(path).and_then(|all| all.collect::<Result<Vec<_>, _>>());
+    match read {
+        Ok(all) if all.is_empty() => Err(unusable(path, "certificates", "it has none in PEM format")),
+        Ok(all) => Ok(all),
+        Err(error) => Err(unusable(path, "certificates", error)),
+    }
+}
+
+impl Options {
+    /// Reads the files.
+    pub fn client(&self) -> io::Result<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        if self.verify != Verify::Nothing {
+            roots.add_parsable_certificates(match &self.authorities {
+                Some(path) => certificates(path)?,
+                None => rustls_native_certs::load_native_certs().certs,
+            });
+        }
+        let provider = provider();
+        let algorithms = provider.signature_verification_algorithms;
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { verify: self.verify, roots, algorithms }));
+        let Some(path) = self.certificate.as_ref().or(self.key.as_ref()) else {
+            return Ok(builder.with_no_client_auth());
+        };
+        let key_path = self.key.as_ref().unwrap_or(path);
+        let chain = certificates(path)?;
+        let key =
+            PrivateKeyDer::from_pem_file(key_path).map_err(|error| unusable(key_path, "a key", error))?;
+        builder
+            .with_client_auth_cert(chain, key)
+            .map_err(|error| unusable(key_path, "the certificate's key", error))
+    }
+}
+
+/// The verifier of rustls has no weaker levels than [`Verify::Host`], and URLs of both servers can ask for them.
+#[derive(Debug)]
+struct Verifier {
+    verify: Verify,
+    roots: RootCertStore,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.verify != Verify::Nothing {
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
+            if self.verify == Verify::Host {
+                verify_server_name(&parsed, host)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
