@@ -37,7 +37,7 @@ pub fn run(args: &Check) -> Result {
                 Format::Json => println!("{}", to_json(file, &text, report)),
             }
         }
-        if let Some(message) = crate::rewrite::header::stale(file, &text) {
+        if let Some(message) = crate::rewrite::header::stale(file, text.whole) {
             warnings += 1;
             let at = Diagnostic::warning(
                 "stale",
@@ -46,7 +46,7 @@ pub fn run(args: &Check) -> Result {
             );
             match args.format {
                 Format::Text => eprintln!("warning[stale]: {}\n", at.message),
-                Format::Json => println!("{}", diagnostic_json(file, &text, &at)),
+                Format::Json => println!("{}", diagnostic_json(file, text.whole, &at)),
             }
         }
         for costly in found.checked.iter().flat_map(plan::cost::costly) {

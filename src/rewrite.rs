@@ -49,7 +49,7 @@ pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
     }
     let derivation = original.derive(&plan)?;
     show(&derivation);
-    let checked = comparison.run(original, &derivation)?;
+    let checked = comparison.run(original, &derivation).map_err(|rejected| rejected.error)?;
     write(args, original, &derivation, &plan, &checked)
 }
 

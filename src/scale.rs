@@ -82,7 +82,7 @@ pub fn run(args: &Scale) -> Result {
                 show(&found, derivation);
                 Chosen {
                     found,
-                    checked: comparison.run(original, derivation)?,
+                    checked: comparison.run(original, derivation).map_err(|rejected| rejected.error)?,
                     derivation: derivation.clone(),
                 }
             }

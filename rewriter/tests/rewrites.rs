@@ -13,6 +13,8 @@ mod naming;
 mod outlook;
 mod partial;
 mod plan;
+mod relaxed;
+mod search;
 mod state_machine;
 mod two_pc;
 

@@ -32,12 +32,6 @@ impl Rejected {
     }
 }
 
-impl From<Rejected> for CommandError {
-    fn from(rejected: Rejected) -> CommandError {
-        rejected.error
-    }
-}
-
 impl Comparison {
     /// Prints the comparison's report. Gives a summary for the emitted header, unless the result must not be written.
     pub fn run(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {

@@ -2,7 +2,7 @@
 
 use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
-use crate::program::{Source, program};
+use crate::program::{RELAXED, Source, program};
 use crate::{system, with_sizes};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
@@ -103,6 +103,8 @@ impl Table {
 pub struct Report {
     /// Figures.
     pub table: Table,
+    /// The pairs that need each of the [`RELAXATIONS`](crate::pairs::RELAXATIONS), by [`Came`].
+    pub relaxations: BTreeMap<&'static str, [usize; 5]>,
     /// Programs that the checks accept.
     pub programs: usize,
     /// Comparisons: rewrites that give one text are compared once.
@@ -146,8 +148,10 @@ fn scope(seed: u64, source: &Source) -> Scope {
     if source.calls.iter().any(|(name, _)| name == "get") && d.percent(70) {
         clients[0].push(Call { request: "get".into(), at: 0, args: Vec::new() });
     }
-    let crashes = u32::from(d.percent(30));
-    let (timers, together) = (u32::from(d.percent(20)), 1 + usize::from(d.percent(20)));
+    let is_about = |word: &str| seed >= RELAXED && source.to_string().contains(word);
+    let crashes = u32::from(d.percent(if is_about("start(") { 80 } else { 30 }));
+    let (timers, together) =
+        (u32::from(d.percent(if is_about("timer late(") { 80 } else { 20 })), 1 + usize::from(d.percent(20)));
     Scope { clients, crashes, timers, together, hasty: u32::from(d.percent(50)), ..Scope::default() }
 }
 
@@ -243,6 +247,9 @@ impl Report {
             });
             let came = judge(rewriting, &permitted, compared);
             self.table.0.entry(rewriting.name()).or_default().came[came as usize] += 1;
+            for relaxation in &rewriting.relaxations {
+                self.relaxations.entry(relaxation).or_default()[came as usize] += 1;
+            }
             match (came, compared) {
                 (Came::Failed, Err(problem)) => {
                     self.problems.push(format!("seed {seed}, {}: {problem}", rewriting.plan()));

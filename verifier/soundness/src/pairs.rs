@@ -3,7 +3,7 @@
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 use anabranch_lang::print::print;
 use anabranch_rewriter::plan::{Plan, Rewrite, Step, carry_out, file};
-use anabranch_rewriter::{Assumption, Cut, Naming, cuts};
+use anabranch_rewriter::{Assumption, Cut, Moved, Naming, cuts};
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
 
@@ -18,13 +18,26 @@ pub struct Rewriting {
     pub text: String,
     /// What was taken on trust.
     pub assumptions: Vec<Assumption>,
+    /// Which of the [`RELAXATIONS`] the steps needed.
+    pub relaxations: BTreeSet<&'static str>,
 }
+
+/// The items that a step establishes only if it needs an exception to a precondition, or is a preparation or mechanism of its
+/// own.
+pub const RELAXATIONS: [&str; 8] =
+    ["passive", "seed", "unconditional", "param", "constant", "switched", "one-answer", "cursor"];
 
 impl Rewriting {
     /// A program before any rewrite.
     pub fn none(base: &Protocol) -> Rewriting {
         let text = print(base);
-        Rewriting { steps: Vec::new(), protocol: base.clone(), text, assumptions: Vec::new() }
+        Rewriting {
+            steps: Vec::new(),
+            protocol: base.clone(),
+            text,
+            assumptions: Vec::new(),
+            relaxations: BTreeSet::new(),
+        }
     }
 
     /// The same with one more step, if the rewriter accepts it.
@@ -33,6 +46,8 @@ impl Rewriting {
         let text = print(&rewritten.protocol);
         let mut next = Rewriting { protocol: rewritten.protocol, text, ..self.clone() };
         next.steps.push(step);
+        let items = rewritten.justification.established.iter().map(|evidence| evidence.item.name);
+        next.relaxations.extend(items.filter(|item| RELAXATIONS.contains(item)));
         next.assumptions.extend(rewritten.justification.assumptions);
         Some(next)
     }
@@ -84,6 +99,13 @@ pub fn all(p: &Protocol) -> Vec<Rewrite> {
         }
     }
     steps.extend(namings(p));
+    let in_blocks = p.rules.iter().filter(|rule| !anabranch_lang::strata::guarding(rule).is_empty());
+    let heads =
+        in_blocks.filter_map(|rule| Some((&p.role(rule.role).name, &p.relation(rule.head.relation()?).name)));
+    let hoist = |(role, head): (&String, &String)| {
+        Rewrite::hoist(role, vec![Moved { head: head.clone(), rule: None }])
+    };
+    steps.extend(heads.collect::<BTreeSet<_>>().into_iter().map(hoist));
     steps
 }
 

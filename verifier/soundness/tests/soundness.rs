@@ -1,8 +1,9 @@
 //! A small campaign for every build: figures of a larger one are in `docs/soundness.md`.
 
 use anabranch_soundness::campaign::{Report, Table};
+use anabranch_soundness::pairs::RELAXATIONS;
 use anabranch_soundness::pinned::parse;
-use anabranch_soundness::program::program;
+use anabranch_soundness::program::{RELAXED, program};
 
 #[test]
 fn accepted_rewrites_cannot_be_told_from_the_original() {
@@ -18,6 +19,20 @@ fn accepted_rewrites_cannot_be_told_from_the_original() {
     let row = |table: &Table| table.0["functional"];
     assert_eq!(row(&twice).accepted, 2 * row(&report.table).accepted);
     assert_eq!(row(&twice).came[0], 2 * row(&report.table).came[0]);
+}
+
+#[test]
+fn every_relaxation_is_used_and_changes_nothing() {
+    let mut report = Report::default();
+    report.run(RELAXED..RELAXED + 60, true, &mut |failure| panic!("seed {}: {}", failure.seed, failure.text));
+    assert!(report.problems.is_empty(), "{}", report.problems[0]);
+    for relaxation in RELAXATIONS {
+        assert!(
+            report.relaxations.get(relaxation).is_some_and(|came| came[0] > 0),
+            "{:?}",
+            report.relaxations
+        );
+    }
 }
 
 /// Programs that were taken for different, since the base was not allowed what real clients do: to give up while rules watch, to

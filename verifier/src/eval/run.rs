@@ -1,7 +1,7 @@
 //! Evaluates trees.
 
-use super::steps;
 use super::integer::{self, is_large};
+use super::steps;
 use super::symbol::{Reading, is_symbol};
 use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};

@@ -59,6 +59,11 @@ fn run(first: u64, programs: u64, comparing: bool) -> ExitCode {
         println!("{rewrite} differs for {} seeds: {:?}", seeds.len(), &seeds[..seeds.len().min(20)]);
     }
     println!("{}", report.table);
+    for (relaxation, [matched, budget, apart, different, _]) in &report.relaxations {
+        println!(
+            "{relaxation}: {matched} matched, {budget} at the budget, {apart} set apart, {different} different"
+        );
+    }
     println!(
         "{} programs, {} comparisons, {:?} states, {:.1} s",
         report.programs,

@@ -57,10 +57,10 @@ pub(super) const ALL: &[Entry] = &[
     },
     Entry {
         item: "independent.start",
-        rules: "durable var s(x: Max<u64>); s(1) <= start(_); reply a(r, x) <~ a(r, _), s(x); reply b(r, 0) <~ b(r, _);",
+        rules: "durable var s(x: u64) = 0; s(x + 1) <+ start(_), s(x); reply a(r, x) <~ a(r, _), s(x); reply b(r, 0) <~ b(r, _);",
         how: Split("independent", &["b"]),
         at: "start(_)",
-        forced: Same(A_B, "cautious: each start writes the same"),
+        forced: Same(A_B, "only a crash between the starts of the two parts shows it, and this scope has none"),
     },
     Entry {
         item: "functional.gone",
@@ -375,5 +375,47 @@ pub(super) const ALL: &[Entry] = &[
         how: Split("state_machine", &["a"]),
         at: "now_ms()",
         forced: Same(A, "this world has one clock, which stands still here"),
+    },
+    Entry {
+        item: "in_order.entries",
+        rules: "table log(k: u64 => r: Req); log(k, min(r)) <+ a(r, k); var done(k: u64) = 1; view due(k, r) <= done(k), log(k, r);
+            on new due(k, r) { done(k + 1) <+; reply a(r, k) <~; } reply b(r, 0) <~ b(r, _);",
+        how: Split("in_order", &["due", "done", "a"]),
+        at: "log(k, min(r))",
+        forced: Differs(asks(&[&[("a", 2)], &[("a", 2)], &[("a", 1)]])),
+    },
+    Entry {
+        item: "in_order.cursor",
+        rules: "table log(k: u64, r: Req); log(k, r) <= a(r, k); var done(k: u64) = 0; view due(k, r) <= log(k, r);
+            on new due(k, r), done(n) { done(k) <+; reply a(r, n) <~; } reply b(r, 0) <~ b(r, _);",
+        how: Split("in_order", &["due", "done", "a"]),
+        at: "view due",
+        forced: Same(A, "cautious: with one entry there is no order"),
+    },
+    Entry {
+        item: "in_order.one-entry",
+        rules: "table log(k: u64, v: u64); log(1, v) <= a(_, v); reply a(r, 0) <~ a(r, _); var done(k: u64) = 1;
+            view due(k, v) <= done(k), log(k, v); on new due(k, v) { done(k + 1) <+; seen(v) @ peer.at(0) <~; } reply b(r, 0) <~ b(r, _);
+            } message seen(v: u64) to peer; request c(k: u64) -> (n: u64) at peer;
+            at peer { var last(v: Max<u64>); last(v) <= seen(v); reply c(r, v) <~ c(r, _), last(v);",
+        how: Split("in_order", &["due", "done", "seen"]),
+        at: "log(k, v)",
+        forced: Differs(asks(&[&[("a", 1), ("a", 2), ("c", 0)]])),
+    },
+    Entry {
+        item: "in_order.steps",
+        rules: "table log(k: u64); log(k) <= a(_, k); reply a(r, 0) <~ a(r, _); var done(k: u64) = 1;
+            view due(k) <= done(k), log(k); done(k + 1) <+ new due(k); reply b(r, k) <~ b(r, _), done(k);",
+        how: Split("in_order", &["due", "done", "b"]),
+        at: "b(r, _), done",
+        forced: Differs(A_B),
+    },
+    Entry {
+        item: "in_order.volatile",
+        rules: "table log(k: u64); log(k) <= a(_, k); reply a(r, 0) <~ a(r, _); durable var done(k: u64) = 1;
+            view due(k) <= done(k), log(k); on new due(k) { done(k + 1) <+; ping(k) @ peer.at(0) <~; } reply b(r, 0) <~ b(r, _);",
+        how: Split("in_order", &["due", "done", "ping"]),
+        at: "done(k: u64)",
+        forced: Same(A_B, "only a crash with an entry in flight shows it, and this scope has none"),
     },
 ];

@@ -75,6 +75,7 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("alike", "naming: rules that cannot feed one event; naming changes nothing"),
     ("sends", "naming: heads that no event can stand for"),
     ("types", "naming: what differs is the type that rustc would give a literal"),
+    ("unconditional", "hoist: a preparation that separates no rules; the rewriter's tests have its refusal"),
     ("grows", "named under the item of the rule that asks"),
     ("event-driven", "the language's checks refuse such programs before any rewrite"),
     ("old", "a rule with `old` and without an event of its own is no program"),

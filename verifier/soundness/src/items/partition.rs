@@ -176,9 +176,9 @@ pub(super) const ALL: &[Entry] = &[
     Entry {
         item: "partial.deferred",
         rules: "request c(n: u64) -> (n: u64) at node;  ||| var top(n: Max<u64>); top(n) <= c(_, n); table t(k: u64); t(k) <= a(_, k);
-            reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k); table last(n: u64);\nlast(n) <+ c(_, n); reply c(r, x) <~ c(r, _), last(x), top(_);",
+            reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k); table last(n: u64); last(n) <= c(_, n);\nlast(n) <- c(_, n); reply c(r, x) <~ c(r, _), last(x), top(_);",
         how: Partial("k"),
-        at: "last(n) <+",
+        at: "last(n) <-",
         forced: Same(asks(&[&[("c", 1), ("c", 2)]]), "cautious: partitions do not read what is deferred here"),
     },
     Entry {

@@ -2,8 +2,9 @@
 //!
 //! [`wires`] puts few rules together at random, by the types of what they read and say, between clients and a peer that
 //! can tell how often, in which order and with what it was reached. [`shapes`] makes programs of the parts that the
-//! finer preconditions speak of.
+//! finer preconditions speak of, and [`relaxed`] of those that their exceptions speak of.
 
+mod relaxed;
 mod shapes;
 mod wires;
 
@@ -107,8 +108,14 @@ fn column(d: &mut Dice, plain: &'static str) -> &'static str {
     if d.percent(70) { plain } else { d.pick::<&str>(&dangerous) }
 }
 
+/// From this seed on, most programs are near the exceptions to the preconditions.
+pub const RELAXED: u64 = 2_000_000;
+
 /// The program of a seed.
 pub fn program(seed: u64) -> Source {
     let mut dice = Dice::part(seed, 20);
+    if seed >= RELAXED && dice.percent(95) {
+        return relaxed::program(&mut dice);
+    }
     if dice.percent(70) { wires::program(&mut dice) } else { shapes::program(&mut dice) }
 }

@@ -1,0 +1,110 @@
+//! The search for a plan, with estimated and with given profiles.
+
+use crate::rewrites::relaxed::{case, protocol};
+use crate::rewrites::{parse, shipped};
+use anabranch_lang::ir::{Protocol, RoleId};
+use anabranch_rewriter::explain;
+use anabranch_rewriter::plan::profile::{Profile, Values};
+use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Sizes, Subject};
+use anabranch_rewriter::plan::{Rewrite, auto};
+
+fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Found {
+    let instances = auto::instances(p, &Default::default());
+    let mut profile = Profile::estimate(p, &instances);
+    measured(&mut profile);
+    Search::new(&Subject::new(p, profile, Sizes { instances, ..Sizes::default() })).best(limits)
+}
+
+fn within(nodes: u32) -> Limits {
+    Limits { nodes: Some(nodes), ..Limits::default() }
+}
+
+fn keys(found: &Found) -> Vec<String> {
+    let keys = found.plan.steps.iter().filter_map(|step| match &step.rewrite {
+        Rewrite::Cohash { role, key, .. } | Rewrite::Partial { role, key, .. } => {
+            Some(format!("{role} by {key}"))
+        }
+        _ => None,
+    });
+    keys.collect()
+}
+
+#[test]
+fn the_budget_counts_the_parts_of_every_instance() {
+    let two_pc = shipped("two_pc");
+    let mut gains = Vec::new();
+    for nodes in [5, 12, 30] {
+        let Found { plan, prediction, .. } = search(&two_pc, &within(nodes), |_| {});
+        let size =
+            |role: &str| plan.roles[role].instances.unwrap() * plan.roles[role].partitions.unwrap_or(1);
+        assert_eq!(plan.roles["participant"].instances, Some(3));
+        assert_eq!(size("coordinator") + size("participant"), prediction.nodes);
+        assert!(prediction.nodes <= nodes && prediction.nodes + 3 > nodes, "{prediction:?}");
+        gains.push(prediction.gain);
+    }
+    assert!(gains.is_sorted() && gains[0] > 1.0, "{gains:?}");
+    assert_eq!(search(&two_pc, &within(4), |_| {}).plan.steps, []);
+}
+
+#[test]
+fn a_key_that_spreads_in_the_workload_is_preferred() {
+    let p = parse(
+        "protocol p; role s; request put(a: u64, b: u64) -> (known: bool) at s;
+         at s { table t(a: u64, b: u64 => yes: bool); t(a, b, true) <+ put(_, a, b); reply put(r, t[a, b].is_some()) <~ put(r, a, b); }",
+    );
+    let with = |a: f64, b: f64| {
+        let columns = [0.0, a, b].map(|commonest| Values { commonest, bytes: 4.0 });
+        keys(&search(&p, &within(4), |profile| {
+            profile.inputs.get_mut("put").unwrap().columns = columns.into()
+        }))
+    };
+    assert!(with(1.0, 0.0)[0].contains('b') && with(0.0, 1.0)[0].contains('a'));
+    assert_eq!(with(1.0, 1.0), [""; 0]);
+}
+
+#[test]
+fn assumptions_need_a_grant() {
+    let dynamo = protocol(&case("dynamo.rs"));
+    let plain = search(&dynamo, &within(12), |_| {});
+    assert!(plain.withheld.contains(&[Grant::Clocks].into()), "{:?}", plain.withheld);
+    assert!(plain.assumptions.iter().all(|assumption| Grant::of(assumption).is_none()));
+    let granted = search(&dynamo, &Limits { grants: [Grant::Clocks].into(), ..within(12) }, |_| {});
+    assert!(granted.prediction.gain > 2.0 && granted.prediction.gain > plain.prediction.gain, "{granted:?}");
+}
+
+#[test]
+fn pbft_is_split_around_a_core_that_is_partitioned_by_sequence_number() {
+    let pbft = protocol(&case("pbft.rs"));
+    let found = search(&pbft, &within(40), |_| {});
+    assert!(found.plan.steps.iter().any(|step| step.rewrite.name() == "in_order"), "{:?}", found.plan);
+    assert!(keys(&found).iter().any(|key| key.ends_with(" by seq")), "{:?}", found.plan);
+    let replica = explain::outlook(&pbft, RoleId(1));
+    assert_eq!(replica.nearly.or(replica.tried).as_deref(), Some("seq"));
+}
+
+#[test]
+fn a_key_may_be_computed_from_the_inputs() {
+    assert_eq!(
+        keys(&search(&parse(&case("auto_misses_key.anabranch")), &Limits::default(), |_| {})),
+        ["s by kv.k"]
+    );
+}
+
+#[test]
+fn plans_that_leave_the_bottleneck_as_busy_are_not_chosen() {
+    for name in ["auto_forwards_everything", "auto_freezes_on_write"] {
+        assert_eq!(auto::choose(&parse(&case(&format!("{name}.anabranch")))).steps, [], "{name}");
+    }
+}
+
+#[test]
+fn a_refuted_step_is_not_taken_again() {
+    let voting = shipped("voting");
+    let first = search(&voting, &within(12), |_| {}).plan.steps.remove(0).rewrite;
+    let next = search(&voting, &Limits { refuted_steps: vec![first.clone()], ..within(12) }, |_| {});
+    assert!(
+        !next.plan.steps.is_empty() && next.plan.steps.iter().all(|step| step.rewrite != first),
+        "{:?}",
+        next.plan
+    );
+}
