@@ -4,8 +4,9 @@
 use crate::State;
 use crate::client::{Client, Error, Figures, Id, VALUE};
 use crate::versions::{Counts, Versions};
-use anabranch_http::{Answer, answer as respond};
+use anabranch_http::{Access, Answer, answer as respond};
 use hyper::body::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,28 @@ const SOON: Duration = Duration::from_secs(3);
 /// Takes requests for as long as it is polled. If the shims are in this process, their `versions` tell how many reads came from
 /// memory.
 pub async fn serve(listener: TcpListener, client: Client, versions: Option<Arc<Versions>>) {
+    serve_with(listener, Access::default(), client, versions).await
+}
+
+/// Like [`serve`], with a token or TLS.
+pub async fn serve_with(
+    listener: TcpListener,
+    access: Access,
+    client: Client,
+    versions: Option<Arc<Versions>>,
+) {
     let respond = move |request| {
         let (client, versions) = (client.clone(), versions.clone());
         async move { answer(&client, versions.as_deref(), request).await }
     };
-    anabranch_http::serve(listener, VALUE, respond).await
+    anabranch_http::serve_with(listener, access, VALUE, respond).await
+}
+
+/// A stored value. Clients choose its bytes, so no browser may render it.
+fn stored(value: Bytes) -> Answer {
+    let mut response = respond(StatusCode::OK, value);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    response
 }
 
 fn refused(error: &Error) -> Answer {
@@ -51,7 +69,7 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
         }
         (&Method::GET, None, _) => condition(client, versions).await,
         (&Method::GET, Some(id), Some(key)) => client.resume(id).get(&key).await.map(|value| match value {
-            Some(value) => respond(StatusCode::OK, Bytes::from_owner(value)),
+            Some(value) => stored(Bytes::from_owner(value)),
             None => respond(StatusCode::NOT_FOUND, "there is no such key\n"),
         }),
         (&Method::PUT, Some(id), Some(key)) => {

@@ -2,10 +2,22 @@
 //!
 //! A request is read to its end before it is answered: to many clients a connection that closes while they still send is broken, and they do not
 //! read why. Pages of other sites, which a browser on this machine may show, are refused. [`HOSTS`] names the sites that are not others.
+//!
+//! [`Access`] adds a token and TLS to a server. [`Endpoint`] is the matching client.
+
+mod access;
+mod client;
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+mod tls;
+mod token;
+
+pub use access::Access;
+pub use client::{Endpoint, Received};
+pub use token::Token;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{HOST, HeaderMap, HeaderValue, ORIGIN};
+use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 #[cfg(target_os = "linux")]
@@ -14,6 +26,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 /// An answer.
@@ -43,10 +56,26 @@ pub async fn serve<R>(
 ) where
     R: Future<Output = Answer> + Send + 'static,
 {
+    serve_with(listener, Access::default(), most, respond).await
+}
+
+/// Like [`serve`], with a token or TLS. Warns if other machines can connect and either is missing.
+pub async fn serve_with<R>(
+    listener: TcpListener,
+    access: Access,
+    most: usize,
+    respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+) where
+    R: Future<Output = Answer> + Send + 'static,
+{
     let here = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+    if !here && let (Ok(address), Some(warning)) = (listener.local_addr(), access.warning()) {
+        tracing::warn!("the HTTP API at {address} {warning}");
+    }
     let hosts = std::env::var(HOSTS).unwrap_or_default().to_ascii_lowercase();
-    let hosts: Arc<[String]> =
+    let hosts: Vec<String> =
         hosts.split(',').map(|host| host.trim().to_string()).filter(|host| !host.is_empty()).collect();
+    let gate = Arc::new(Gate { access, most, here, hosts });
     let mut full = false;
     loop {
         let socket = match listener.accept().await {
@@ -66,39 +95,96 @@ pub async fn serve<R>(
         // It holds what it is sent in memory.
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(STALLED));
-        let (respond, hosts) = (respond.clone(), hosts.clone());
-        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let (respond, hosts) = (respond.clone(), hosts.clone());
-            async move {
-                let (parts, body) = request.into_parts();
-                let body = match whole(body, most).await {
-                    Ok(body) => body,
-                    Err(why) => return Ok(answer(StatusCode::BAD_REQUEST, why)),
-                };
-                if let Err(site) = ours(&parts.headers, here, &hosts) {
-                    let mut why =
-                        format!("pages of other sites may not ask, and this request names {site:?}\n");
-                    // Any site can have its pages say that.
-                    if site != "null" {
-                        why += &format!(
-                            "  help: if that is your proxy's name, start the service with {HOSTS}={site}\n"
-                        );
-                    }
-                    return Ok(answer(StatusCode::FORBIDDEN, why));
-                }
-                Ok::<_, Infallible>(respond(Request::from_parts(parts, body)).await)
-            }
-        });
+        let _ = socket.set_nodelay(true);
+        let (gate, respond) = (gate.clone(), respond.clone());
         tokio::spawn(async move {
-            let served = hyper::server::conn::http1::Builder::new()
-                .timer(TokioTimer::new())
-                .serve_connection(TokioIo::new(socket), service)
-                .await;
-            if let Err(error) = served {
-                tracing::debug!("a connection has ended: {error}");
+            let Some(tls) = gate.access.tls.clone() else {
+                return serve_connection(socket, gate, respond).await;
+            };
+            let accepted = tokio::time::timeout(STALLED, tls.accept(socket)).await;
+            match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(stream) => serve_connection(stream, gate, respond).await,
+                Err(error) => tracing::debug!("a TLS handshake failed: {error}"),
             }
         });
     }
+}
+
+async fn serve_connection<S, F, R>(stream: S, gate: Arc<Gate>, respond: F)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+    R: Future<Output = Answer> + Send + 'static,
+{
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let (gate, respond) = (gate.clone(), respond.clone());
+        async move {
+            let admitted = gate.admit(request).await;
+            let response = match admitted {
+                Ok(request) => {
+                    let pending = respond(request);
+                    pending.await
+                }
+                Err((status, why)) => answer(status, why),
+            };
+            Ok::<_, Infallible>(for_browsers(response))
+        }
+    });
+    let served = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!("a connection has ended: {error}");
+    }
+}
+
+/// The status and the text with which a request is refused.
+type Refusal = (StatusCode, String);
+
+/// The checks that a request passes before the service sees it.
+struct Gate {
+    access: Access,
+    /// The longest body.
+    most: usize,
+    /// The server listens on loopback.
+    here: bool,
+    hosts: Vec<String>,
+}
+
+impl Gate {
+    async fn admit(&self, request: Request<Incoming>) -> Result<Request<Bytes>, Refusal> {
+        let (parts, body) = request.into_parts();
+        let authenticated = self.access.authenticate(&parts.headers);
+        // The body of a stranger is read, but not stored.
+        let body = whole(body, if authenticated.is_ok() { self.most } else { 0 }).await;
+        authenticated?;
+        let body = body.map_err(|why| (StatusCode::BAD_REQUEST, why))?;
+        if let Err(site) = ours(&parts.headers, self.here, &self.hosts) {
+            let mut why = format!("pages of other sites may not ask, and this request names {site:?}\n");
+            // Any site can have its pages say that.
+            if site != "null" {
+                why +=
+                    &format!("  help: if that is your proxy's name, start the service with {HOSTS}={site}\n");
+            }
+            return Err((StatusCode::FORBIDDEN, why));
+        }
+        Ok(Request::from_parts(parts, body))
+    }
+}
+
+/// Tells browsers not to frame a response and not to guess its type, and how to log in.
+fn for_browsers(mut response: Answer) -> Answer {
+    let unauthorized = response.status() == StatusCode::UNAUTHORIZED;
+    let headers = response.headers_mut();
+    headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain; charset=utf-8"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'none'"));
+    if unauthorized {
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"anabranch\""));
+    }
+    response
 }
 
 /// A body, or why it cannot be taken.
@@ -172,6 +258,33 @@ mod tests {
                 let answered = String::from_utf8_lossy(&answered[..read]).into_owned();
                 assert!(answered.starts_with(says), "{length}: {answered}");
             }
+        });
+    }
+
+    #[test]
+    fn a_token_is_required_and_follows_its_file() {
+        let file = std::env::temp_dir().join(format!("anabranch-http-token-{}", std::process::id()));
+        std::fs::write(&file, "first\n").expect("a file");
+        let token = Token::from_file(&file).expect("a token");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let address = listener.local_addr().expect("an address");
+            let access = Access::default().with_token(token.clone());
+            tokio::spawn(serve_with(listener, access, 1000, async |_| answer(StatusCode::OK, "")));
+            let client =
+                |user: &str| Endpoint::new(&format!("http://{user}{address}/"), None).expect("a URL");
+            let status = async |client: Endpoint| client.get(1000).await.expect("a response").status();
+            let fixed = |text: &str| client("").with_token(Token::new(text).expect("a token"));
+            assert_eq!(status(client("")).await, 401);
+            assert_eq!(status(fixed("firs")).await, 401);
+            assert_eq!(status(fixed("first")).await, 200);
+            assert_eq!(status(client("anyone:first@")).await, 200);
+            std::fs::write(&file, "second").expect("a file");
+            assert_eq!(status(fixed("first")).await, 401);
+            assert_eq!(status(client("").with_token(token)).await, 200);
+            std::fs::remove_file(&file).expect("a file");
+            assert_eq!(status(fixed("second")).await, 503);
         });
     }
 

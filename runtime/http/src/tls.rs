@@ -1,0 +1,82 @@
+//! TLS for the server and the client.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+
+#[derive(Clone)]
+pub(crate) struct Acceptor(TlsAcceptor);
+
+impl Acceptor {
+    pub fn new(certificate: &Path, key: &Path) -> Result<Acceptor, String> {
+        let chain = certificates(certificate)?;
+        // The parser's errors quote lines of the file, which is secret.
+        let private = PrivateKeyDer::from_pem_slice(&read(key)?)
+            .map_err(|_| format!("{} holds no unencrypted private key in PEM format", key.display()))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))
+            .map_err(|error| {
+                format!("cannot use {} with the key {}: {error}", certificate.display(), key.display())
+            })?;
+        Ok(Acceptor(TlsAcceptor::from(Arc::new(config))))
+    }
+
+    pub async fn accept(&self, socket: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
+        self.0.accept(socket).await
+    }
+}
+
+pub(crate) struct Connector {
+    connector: TlsConnector,
+    host: ServerName<'static>,
+}
+
+impl Connector {
+    /// Trusts the authorities in a file, or else those of the system.
+    pub fn new(host: &str, authority: Option<&Path>) -> Result<Connector, String> {
+        let host = ServerName::try_from(host.to_string()).map_err(|_| "the URL has an invalid host name")?;
+        let trusted = match authority {
+            Some(path) => certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted);
+        if roots.is_empty() {
+            return Err(match authority {
+                Some(path) => format!("{} holds no valid certificate", path.display()),
+                None => {
+                    "the system has no certificate authorities: install them, or set SSL_CERT_FILE".into()
+                }
+            });
+        }
+        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Connector { connector: TlsConnector::from(Arc::new(config)), host })
+    }
+
+    pub async fn connect(&self, socket: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
+        self.connector.connect(self.host.clone(), socket).await
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = read(path)?;
+    let all: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    all.ok()
+        .filter(|all| !all.is_empty())
+        .ok_or_else(|| format!("{} holds no certificate in PEM format", path.display()))
+}
