@@ -1,5 +1,6 @@
 //! What a function does, step by step.
 
+use crate::failure;
 use crate::replay::{PATIENCE, Past, Scope, Workflow, locked};
 use crate::step::{
     ABORT, BEGIN, CANCEL, Given, Job, NOTED, Op, Owner, Place, READ, RUN, Step, Text, child, marked,
@@ -7,7 +8,7 @@ use crate::step::{
 use crate::tx::Tx;
 use anabranch::calls::CallId;
 use anabranch::core::data::StableHasher;
-use anabranch::{Data, kept};
+use anabranch::{Bytes, Data, kept};
 use std::convert::Infallible;
 use std::fmt::{self, Display};
 use std::future::{pending, poll_fn};
@@ -143,6 +144,30 @@ impl Display for TimedOut {
 }
 impl std::error::Error for TimedOut {}
 
+/// Why a step did not happen.
+pub(crate) enum Interrupt {
+    Cancelled,
+    TimedOut(TimedOut),
+}
+
+/// Runs steps until they are over or interrupted. For callers that keep track of their own [`Scope`].
+pub(crate) async fn interruptible<F: Future>(past: &Mutex<Past>, steps: F) -> Result<F::Output, Interrupt> {
+    let mut steps = pin!(steps);
+    poll_fn(|cx| {
+        if let Poll::Ready(value) = steps.as_mut().poll(cx) {
+            return Poll::Ready(Ok(value));
+        }
+        let mut past = locked(past);
+        if past.take_cancelled() {
+            return Poll::Ready(Err(Interrupt::Cancelled));
+        }
+        past.timed_out
+            .take()
+            .map_or(Poll::Pending, |timed_out| Poll::Ready(Err(Interrupt::TimedOut(timed_out))))
+    })
+    .await
+}
+
 /// See [`Ctx::way`].
 pub(crate) struct Way {
     past: Arc<Mutex<Past>>,
@@ -168,6 +193,19 @@ pub struct Ctx {
 impl Ctx {
     pub(crate) fn new(past: Arc<Mutex<Past>>) -> Ctx {
         Ctx { past }
+    }
+
+    pub(crate) fn past(&self) -> Arc<Mutex<Past>> {
+        self.past.clone()
+    }
+
+    pub(crate) fn scope(&self) -> Scope {
+        locked(&self.past).scope
+    }
+
+    /// Sets the scope of the following steps, and gives the previous one.
+    pub(crate) fn enter(&mut self, scope: Scope) -> Scope {
+        std::mem::replace(&mut locked(&self.past).scope, scope)
     }
 
     /// For what is done outside in the step of this name, and has to wait there.
@@ -293,13 +331,18 @@ impl Ctx {
         time: Duration,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
     ) -> Result<T, TimedOut> {
-        let now = locked(&self.past).now;
-        let until = self.noted("time limit", now + millis(time)).await;
+        let until = self.deadline(time).await;
         let outer = locked(&self.past).scope;
         // Of two limits the earlier one ends first.
         let is_first = outer.limit.is_none_or(|limit| until < limit);
         let scope = Scope { limit: if is_first { Some(until) } else { outer.limit }, ..outer };
         self.scoped(scope, steps, |past| past.timed_out.take_if(|_| is_first)).await
+    }
+
+    /// When a time limit ends that begins at this step.
+    pub(crate) async fn deadline(&mut self, time: Duration) -> u64 {
+        let now = locked(&self.past).now;
+        self.noted("time limit", now + millis(time)).await
     }
 
     /// Runs steps until they are over, or `ends` finds a reason to drop them.
@@ -367,8 +410,7 @@ impl Ctx {
     /// Steps that neither cancelling nor a time limit around them interrupts: these wait until they are over. For steps that undo something, and those
     /// after which something is to be undone.
     pub async fn uninterrupted<T>(&mut self, steps: impl AsyncFnOnce(&mut Ctx) -> T) -> T {
-        let Ok(value) =
-            self.scoped(Scope { sheltered: true, limit: None }, steps, |_| None::<Infallible>).await;
+        let Ok(value) = self.scoped(Scope::UNINTERRUPTED, steps, |_| None::<Infallible>).await;
         value
     }
 
@@ -453,6 +495,13 @@ impl Ctx {
 
     /// Begins a run of a function and goes on. Several of them run at the same time.
     pub async fn spawn<A: Data, R: Data>(&mut self, workflow: Workflow<A, R>, args: A) -> Child<R> {
+        let args = kept::encode(&args);
+        let key = self.begin_run(workflow.name(), args).await;
+        Child { key, types: PhantomData }
+    }
+
+    /// Begins a child run, and gives its key.
+    pub(crate) async fn begin_run(&mut self, function: &str, args: Bytes) -> Text {
         self.leave().await;
         if let Some(left) = self.time_left()
             && self.noted("time is over", left == 0).await
@@ -461,9 +510,9 @@ impl Ctx {
         }
         let Owner { born, run, first } = self.owner();
         let key = child(&run, born, first);
-        let begin = Step::Begin(key.clone(), workflow.name().into(), kept::encode(&args));
-        self.step(&format!("{BEGIN}{}", workflow.name()), begin).await;
-        Child { key, types: PhantomData }
+        let begin = Step::Begin(key.clone(), function.into(), args);
+        self.step(&format!("{BEGIN}{function}"), begin).await;
+        key
     }
 
     /// Waits for its result. If it was cancelled, it is here as if this run were ([`Ctx::unless_cancelled`]). If this run is cancelled
@@ -515,7 +564,7 @@ impl Ctx {
         self.join(run).await
     }
 
-    async fn wait(&mut self, step: &str, mail: Text, time: Duration) -> (u64, Given) {
+    pub(crate) async fn wait(&mut self, step: &str, mail: Text, time: Duration) -> (u64, Given) {
         self.wait_for(step, mail, millis(time), Vec::new()).await
     }
 
@@ -536,14 +585,18 @@ impl Ctx {
     }
 
     async fn touch<K: Data, V: Data>(&mut self, what: &str, table: Table<K, V>, key: K, op: Op) -> Option<V> {
-        self.leave().await;
-        let name = format!("{what} {}", table.name);
-        let at = self.number();
-        let job = Job { owner: self.owner(), at, op };
-        match self.step(&name, Step::Touch(table.place(&key), job.into())).await {
+        let (name, place) = (format!("{what} {}", table.name), table.place(&key));
+        match self.touch_row(&name, place, op).await {
             (_, Given::Nothing) => None,
             (at, given) => Some(self.value(at, &name, given).await),
         }
+    }
+
+    /// One operation on a row, as the step of this name.
+    pub(crate) async fn touch_row(&mut self, name: &str, place: Place, op: Op) -> (u64, Given) {
+        self.leave().await;
+        let job = Job { owner: self.owner(), at: self.number(), op };
+        self.step(name, Step::Touch(place, job.into())).await
     }
 
     /// A transaction that begins now, or a step that is one by itself.
@@ -593,7 +646,7 @@ impl Ctx {
     /// What a step gave, as the function's program understands it now.
     pub(crate) async fn value<T: Data>(&self, at: u64, name: &str, given: Given) -> T {
         let decoded = match &given {
-            Given::Value(bytes) => kept::decode(bytes),
+            Given::Value(bytes) => failure::decode(bytes),
             Given::Late => Err("its time ran out, and the function has no limit there now".into()),
             other => Err(format!("{other:?}")),
         };

@@ -1,17 +1,18 @@
-//! Workflows over plain HTTP, for programs in any language, and a page for people.
+//! Workflows over HTTP, for programs in any language, and a page for people.
 //!
 //! `docs/workflows-operations.md` lists the requests and what each status means.
 //!
-//! Whoever reaches the address may do all this: let it be one of this machine. Pages of other sites are refused.
+//! Without a token ([`serve_with`]), every client that reaches the address has full access. Pages of other sites are refused.
 
 use crate::elsewhere;
+use crate::failure::final_error;
 use crate::replay::{ANY, answer_to, args_of, result_of};
 use crate::service::{Listed, Refused, Workflows};
-use crate::step::{Given, NoResult, Run, State, Text};
+use crate::step::{Given, NoResult, Run, State, Text, is_free};
 use anabranch::core::data::Schema;
-use anabranch::json::{parse, read, write};
+use anabranch::json::{parse, read};
 use anabranch::kept;
-use anabranch_http::Answer;
+use anabranch_http::{Access, Answer};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
@@ -33,11 +34,16 @@ const SOON: Duration = Duration::from_secs(5);
 
 /// Takes requests for as long as it is polled.
 pub async fn serve(listener: TcpListener, workflows: Arc<Workflows>) {
+    serve_with(listener, Access::default(), workflows).await
+}
+
+/// Like [`serve`], with a token or TLS.
+pub async fn serve_with(listener: TcpListener, access: Access, workflows: Arc<Workflows>) {
     let respond = move |request| {
         let workflows = workflows.clone();
         async move { respond(&workflows, request).await }
     };
-    anabranch_http::serve(listener, BODY, respond).await
+    anabranch_http::serve_with(listener, access, BODY, respond).await
 }
 
 /// What is wrong with a request.
@@ -45,6 +51,10 @@ type Wrong = (StatusCode, String);
 
 fn wrong(why: impl Into<String>) -> Wrong {
     (StatusCode::BAD_REQUEST, why.into())
+}
+
+fn too_large(why: String) -> Wrong {
+    (StatusCode::PAYLOAD_TOO_LARGE, why)
 }
 
 /// Waits for what nodes answer at once. If that does not come, it says why.
@@ -107,17 +117,20 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
         .collect();
     let path = path.map_err(|_| wrong("the path is not written in UTF-8"))?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
+    if let ["runs", run, ..] = &path[..] {
+        workflows.fits_request(run.len()).map_err(too_large)?;
+    }
     match (&parts.method, &path[..]) {
         (&Method::GET, [""]) => Ok((StatusCode::OK, None)),
         (&Method::POST | &Method::PUT, ["call", function, run]) => {
-            let schema = workflows.inside(&args_of(function)).ok_or_else(|| {
+            let shape = workflows.inside(&args_of(function)).ok_or_else(|| {
                 wrong(format!(
                     "there is no function `{function}`, or this process does not know what it takes"
                 ))
             })?;
-            let args = write(&schema, &sent(&schema, &body)?)
-                .and_then(|args| workflows.readable(function, args))
-                .map_err(|why| wrong(format!("`{function}` takes `{schema}`: {why}")))?;
+            let args = shape
+                .encode(&sent(&shape.schema, &body)?)
+                .map_err(|why| wrong(format!("`{function}` takes `{}`: {why}", shape.schema)))?;
             if parts.method == Method::PUT {
                 let begun = soon(workflows, workflows.start_raw(run, function, args)).await?;
                 return begun
@@ -135,9 +148,12 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
             };
             match result {
                 Ok(result) => {
+                    if let Some(message) = final_error(&result) {
+                        return Err((StatusCode::UNPROCESSABLE_ENTITY, message));
+                    }
                     // Whoever knows what it takes knows what it gives.
-                    let schema = workflows.inside(&result_of(function));
-                    match schema.map_or(Ok(Value::Null), |schema| read(&schema, &result)) {
+                    let shape = workflows.inside(&result_of(function));
+                    match shape.map_or(Ok(Value::Null), |shape| shape.decode(&result)) {
                         Ok(result) => Ok((StatusCode::OK, Some(result))),
                         Err(why) => {
                             Err((StatusCode::INTERNAL_SERVER_ERROR, format!("the result of {run:?}: {why}")))
@@ -164,10 +180,14 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
             let found = find(workflows, run).await?;
             Ok((StatusCode::OK, Some(describe(workflows, run, &found))))
         }
-        (&Method::POST, ["runs", run, "signal", signal]) => {
+        (&Method::POST, ["runs", run, "signal", name @ ..]) => {
+            let signal = &name.join("/");
+            if !is_free(signal) {
+                return Err(wrong("a signal's name must not be empty or contain a `/`"));
+            }
             let function = find(workflows, run).await?.function;
             let known = |signal: &str| workflows.inside(&answer_to(signal, &function));
-            let schema = known(signal).or_else(|| known(ANY)).ok_or_else(|| {
+            let shape = known(signal).or_else(|| known(ANY)).ok_or_else(|| {
                 if workflows.inside(&args_of(&function)).is_none() {
                     let why = format!("this process has no function `{function}`: start it with that, and ask again");
                     return (StatusCode::SERVICE_UNAVAILABLE, why);
@@ -176,8 +196,10 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                     "nothing says that `{function}` waits for `{signal}`: if that is its name, register the function with `.hears(..)`"
                 ))
             })?;
-            let value = write(&schema, &sent(&schema, &body)?)
-                .map_err(|why| wrong(format!("`{signal}` takes `{schema}`: {why}")))?;
+            let value = shape
+                .encode(&sent(&shape.schema, &body)?)
+                .map_err(|why| wrong(format!("`{signal}` takes `{}`: {why}", shape.schema)))?;
+            workflows.fits_request(run.len() + signal.len() + value.len()).map_err(too_large)?;
             let took = workflows.signal_raw(run, signal, value);
             taken(workflows, run, took, &format!("has another answer to {signal:?}")).await
         }
@@ -214,7 +236,7 @@ fn sent(schema: &Schema, body: &[u8]) -> Result<Value, Wrong> {
 
 /// A value whose shape may be known. Otherwise it is told how long it is.
 fn told(workflows: &Workflows, name: &str, bytes: &[u8]) -> Value {
-    let known = workflows.inside(name).and_then(|schema| read(&schema, bytes).ok());
+    let known = workflows.inside(name).and_then(|shape| shape.decode(bytes).ok());
     known.unwrap_or_else(|| json!(format!("{} bytes", bytes.len())))
 }
 
@@ -274,7 +296,10 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
         "run": run, "function": &*found.function, "since": found.born, "state": word, "about": about, "steps": steps,
     });
     match &found.state {
-        State::Done(result) => all["result"] = told(workflows, &result_of(&found.function), result),
+        State::Done(result) => match final_error(result) {
+            Some(message) => all["error"] = json!(message),
+            None => all["result"] = told(workflows, &result_of(&found.function), result),
+        },
         // One that was cancelled before it began has none.
         State::Cancelled if found.function.is_empty() => return all,
         _ => {}

@@ -37,18 +37,22 @@
 
 mod ctx;
 mod elsewhere;
+mod failure;
 pub mod http;
 mod replay;
 #[path = "workflows.rs"]
 pub mod rules;
 mod service;
+mod signature;
 pub mod step;
 mod text;
 mod tx;
 mod workers;
 
+pub use anabranch_http::{Access, Endpoint, Token};
 pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use elsewhere::said;
+pub use failure::final_error;
 pub use replay::{Definition, Workflow, protocol, with_rules};
 pub use service::{Listed, Refused, Workflows};
 pub use step::NoResult;

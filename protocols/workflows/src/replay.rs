@@ -5,13 +5,15 @@
 //! all steps so far, and comes to the same place.
 
 use crate::ctx::{Ctx, Signal, TimedOut};
+use crate::elsewhere::Remote;
 use crate::rules::workflows;
+use crate::signature::{Shape, Signature, Signatures};
 use crate::step::{
     ABORT, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write, marked, shown,
 };
 use crate::workers::Elsewhere;
 use anabranch::calls::{CallId, Function, equip, panicked};
-use anabranch::core::data::{Schema, StableHasher};
+use anabranch::core::data::StableHasher;
 use anabranch::core::id::Req;
 use anabranch::core::node::Protocol;
 use anabranch::json::Json;
@@ -68,42 +70,42 @@ impl<A: Data, R: Data> Workflow<A, R> {
             let result = function(ctx, args);
             Ok(Box::pin(async move { kept::encode(&result.await) }))
         };
-        let shapes = vec![(args_of(self.name), A::schema()), (result_of(self.name), R::schema())];
-        Definition {
-            name: self.name,
-            shapes,
-            begin: Box::new(begin),
-            reads: |args| kept::decode::<A>(args).map(drop),
-        }
+        Definition::new(self.signature(None), Box::new(begin))
+    }
+
+    pub(crate) fn signature(self, remote: Option<Remote>) -> Arc<Signature> {
+        Arc::new(Signature { name: self.name, arguments: Shape::of::<A>(), result: Shape::of::<R>(), remote })
     }
 }
 
 /// A function with its name.
 pub struct Definition {
-    name: &'static str,
+    signature: Arc<Signature>,
     /// The shapes of what it takes, gives and is told, for tools.
-    shapes: Vec<(String, Schema)>,
-    begin: Box<dyn Fn(Ctx, &Bytes) -> Result<Running, String> + Send + Sync>,
-    reads: Reads,
+    pub(crate) shapes: Vec<(String, Shape)>,
+    begin: Begin,
 }
 
-/// Whether a function can read these arguments. Their shape does not tell: that of a map is a list's.
-pub(crate) type Reads = fn(&[u8]) -> Result<(), String>;
+type Begin = Box<dyn Fn(Ctx, &Bytes) -> Result<Running, String> + Send + Sync>;
 
 impl Definition {
-    pub(crate) fn reads(&self) -> (&'static str, Reads) {
-        (self.name, self.reads)
+    pub(crate) fn new(signature: Arc<Signature>, begin: Begin) -> Definition {
+        let shapes = vec![
+            (args_of(signature.name), signature.arguments.clone()),
+            (result_of(signature.name), signature.result.clone()),
+        ];
+        Definition { signature, shapes, begin }
     }
 
     /// Says that the function waits for this signal, so that people can answer it with `anabranch workflows signal` and over HTTP.
     pub fn hears<T: Data>(mut self, signal: Signal<T>) -> Definition {
-        self.shapes.push((answer_to(signal.name(), self.name), T::schema()));
+        self.shapes.push((answer_to(signal.name(), self.signature.name), Shape::of::<T>()));
         self
     }
 
     /// It waits for signals that only it knows.
     pub(crate) fn hears_anything(mut self) -> Definition {
-        self.shapes.push((answer_to(ANY, self.name), Json::schema()));
+        self.shapes.push((answer_to(ANY, self.signature.name), Shape::of::<Json>()));
         self
     }
 }
@@ -126,7 +128,7 @@ pub(crate) fn answer_to(signal: &str, function: &str) -> String {
     format!("answer to {signal} in {function}")
 }
 
-type Running = Pin<Box<dyn Future<Output = Bytes> + Send>>;
+pub(crate) type Running = Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
 /// The arguments of the calls: a [`Turn`], but for what it may do.
 type Advance = (Text, u64, u64, u64, Told);
@@ -168,8 +170,8 @@ pub fn with_rules(
         function.model(move |args| pure.model(turn(args))).within(PATIENCE).at_once(AT_ONCE)
     };
     let mut advance = function("advance", false).early();
-    for (name, schema) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
-        advance = advance.carries(name, schema);
+    for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
+        advance = advance.carries(name, shape.schema);
     }
     let outside = function("outside", true);
     let meet = Function::new("meet", move |_, (_, _, report): (u64, Req, Report)| {
@@ -183,6 +185,7 @@ pub fn with_rules(
 /// Runs functions.
 pub(crate) struct Worker {
     all: BTreeMap<&'static str, Definition>,
+    signatures: Signatures,
     kept: Mutex<Kept>,
 }
 
@@ -190,12 +193,13 @@ impl Worker {
     /// # Panics
     /// If two functions have one name.
     pub fn new(definitions: impl IntoIterator<Item = Definition>) -> Worker {
-        let mut all = BTreeMap::new();
+        let (mut all, mut signatures) = (BTreeMap::new(), BTreeMap::new());
         for definition in definitions {
-            let name = definition.name;
+            let name = definition.signature.name;
+            signatures.insert(name, definition.signature.clone());
             assert!(all.insert(name, definition).is_none(), "there are two workflows `{name}`");
         }
-        Worker { all, kept: Mutex::default() }
+        Worker { all, signatures: Arc::new(signatures), kept: Mutex::default() }
     }
 
     /// The names of its functions.
@@ -277,7 +281,8 @@ impl Worker {
     ) -> Result<Replay, String> {
         let definition =
             self.all.get(function).ok_or_else(|| format!("the program has no workflow `{function}`"))?;
-        let past = Arc::new(Mutex::new(Past { run, born, at, steps: what_counts(log), ..Past::default() }));
+        let (steps, functions) = (what_counts(log), self.signatures.clone());
+        let past = Arc::new(Mutex::new(Past { run, born, functions, at, steps, ..Past::default() }));
         let running = (definition.begin)(Ctx::new(past.clone()), args)?;
         Ok(Replay { past, running, over: false })
     }
@@ -394,6 +399,10 @@ pub(crate) struct Scope {
     pub limit: Option<u64>,
 }
 
+impl Scope {
+    pub const UNINTERRUPTED: Scope = Scope { sheltered: true, limit: None };
+}
+
 /// What a function has behind it.
 #[derive(Default)]
 pub(crate) struct Past {
@@ -401,6 +410,8 @@ pub(crate) struct Past {
     pub run: Text,
     /// When it began.
     pub born: u64,
+    /// The functions that it can call by name.
+    pub functions: Signatures,
     /// The time at its node when this turn began.
     pub now: u64,
     /// It may do one thing outside.
@@ -501,6 +512,13 @@ impl Past {
     /// A step outside has its result.
     pub fn did(&mut self, name: &str) {
         *self.done.entry(name.into()).or_default() += 1;
+    }
+
+    /// Takes back the last [`did`](Past::did): the next step of this name gets the same id.
+    pub fn did_not(&mut self, name: &str) {
+        if let Some(count) = self.done.get_mut(name) {
+            *count = count.saturating_sub(1);
+        }
     }
 
     /// The function fails: the first reason counts.

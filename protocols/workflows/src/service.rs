@@ -1,12 +1,13 @@
 //! Workflows in a program.
 
 use crate::ctx::Signal;
-use crate::replay::{Definition, Reads, Worker, Workflow, protocol};
+use crate::failure::final_error;
+use crate::replay::{Definition, Worker, Workflow, protocol};
 use crate::rules::workflows::{self, Client};
+use crate::signature::Shape;
 use crate::step::{Given, NoResult, Run, State, Text, Told};
 use anabranch::client::{CallError, ConnectError};
 use anabranch::control::{AskError, Control};
-use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
@@ -29,7 +30,9 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// The deployment file in a program's folder.
 const FILE: &str = "workflows.toml";
 
-/// What else is in a request: its key, say.
+/// What a request needs besides its texts and its value: headers and length prefixes.
+const ENVELOPE: usize = 128;
+/// Arguments leave this much of a frame free.
 const HEAD: usize = 4096;
 
 /// Begins runs and waits for them. Tasks and threads can share it.
@@ -40,15 +43,17 @@ pub struct Workflows {
     deployment: Deployment,
     /// With the functions that this process knows.
     protocol: &'static dyn Protocol,
-    reads: BTreeMap<&'static str, Reads>,
+    /// What those functions take, give and are told.
+    shapes: BTreeMap<String, Shape>,
 }
 
-/// The protocol with these functions, and what each of them reads.
+/// The protocol with these functions, and their shapes.
 fn with(
     definitions: impl IntoIterator<Item = Definition>,
-) -> (&'static dyn Protocol, BTreeMap<&'static str, Reads>) {
-    let mut reads = BTreeMap::new();
-    (protocol(definitions.into_iter().inspect(|definition| reads.extend([definition.reads()]))), reads)
+) -> (&'static dyn Protocol, BTreeMap<String, Shape>) {
+    let definitions: Vec<Definition> = definitions.into_iter().collect();
+    let shapes = definitions.iter().flat_map(|definition| definition.shapes.clone()).collect();
+    (protocol(definitions), shapes)
 }
 
 impl fmt::Display for NoResult {
@@ -91,7 +96,7 @@ impl Workflows {
         folder: impl AsRef<Path>,
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
-        let (protocol, reads) = with(definitions);
+        let (protocol, shapes) = with(definitions);
         // It may have been rescaled, and workers look for it where it was.
         let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
         let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
@@ -116,7 +121,7 @@ impl Workflows {
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
         let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;
-        Ok(Workflows { node: Some((node.tended()?, told)), protocol, reads, ..found })
+        Ok(Workflows { node: Some((node.tended()?, told)), protocol, shapes, ..found })
     }
 
     /// Uses nodes that run elsewhere, and their functions.
@@ -131,14 +136,14 @@ impl Workflows {
             node: None,
             deployment: deployment.clone(),
             protocol: workflows::protocol(),
-            reads: BTreeMap::new(),
+            shapes: BTreeMap::new(),
         })
     }
 
     /// Knows what functions that run elsewhere take and give, to speak of them [over HTTP](crate::http).
     pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
-        let (protocol, reads) = with(definitions);
-        Workflows { protocol, reads, ..self }
+        let (protocol, shapes) = with(definitions);
+        Workflows { protocol, shapes, ..self }
     }
 
     /// Runs functions for the nodes, in this process, until `stop` is over; then it ends the steps that it has begun, and comes back. Any number of
@@ -170,14 +175,9 @@ impl Workflows {
         let _ = catch_unwind(AssertUnwindSafe(play));
     }
 
-    /// These arguments, unless this process knows that the function could not read them.
-    pub(crate) fn readable(&self, function: &str, args: Bytes) -> Result<Bytes, String> {
-        self.reads.get(function).map_or(Ok(()), |reads| reads(&args)).map(|()| args)
-    }
-
     /// The shape of what a run takes, gives, or is told.
-    pub(crate) fn inside(&self, name: &str) -> Option<Schema> {
-        self.protocol.functions()?.inside(name)
+    pub(crate) fn inside(&self, name: &str) -> Option<&Shape> {
+        self.shapes.get(name)
     }
 
     /// Begins a run. When this returns, it will come to its end, whatever happens. A run with this key that there is already is
@@ -194,11 +194,22 @@ impl Workflows {
         self.start_raw(key, workflow.name(), kept::encode(&args)).await
     }
 
-    /// No node would read a request that is too long.
-    fn fits(&self, args: &Bytes) -> Result<(), String> {
+    /// No node would read a request that is too long, so it would be retried for ever. `bytes` counts the run's key,
+    /// a function's or signal's name, and the value.
+    pub(crate) fn fits_request(&self, bytes: usize) -> Result<(), String> {
+        let most = self.deployment.limits.frame_bytes.saturating_sub(ENVELOPE);
+        if bytes <= most {
+            return Ok(());
+        }
+        Err(format!(
+            "key, name and value have {bytes} bytes, and there is room for {most} (`frame_bytes` of a deployment)"
+        ))
+    }
+
+    fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), String> {
         let most = self.deployment.limits.frame_bytes.saturating_sub(HEAD);
         if args.len() <= most {
-            return Ok(());
+            return self.fits_request(key.len() + function.len() + args.len());
         }
         Err(format!(
             "the arguments have {} bytes, and there is room for {most} (`frame_bytes` of a deployment)",
@@ -207,7 +218,7 @@ impl Workflows {
     }
 
     pub(crate) async fn start_raw(&self, key: &str, function: &str, args: Bytes) -> Result<(), Refused> {
-        self.fits(&args).map_err(Refused)?;
+        self.fits(key, function, &args).map_err(Refused)?;
         loop {
             match self.client.launch(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(Refused(why)),
@@ -220,7 +231,7 @@ impl Workflows {
     /// The same, and waits for the result, as long as it takes. Results are known for a day (the deployment's `keep`).
     ///
     /// # Errors
-    /// If the run was cancelled, if the key contains a `/`, or if it is that of a run of another function.
+    /// If the run was cancelled or ended with a [final error](crate::final_error), if the key contains a `/`, or if it is that of a run of another function.
     pub async fn run<A: Data, R: Data>(
         &self,
         workflow: Workflow<A, R>,
@@ -228,11 +239,13 @@ impl Workflows {
         args: A,
     ) -> Result<R, NoResult> {
         let result = self.run_raw(key, workflow.name(), kept::encode(&args)).await?;
-        kept::decode(&result).map_err(|why| NoResult::Refused(format!("the result of {key:?}: {why}")))
+        kept::decode(&result).map_err(|why| {
+            NoResult::Refused(final_error(&result).unwrap_or_else(|| format!("the result of {key:?}: {why}")))
+        })
     }
 
     pub(crate) async fn run_raw(&self, key: &str, function: &str, args: Bytes) -> Result<Bytes, NoResult> {
-        self.fits(&args).map_err(NoResult::Refused)?;
+        self.fits(key, function, &args).map_err(NoResult::Refused)?;
         loop {
             match self.client.run(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(why),
@@ -244,9 +257,14 @@ impl Workflows {
     }
 
     /// Answers a run that waits for this, now or later ([`Ctx::signal`](crate::Ctx::signal)). The first answer counts. `false`: there is
-    /// no such run, or it is over.
+    /// no such run, it is over, or the value is too large for a request.
     pub async fn signal<T: Data>(&self, key: &str, signal: Signal<T>, value: T) -> bool {
-        self.signal_raw(key, signal.name(), kept::encode(&value)).await
+        let value = kept::encode(&value);
+        if let Err(why) = self.fits_request(key.len() + signal.name().len() + value.len()) {
+            tracing::warn!(run = ?key, "the signal `{}` was not sent: {why}", signal.name());
+            return false;
+        }
+        self.signal_raw(key, signal.name(), value).await
     }
 
     pub(crate) async fn signal_raw(&self, key: &str, signal: &str, value: Bytes) -> bool {

@@ -32,7 +32,7 @@ impl<'c> Tx<'c> {
     /// Reads a row, as this transaction has left it.
     pub async fn get<K: Data, V: Data>(&mut self, table: Table<K, V>, key: impl Into<K>) -> Option<V> {
         let place = table.place(&key.into());
-        let value = self.row(&place).await.value.clone()?;
+        let value = self.read(&place).await?;
         match kept::decode(&value) {
             Ok(value) => Some(value),
             // Says so, and goes no further.
@@ -91,7 +91,16 @@ impl<'c> Tx<'c> {
         self.owner = None;
     }
 
-    async fn write(&mut self, place: Place, value: Option<Bytes>) {
+    /// For steps between those on rows. They must have no effect, because the transaction may restart.
+    pub(crate) fn ctx(&mut self) -> &mut Ctx {
+        self.ctx
+    }
+
+    pub(crate) async fn read(&mut self, place: &Place) -> Option<Bytes> {
+        self.row(place).await.value.clone()
+    }
+
+    pub(crate) async fn write(&mut self, place: Place, value: Option<Bytes>) {
         *self.row(&place).await = Row { value, written: true };
     }
 

@@ -3,7 +3,7 @@
 mod browser;
 
 use anabranch::json::Json;
-use anabranch_workflows::{Ctx, Definition, Signal, Workflow, Workflows, http};
+use anabranch_workflows::{Ctx, Definition, Signal, Table, Workflow, Workflows, http};
 use browser::Browser;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -129,6 +129,66 @@ fn what_makes_no_sense_is_refused() {
     });
 }
 
+#[test]
+#[ignore = "slow; CI runs it"]
+fn a_signal_is_delivered_or_refused() {
+    const TEXT: Signal<String> = Signal::new("text");
+    const MAP: Signal<BTreeMap<u64, u64>> = Signal::new("map");
+    let length = Workflow::<(), u64>::new("length");
+    let length = length.is(async |mut ctx: Ctx, _: ()| ctx.signal(TEXT).await.len() as u64);
+    served("http-signal", vec![length.hears(TEXT).hears(MAP)], async |server: Server| {
+        server.json("PUT /call/length/a", Value::Null).await;
+        for name in ["", "a%2Fb", "a/b"] {
+            server.refused(&format!("POST /runs/a/signal/{name}"), "1", 400, "must not be empty").await;
+        }
+        server.refused("POST /runs/a/signal/map", "[[2, 0], [1, 0]]", 400, "not ascending").await;
+        let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes));
+        server.refused("POST /runs/a/signal/text", &text((16 << 20) - 40), 413, "`frame_bytes`").await;
+        let large = (16 << 20) - 150;
+        // On a slow machine the node may not respond in time, and the signal is sent again.
+        let mut status = 503;
+        while status == 503 {
+            status = server.ask("POST /runs/a/signal/text", "", &text(large)).await.0;
+        }
+        assert!(status == 202 || status == 409, "{status}");
+        assert_eq!(server.json("POST /call/length/a", Value::Null).await, large);
+    });
+}
+
+/// A function that gives this response to every request.
+async fn responding(listener: TcpListener, response: Value) {
+    let respond = move |_| ready(anabranch_http::answer(hyper::StatusCode::OK, response.to_string()));
+    anabranch_http::serve(listener, 1 << 20, respond).await
+}
+
+/// The Python package's tests cover the rest of the protocol.
+#[test]
+fn rust_and_http_functions_call_each_other() {
+    const PARENT: Workflow<(), Result<u64, String>> = Workflow::new("parent");
+    const REMOTE: Workflow<(), Result<u64, String>> = Workflow::new("remote");
+    const COUNT: Workflow<i64, i64> = Workflow::new("count");
+    const CALLS: Table<(), i64> = Table::new("calls");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    listener.set_nonblocking(true).expect("a socket");
+    let functions = vec![
+        PARENT.is(async |mut ctx: Ctx, _: ()| ctx.call(REMOTE, ()).await),
+        REMOTE.at(&format!("http://{}/", listener.local_addr().expect("an address"))).expect("a URL"),
+        COUNT.is(async |mut ctx: Ctx, n: i64| ctx.add(CALLS, (), n).await),
+    ];
+    served("http-mixed", functions, |server| async move {
+        let commands = json!([
+            { "do": "sleep", "seconds": -0.5 },
+            { "do": "call", "function": "count", "arguments": 7 },
+            { "do": "fail", "error": "sold out" },
+        ]);
+        let listener = TcpListener::from_std(listener).expect("a socket");
+        tokio::spawn(responding(listener, json!({ "version": 2, "commands": commands })));
+        assert_eq!(server.json("POST /call/parent/a", Value::Null).await, json!({ "Err": "sold out" }));
+        server.refused("POST /call/remote/b", "null", 422, "sold out").await;
+        assert_eq!(server.json("POST /call/count/c", json!(0)).await, 14);
+    });
+}
+
 /// A program that ends with the test.
 struct Python(Child);
 
@@ -229,6 +289,9 @@ fn a_person_sees_and_answers_runs_on_the_page() {
 
             page.is(&choose("order-2"));
             page.until("$('one').querySelector('h2')?.innerText === 'order-2'");
+            page.is("asks = 0; confirm = () => ++asks > 1; sent = []; send = act; act = (...all) => (sent.push(all[0]), send(...all))");
+            page.is(&press("Cancel"));
+            assert_eq!(page.is("[asks, sent]"), json!([1, []]));
             page.is(&press("Cancel"));
             page.until(&line("order-2", "cancelled"));
 

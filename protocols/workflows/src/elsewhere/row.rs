@@ -1,0 +1,45 @@
+//! How the JSON rows of HTTP functions are stored.
+
+use crate::step::{Given, Op, Place};
+use anabranch::json::Json;
+use anabranch::{Bytes, kept};
+use serde_json::Value;
+
+/// A function's tables belong to the part of its name before the first dot. No other function can name them.
+pub(super) fn place(function: &str, table: &str, key: &Value) -> Place {
+    let owner = function.split_once('.').map_or(function, |(owner, _)| owner);
+    Place { table: format!("{owner}.{table}").into(), key: kept::encode(&Json(key.to_string())) }
+}
+
+/// Null is an absent row. Integers are stored as `i64`, so that the row's node can add to them.
+pub(super) fn encode(value: &Value) -> Option<Bytes> {
+    match value.as_i64() {
+        Some(number) => Some(kept::encode(&number)),
+        None if value.is_null() => None,
+        None => Some(kept::encode(&Json(value.to_string()))),
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<Value, String> {
+    if let Ok(number) = kept::decode::<i64>(bytes) {
+        return Ok(Value::from(number));
+    }
+    let Json(text) = kept::decode::<Json>(bytes).map_err(|_| "the row holds a Rust value, not JSON")?;
+    serde_json::from_str(&text).map_err(|error| error.to_string())
+}
+
+/// What the function is told about an operation: a value, or a final error.
+pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, String> {
+    let found = match given {
+        Given::Value(bytes) => Some(bytes),
+        _ => None,
+    };
+    match (op, found) {
+        (Op::Replace(expected, _), found) => Ok(Value::Bool(found == *expected)),
+        (_, None) => Ok(Value::Null),
+        (Op::Add(_), Some(sum)) => kept::decode::<i64>(&sum)
+            .map(Value::from)
+            .map_err(|_| "cannot add to a row that does not hold a 64-bit integer".to_string()),
+        (_, Some(bytes)) => decode(&bytes),
+    }
+}

@@ -1,0 +1,143 @@
+//! Version 1 of the protocol: each request may perform an external step, and each response is one step.
+
+use super::command::Position;
+use super::invocation::{Invocation, Permit};
+use super::{ASK, Said, VERSION_2, millis};
+use crate::ctx::{Ctx, interruptible};
+use crate::signature::Shape;
+use crate::step::is_free;
+use anabranch::Bytes;
+use anabranch::json::Json;
+use serde_json::{Value, json};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+/// Gives the function's result, or `None` once the function has responded in version 2.
+pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<Bytes> {
+    let past = ctx.past();
+    let last = loop {
+        let step = interruptible(&past, next(ctx, invocation)).await;
+        match step {
+            Ok(ControlFlow::Continue(step)) => invocation.record(step),
+            Ok(ControlFlow::Break(said)) => break said,
+            // Version 1 has no time limits.
+            Err(_) => invocation.record(json!({ "cancelled": true })),
+        }
+    };
+    if let Some(reply) = last.reply() {
+        invocation.accept(reply);
+        return None;
+    }
+    let Said::Done(Json(result)) = last else { return ctx.give_up().await };
+    let result = serde_json::from_str::<Value>(&result).map_err(|error| error.to_string());
+    let result = result.and_then(|result| invocation.function.result.encode(&result));
+    match result {
+        Ok(result) => Some(result),
+        Err(why) => ctx.fail(format!("its result: {why}")).await,
+    }
+}
+
+/// The function's next step, as it is told of it later; or the response that ends version 1.
+async fn next(ctx: &mut Ctx, invocation: &Invocation) -> ControlFlow<Said, Value> {
+    let way = ctx.way(ASK);
+    let said: Said = ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, way)).await;
+    ControlFlow::Continue(match said {
+        Said::Did(name, Json(value)) if name != VERSION_2 => {
+            json!({ "step": name, "value": serde_json::from_str::<Value>(&value).unwrap_or_default() })
+        }
+        Said::Sleep(ms) => {
+            ctx.sleep(Duration::from_millis(ms)).await;
+            json!({ "step": "sleep", "value": null })
+        }
+        Said::Signal(name, ms) => {
+            let value = signal(ctx, &name, Duration::from_millis(ms)).await;
+            json!({ "step": format!("signal {name}"), "value": value })
+        }
+        last => return ControlFlow::Break(last),
+    })
+}
+
+/// A signal's value, or null after `within`. A time of zero is no limit.
+pub(super) async fn signal(ctx: &mut Ctx, name: &str, within: Duration) -> Value {
+    let answer: Option<Json> = ctx.answer(name, within).await;
+    answer.and_then(|Json(text)| serde_json::from_str::<Value>(&text).ok()).unwrap_or_default()
+}
+
+/// What is wrong is found before it is kept, so that the function can be put right.
+pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, String> {
+    let name = |value: &Value| {
+        value.as_str().filter(|name| *name != VERSION_2).map(str::to_string).ok_or("a name is a string")
+    };
+    let ms = |value: &Value| value.as_f64().map(millis).ok_or("a time is a number of seconds");
+    let members = answer.as_object().ok_or("an object is expected")?;
+    let forms = [&["result"][..], &["step", "value"], &["sleep"], &["signal", "within"], &["cancelled"]];
+    let form = forms.into_iter().find(|form| members.contains_key(form[0])).unwrap_or_default();
+    if let Some(other) = members.keys().find(|name| !form.is_empty() && !form.contains(&name.as_str())) {
+        return Err(format!("`{}` has no field `{other}` beside it", form[0]));
+    }
+    if let Some(value) = members.get("result") {
+        result.encode(value)?;
+        return Ok(Said::Done(Json(value.to_string())));
+    }
+    if let Some(step) = members.get("step") {
+        let value = members.get("value").unwrap_or(&Value::Null);
+        return Ok(Said::Did(name(step)?, Json(value.to_string())));
+    }
+    if let Some(time) = members.get("sleep") {
+        return Ok(Said::Sleep(ms(time)?));
+    }
+    if let Some(signal) = members.get("signal") {
+        let signal = name(signal)?;
+        if !is_free(&signal) {
+            return Err("a signal has a name without a `/`".into());
+        }
+        let within = members
+            .get("within")
+            .filter(|time| !time.is_null())
+            .map_or(Ok(0), |time| ms(time).map(|ms| ms.max(1)))?;
+        return Ok(Said::Signal(signal, within));
+    }
+    match members.get("cancelled") {
+        Some(Value::Bool(true)) => Ok(Said::Cancelled),
+        _ => Err("one of `result`, `step`, `sleep`, `signal` and `cancelled` is expected".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn answers(answer: Value, expected: Result<Said, &str>) {
+        match (understand(&answer, &Shape::of::<u64>()), expected) {
+            (Err(why), Err(part)) => assert!(why.contains(part), "{why}"),
+            (said, expected) => assert_eq!(said, expected.map_err(str::to_string)),
+        }
+    }
+
+    #[test]
+    fn answers_of_functions() {
+        answers(json!({ "result": 3 }), Ok(Said::Done(Json("3".into()))));
+        answers(json!({ "step": "pay", "value": [1] }), Ok(Said::Did("pay".into(), Json("[1]".into()))));
+        answers(json!({ "step": "pay" }), Ok(Said::Did("pay".into(), Json("null".into()))));
+        answers(json!({ "sleep": 1.5 }), Ok(Said::Sleep(1500)));
+        answers(json!({ "signal": "paid" }), Ok(Said::Signal("paid".into(), 0)));
+        answers(json!({ "signal": "paid", "within": 0 }), Ok(Said::Signal("paid".into(), 1)));
+        answers(json!({ "cancelled": true }), Ok(Said::Cancelled));
+    }
+
+    #[test]
+    fn a_negative_time_has_passed() {
+        answers(json!({ "sleep": -0.5 }), Ok(Said::Sleep(0)));
+        answers(json!({ "signal": "paid", "within": -0.5 }), Ok(Said::Signal("paid".into(), 1)));
+    }
+
+    #[test]
+    fn mistakes_of_functions() {
+        answers(json!({ "result": [3] }), Err("`u64` is expected"));
+        answers(json!({ "sleep": "long" }), Err("number of seconds"));
+        answers(json!({ "signal": "a/b" }), Err("without a `/`"));
+        answers(json!({ "done": 1 }), Err("one of `result`"));
+        answers(json!([]), Err("an object"));
+    }
+}
