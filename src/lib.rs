@@ -39,6 +39,8 @@ mod explain;
 mod fmt;
 #[cfg(feature = "tools")]
 mod graph;
+#[cfg(feature = "protocols")]
+mod http_flags;
 mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
@@ -69,7 +71,7 @@ mod workflows;
 
 use anabranch::core::node::Protocol;
 use args::{Arguments, Command, Migrate, Tool};
-use clap::{CommandFactory, FromArgMatches, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -99,11 +101,14 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     anabranch_log::disk::provide();
     let matches = verbs().get_matches_from(line);
     let preconditions = matches.subcommand_matches("rewrite").is_some_and(|m| m.get_flag("preconditions"));
+    let mut flags = &matches;
+    while let Some((_, inner)) = flags.subcommand() {
+        flags = inner;
+    }
     let outcome = match matches.subcommand_matches("migrate") {
         Some(given) => Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols)),
-        None => {
-            Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, preconditions))
-        }
+        None => Arguments::from_arg_matches(&matches)
+            .map(|args| dispatch(args.command, protocols, preconditions, flags)),
     };
     match outcome.unwrap_or_else(|e| e.exit()) {
         Ok(exit) => exit.into(),
@@ -122,6 +127,10 @@ fn verbs() -> clap::Command {
         .action(clap::ArgAction::SetTrue)
         .help("Also print the preconditions that were checked for each step");
     let command = Arguments::command().mut_subcommand("rewrite", |rewrite| rewrite.arg(preconditions));
+    #[cfg(feature = "protocols")]
+    let command = command
+        .mut_subcommand("read-atomic", read_atomic::attach_flags)
+        .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
     command.subcommand(Migrate::command()).mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) {
             return verb;
@@ -144,7 +153,8 @@ fn end_with_the_reader() {
     }));
 }
 
-fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Result {
+/// `flags` are the arguments of the innermost subcommand, including those that [`verbs`] attaches.
+fn dispatch(command: Command, protocols: &Protocols, preconditions: bool, flags: &ArgMatches) -> Result {
     match command {
         Command::New(args) => new::run(&args),
         Command::Node(args) => node::run(&args, protocols),
@@ -164,11 +174,11 @@ fn dispatch(command: Command, protocols: &Protocols, preconditions: bool) -> Res
         Command::Log(args) => log::run(&args, protocols),
         Command::Status(args) => status::run(&args, protocols),
         Command::Trace(args) => trace::run(&args, protocols),
-        Command::Workflows(args) => workflows::run(&args, protocols),
+        Command::Workflows(args) => workflows::run(&args, protocols, flags),
         #[cfg(feature = "protocols")]
         Command::Kv(args) => kv::run(&args),
         #[cfg(feature = "protocols")]
-        Command::ReadAtomic(args) => read_atomic::run(&args),
+        Command::ReadAtomic(args) => read_atomic::run(&args, flags),
         Command::Tool(tool) => use_tool(tool, protocols, preconditions),
     }
 }

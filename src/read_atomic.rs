@@ -4,9 +4,10 @@ use crate::args::ReadAtomic;
 use crate::deploy::{Stop, runtime};
 use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result, tell};
-use crate::node;
+use crate::{http_flags, node};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
+use anabranch_http::{Access, Endpoint};
 use anabranch_measure::chart::{Chart, drawn};
 use anabranch_read_atomic::anomalies::{Counted, Load, Way, count};
 use anabranch_read_atomic::client::Client;
@@ -16,6 +17,7 @@ use anabranch_read_atomic::overhead::{WAYS, measure};
 use anabranch_read_atomic::service::{CACHE, Service, connect, processes};
 use anabranch_read_atomic::storage::{OWN, Patient, Storage};
 use anabranch_read_atomic::versions::Versions;
+use clap::{Arg, ArgMatches, Command};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Error};
@@ -23,22 +25,30 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 fn failure(error: impl ToString) -> CommandError {
     CommandError::failure(error.to_string())
 }
 
+/// Adds the flags that [`ReadAtomic`] does not have.
+pub fn attach_flags(command: Command) -> Command {
+    let url = Arg::new("url").long("url").value_name("URL").requires("status").conflicts_with("http").help(
+        "With --status: the service's URL, if it serves TLS; SSL_CERT_FILE can name a private authority",
+    );
+    command.args(http_flags::front()).arg(url)
+}
+
 /// Runs the command.
-pub fn run(args: &ReadAtomic) -> Result {
+pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     node::start_logs(args.log)?;
     let runtime = runtime()?;
     if args.status {
-        return runtime.block_on(status(args.http));
+        return runtime.block_on(status(args.http, flags));
     }
+    let access = http_flags::access(flags)?;
     if let Some(file) = &args.join {
-        return runtime.block_on(join(args.http, file));
+        return runtime.block_on(join(args.http, &access, file));
     }
     if let Some(path) = file_of(&args.storage).filter(|path| args.export && !Path::new(path).exists()) {
         return Err(CommandError::usage(format!("{path} does not exist, so there is nothing to export")));
@@ -66,7 +76,7 @@ pub fn run(args: &ReadAtomic) -> Result {
     let versions = Some(service.versions().clone());
     runtime.block_on(async {
         tokio::select! {
-            ended = serve(listener, service.deployment(), versions) => {
+            ended = serve(listener, &access, service.deployment(), versions) => {
                 // It only spares an export a few seconds.
                 let _ = storage.remove(vec![mark()]).await;
                 ended
@@ -80,7 +90,7 @@ pub fn run(args: &ReadAtomic) -> Result {
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Serves the nodes of a deployment, wherever they are after they have been started again.
-async fn join(address: SocketAddr, file: &Path) -> Result {
+async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
     let protocols = [processes(None)];
     let deployed = || running(file, &protocols).map(|(_, deployment)| deployment);
     // Between two launches a file without addresses names none; and one that somebody has edited may name nodes that do not run.
@@ -97,7 +107,7 @@ async fn join(address: SocketAddr, file: &Path) -> Result {
     let mut deployment = deployed()?;
     loop {
         let moved = tokio::select! {
-            ended = async { serve(listen(address).await?, &deployment, None).await } => return ended,
+            ended = async { serve(listen(address).await?, access, &deployment, None).await } => return ended,
             moved = other(&deployment) => moved,
         };
         tell("the nodes have new addresses; reconnecting");
@@ -111,13 +121,18 @@ async fn listen(address: SocketAddr) -> Result<TcpListener> {
     })
 }
 
-async fn serve(listener: TcpListener, deployment: &Deployment, versions: Option<Arc<Versions>>) -> Result {
+async fn serve(
+    listener: TcpListener,
+    access: &Access,
+    deployment: &Deployment,
+    versions: Option<Arc<Versions>>,
+) -> Result {
     let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
     let client = Client::connect(deployment).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;
-    tell(&format!("serving transactions at http://{address}/; Ctrl-C stops it"));
+    tell(&format!("serving transactions at {}://{address}/; Ctrl-C stops it", access.scheme()));
     tokio::select! {
-        () = http::serve(listener, client, versions) => {}
+        () = http::serve_with(listener, access.clone(), client, versions) => {}
         () = stop.come() => {}
     }
     Ok(Exit::Ok)
@@ -200,26 +215,23 @@ async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static s
 const ANSWER: Duration = Duration::from_secs(15);
 
 /// What `GET /` of a service says.
-async fn figures(address: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
-    let elsewhere =
-        |why: &dyn Display| Error::other(format!("{why}\n  help: pass the service's address with --http"));
-    let mut stream = TcpStream::connect(address).await.map_err(|e| elsewhere(&e))?;
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
-    let mut text = String::new();
-    tokio::time::timeout(ANSWER, stream.read_to_string(&mut text))
+async fn figures(service: &Endpoint) -> io::Result<BTreeMap<String, u64>> {
+    let elsewhere = |why: &dyn Display| {
+        Error::other(format!(
+            "{why}\n  help: pass the service's address with --http, or with --url if it serves TLS"
+        ))
+    };
+    let response = tokio::time::timeout(ANSWER, service.get(1 << 20))
         .await
-        .map_err(|_| Error::other(format!("no response within {ANSWER:?}")))??;
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-    if !head.starts_with("HTTP/1.1 200 ") {
-        let said = if body.is_empty() { head } else { body }.trim();
-        return Err(if said.is_empty() {
-            elsewhere(&"another program is listening there")
-        } else {
-            Error::other(said)
-        });
+        .map_err(|_| Error::other(format!("no response within {ANSWER:?}")))?
+        .map_err(|why| elsewhere(&why))?;
+    let body = String::from_utf8_lossy(response.body()).into_owned();
+    let said = service.quote(&response, &body);
+    if response.status() != 200 {
+        return Err(Error::other(format!("status {}: {said}", response.status())));
     }
     if !body.starts_with("commits ") {
-        return Err(elsewhere(&body.trim()));
+        return Err(elsewhere(&said));
     }
     let line =
         |line: &str| line.split_once(' ').and_then(|(name, n)| Some((name.to_string(), n.parse().ok()?)));
@@ -227,11 +239,16 @@ async fn figures(address: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
 }
 
 /// Rates are those of two seconds.
-async fn status(address: SocketAddr) -> Result {
-    let failed = |error: Error| failure(format!("the service at {address}: {error}"));
-    let (before, began) = (figures(address).await.map_err(failed)?, Instant::now());
+async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
+    let url = flags.get_one::<String>("url").cloned().unwrap_or_else(|| format!("http://{address}/"));
+    let mut service = Endpoint::new(&url, None).map_err(CommandError::usage)?;
+    if let Some(token) = http_flags::front_token(flags)? {
+        service = service.with_token(token);
+    }
+    let failed = |error: Error| failure(format!("the service at {service}: {error}"));
+    let (before, began) = (figures(&service).await.map_err(failed)?, Instant::now());
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let (now, seconds) = (figures(address).await.map_err(failed)?, began.elapsed().as_secs_f64());
+    let (now, seconds) = (figures(&service).await.map_err(failed)?, began.elapsed().as_secs_f64());
     let value = |name: &str| now.get(name).copied().unwrap_or(0);
     // What a node counted before it was restarted is gone.
     let since = |name: &str| value(name).saturating_sub(before.get(name).copied().unwrap_or(0)) as f64;

@@ -1,5 +1,8 @@
 //! `anabranch workflows`: runs and their steps.
 
+#[cfg(feature = "protocols")]
+pub mod serve;
+
 use crate::Protocols;
 use crate::args::{RunName, Workflows, WorkflowsVerb};
 use crate::deploy::runtime;
@@ -15,6 +18,7 @@ use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::json::{Json, parse};
 use anabranch::kept;
+use clap::ArgMatches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::path::Path;
@@ -36,8 +40,9 @@ fn lacks(function: &str) -> CommandError {
     ))
 }
 
-/// Runs the command.
-pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
+/// Runs the command. `flags` has those that are attached outside `args`.
+#[cfg_attr(not(feature = "protocols"), allow(unused_variables))]
+pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Result {
     let asked = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
         Asked::new(&name.deployment, protocols)?.ask(request, &name.run, more)
     };
@@ -72,6 +77,9 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
             done(name, asked(name, "retry", &[])?, "is being retried", running)
         }
         WorkflowsVerb::Signal { name, signal, value } => {
+            if signal.is_empty() || signal.contains('/') {
+                return Err(CommandError::usage("a signal's name must not be empty or contain a `/`"));
+            }
             let runs = Asked::new(&name.deployment, protocols)?;
             let found = runs.find(&name.run)?;
             let [function, args] = [0, 1].map(|i| &items(&found)[i]);
@@ -110,56 +118,7 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
             done(name, took, &what, &format!("has another answer to {signal:?}"))
         }
         #[cfg(feature = "protocols")]
-        WorkflowsVerb::Serve { functions, dir, http } => serve::run(functions, dir, *http),
-    }
-}
-
-#[cfg(feature = "protocols")]
-mod serve {
-    use crate::args::Format;
-    use crate::deploy::{Stop, runtime};
-    use crate::exit::{CommandError, Exit, Result, tell};
-    use crate::node;
-    use anabranch::json::Json;
-    use anabranch_workflows::{Definition, Workflow, Workflows, http};
-    use std::collections::BTreeSet;
-    use std::net::SocketAddr;
-    use std::path::Path;
-    use std::sync::Arc;
-    use tokio::net::TcpListener;
-
-    /// Functions by their URLs: until SIGINT or SIGTERM.
-    pub fn run(functions: &[String], dir: &Path, address: SocketAddr) -> Result {
-        node::start_logs(Format::default())?;
-        let mut names = BTreeSet::new();
-        let definition = |text: &String| -> Result<Definition> {
-            let wrong = |why: &str| CommandError::usage(format!("{text:?}: {why}"));
-            let (name, url) =
-                text.split_once('=').ok_or_else(|| wrong("write it as order=http://127.0.0.1:8000/"))?;
-            if !names.insert(name.to_string()) {
-                return Err(wrong("two functions have this name"));
-            }
-            // Functions live as long as the program.
-            let name: &'static str = Box::leak(name.to_string().into_boxed_str());
-            Workflow::<Json, Json>::new(name).at(url).map_err(|why| wrong(&why))
-        };
-        let definitions: Vec<Definition> = functions.iter().map(definition).collect::<Result<_>>()?;
-        let failure = |error: &dyn ToString| CommandError::failure(error.to_string());
-        runtime()?.block_on(async {
-            let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
-            let listener = TcpListener::bind(address).await.map_err(|error| {
-                let help = "choose another address with --http";
-                CommandError::failure(format!("cannot listen on {address}: {error}\n  help: {help}"))
-            })?;
-            let address = listener.local_addr().map_err(|error| failure(&error))?;
-            let workflows = Workflows::open(dir, definitions).await.map_err(|error| failure(&error))?;
-            tell(&format!("serving the API and the status page at http://{address}/; Ctrl-C stops it"));
-            tokio::select! {
-                () = http::serve(listener, Arc::new(workflows)) => {}
-                () = stop.come() => {}
-            }
-            Ok(Exit::Ok)
-        })
+        WorkflowsVerb::Serve { functions, dir, http } => serve::run(functions, dir, *http, flags),
     }
 }
 
@@ -419,7 +378,10 @@ fn show(runs: &Asked, run: &str) -> Result {
         println!("arguments: {}", runs.told(&format!("arguments of {function}"), args));
     }
     if let Some(result) = result {
-        println!("result: {}", runs.told(&format!("result of {function}"), result));
+        match final_error(result) {
+            Some(message) => println!("error: {message}"),
+            None => println!("result: {}", runs.told(&format!("result of {function}"), result)),
+        }
     }
     let since = |ms: &Value| match (ms, born) {
         (Value::Int(ms), Value::Int(born)) => format!("{:.3} s", (ms - born) as f64 / 1000.0),
@@ -455,6 +417,16 @@ fn said(step: &str, given: &Value) -> Option<(String, String)> {
         return anabranch_workflows::said(step, bytes);
     }
     let _ = (step, given);
+    None
+}
+
+/// The message of the final error with which a function in another language ended.
+fn final_error(result: &Value) -> Option<String> {
+    #[cfg(feature = "protocols")]
+    if let Value::Bytes(bytes) = result {
+        return anabranch_workflows::final_error(bytes);
+    }
+    let _ = result;
     None
 }
 

@@ -1,0 +1,55 @@
+//! The flags for tokens and TLS that the HTTP services share.
+
+use crate::exit::{CommandError, Result};
+use anabranch_http::{Access, Token};
+use clap::{Arg, ArgMatches, value_parser};
+use std::path::{Path, PathBuf};
+
+/// A flag that names a file.
+pub fn file_flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help)
+}
+
+/// The value of such a flag.
+pub fn file<'a>(flags: &'a ArgMatches, name: &str) -> Option<&'a Path> {
+    flags.get_one::<PathBuf>(name).map(PathBuf::as_path)
+}
+
+/// The flags that protect an HTTP API.
+pub fn front() -> [Arg; 3] {
+    [
+        file_flag(
+            "token-file",
+            "File with the token that the HTTP API requires; the default is the value of ANABRANCH_TOKEN",
+        ),
+        file_flag("tls-cert", "Serve HTTPS with this PEM certificate chain").requires("tls-key"),
+        file_flag("tls-key", "The PEM private key for --tls-cert").requires("tls-cert"),
+    ]
+}
+
+/// The token in the file that a flag names, or else in an environment variable. No flag takes the token itself,
+/// because other users can read a command line.
+pub fn token(flags: &ArgMatches, name: &str, variable: &str) -> Result<Option<Token>> {
+    let token = match file(flags, name) {
+        Some(path) => Token::from_file(path).map(Some),
+        None => Token::from_env(variable),
+    };
+    token.map_err(CommandError::usage)
+}
+
+/// The token of the HTTP API.
+pub fn front_token(flags: &ArgMatches) -> Result<Option<Token>> {
+    token(flags, "token-file", "ANABRANCH_TOKEN")
+}
+
+/// What the flags of [`front`] ask for.
+pub fn access(flags: &ArgMatches) -> Result<Access> {
+    let mut access = Access::default();
+    if let Some(token) = front_token(flags)? {
+        access = access.with_token(token);
+    }
+    match (file(flags, "tls-cert"), file(flags, "tls-key")) {
+        (Some(certificate), Some(key)) => access.with_tls(certificate, key).map_err(CommandError::usage),
+        _ => Ok(access),
+    }
+}

@@ -1,0 +1,118 @@
+//! `anabranch workflows serve`: runs functions that are behind HTTP, and serves the HTTP API.
+
+use crate::args::Format;
+use crate::deploy::{Stop, runtime};
+use crate::deployment::running;
+use crate::exit::{CommandError, Exit, Result, tell};
+use crate::http_flags::{self, file, file_flag};
+use crate::node;
+use anabranch::deploy::Deployment;
+use anabranch::json::Json;
+use anabranch_workflows::{Definition, Endpoint, Workflow, Workflows, http, protocol};
+use clap::{ArgMatches, Command};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+/// Functions by name.
+type Endpoints = BTreeMap<&'static str, Arc<Endpoint>>;
+
+/// Adds the flags that `WorkflowsVerb::Serve` does not have.
+pub fn attach_flags(command: Command) -> Command {
+    let deployment =
+        "Be a worker and the HTTP API of this running deployment, instead of opening a data directory";
+    let token =
+        "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN";
+    let authority =
+        "Trust these PEM certificates for https:// functions, instead of the system's authorities";
+    command
+        .arg(file_flag("deployment", deployment).conflicts_with("dir"))
+        .arg(file_flag("function-token-file", token))
+        .arg(file_flag("function-ca", authority))
+        .args(http_flags::front())
+}
+
+/// Serves until SIGINT or SIGTERM.
+pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMatches) -> Result {
+    node::start_logs(Format::default())?;
+    let endpoints = endpoints(functions, flags)?;
+    let access = http_flags::access(flags)?;
+    let deployment = file(flags, "deployment").map(deployment).transpose()?;
+    let failure = |error: &dyn ToString| CommandError::failure(error.to_string());
+    runtime()?.block_on(async {
+        let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            let help = "choose another address with --http";
+            CommandError::failure(format!("cannot listen on {address}: {error}\n  help: {help}"))
+        })?;
+        let address = listener.local_addr().map_err(|error| failure(&error))?;
+        let workflows = Arc::new(match &deployment {
+            Some(deployment) => {
+                let connected = Workflows::connect(deployment).await.map_err(|error| failure(&error))?;
+                connected.knowing(definitions(&endpoints))
+            }
+            None => Workflows::open(dir, definitions(&endpoints)).await.map_err(|error| failure(&error))?,
+        });
+        let work = async {
+            if deployment.is_some() {
+                return workflows.work(definitions(&endpoints), stop.come()).await;
+            }
+            // The node in this process runs the functions itself.
+            stop.come().await;
+            Ok(())
+        };
+        let scheme = access.scheme();
+        tell(&format!("serving the API and the status page at {scheme}://{address}/; Ctrl-C stops it"));
+        let worked = tokio::select! {
+            () = http::serve_with(listener, access, workflows.clone()) => Ok(()),
+            worked = work => worked,
+        };
+        worked.map(|()| Exit::Ok).map_err(|error| failure(&error))
+    })
+}
+
+fn deployment(path: &Path) -> Result<Deployment> {
+    // Given only this protocol, a file that deploys another one is refused.
+    running(path, &[protocol([])]).map(|(_, deployment)| deployment)
+}
+
+fn definitions(endpoints: &Endpoints) -> Vec<Definition> {
+    endpoints
+        .iter()
+        .map(|(&name, endpoint)| Workflow::<Json, Json>::new(name).at_endpoint(endpoint.clone()))
+        .collect()
+}
+
+/// Parses `FUNCTION=URL`. A URL may hold secrets, so messages never quote one.
+fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
+    let token = http_flags::token(flags, "function-token-file", "ANABRANCH_FUNCTION_TOKEN")?;
+    let mut endpoints = Endpoints::new();
+    for (index, text) in functions.iter().enumerate() {
+        // Without a name, the first `=` may be in the URL's query.
+        let Some((name, url)) = text.split_once('=').filter(|(name, _)| !name.contains("://")) else {
+            let number = index + 1;
+            let help = "write it as order=http://127.0.0.1:8000/";
+            return Err(CommandError::usage(format!(
+                "function {number} lacks a name or a URL\n  help: {help}"
+            )));
+        };
+        let wrong = |why: &str| CommandError::usage(format!("the function `{name}`: {why}"));
+        let mut endpoint = Endpoint::new(url, file(flags, "function-ca")).map_err(|why| wrong(&why))?;
+        if let Some(token) = &token {
+            endpoint = endpoint.with_token(token.clone());
+        }
+        if endpoint.exposes_credentials() {
+            tracing::warn!(
+                "the function `{name}` at {endpoint} receives its credentials unencrypted: use https://"
+            );
+        }
+        // Functions live as long as the program.
+        let name: &'static str = Box::leak(name.to_string().into_boxed_str());
+        if endpoints.insert(name, Arc::new(endpoint)).is_some() {
+            return Err(wrong("two functions have this name"));
+        }
+    }
+    Ok(endpoints)
+}
