@@ -74,3 +74,15 @@ fn presented(headers: &HeaderMap) -> Option<Vec<u8>> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serving_other_machines_needs_a_token_and_tls() {
+        assert!(Access::default().warning().is_some_and(|why| why.contains("no token")));
+        let access = Access::default().with_token(Token::new("secret").expect("a token"));
+        assert!(access.warning().is_some_and(|why| why.contains("unencrypted")));
+    }
+}

@@ -1,0 +1,39 @@
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import trustme
+from support import Certificates, Processes
+
+
+def pytest_configure() -> None:
+    for variable in ("ANABRANCH_TOKEN", "ANABRANCH_FUNCTION_TOKEN"):
+        os.environ.pop(variable, None)
+
+
+@pytest.fixture(scope="session")
+def binary() -> str:
+    path = os.environ.get("ANABRANCH_BIN")
+    if not path:
+        pytest.skip("set ANABRANCH_BIN to the path of the `anabranch` command")
+    return os.path.abspath(path)
+
+
+@pytest.fixture
+def processes(binary: str, tmp_path: Path) -> Iterator[Processes]:
+    with closing(Processes(binary, tmp_path)) as started:
+        yield started
+
+
+@pytest.fixture(scope="session")
+def tls(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
+    directory = tmp_path_factory.mktemp("tls")
+    files = Certificates(directory / "authority.pem", directory / "certificate.pem", directory / "key.pem")
+    authority = trustme.CA()
+    issued = authority.issue_cert("127.0.0.1")
+    authority.cert_pem.write_to_path(str(files.authority))
+    issued.cert_chain_pems[0].write_to_path(str(files.certificate))
+    issued.private_key_pem.write_to_path(str(files.key))
+    return files
