@@ -39,6 +39,8 @@ mod explain;
 mod fmt;
 #[cfg(feature = "tools")]
 mod graph;
+#[cfg(feature = "protocols")]
+mod http_flags;
 mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
@@ -100,12 +102,16 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     #[cfg(feature = "protocols")]
     anabranch_log::disk::provide();
     let matches = verbs().get_matches_from(line);
+    let mut flags = &matches;
+    while let Some((_, inner)) = flags.subcommand() {
+        flags = inner;
+    }
     let outcome = match matches.subcommand() {
         Some(("migrate", given)) => {
             Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols))
         }
         Some(("scale", given)) => Scale::from_arg_matches(given).map(|args| scale(&args)),
-        _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, &matches)),
+        _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, flags)),
     };
     match outcome.unwrap_or_else(|e| e.exit()) {
         Ok(exit) => exit.into(),
@@ -124,6 +130,10 @@ fn verbs() -> clap::Command {
     };
     let command = with(Arguments::command(), "rewrite", MoreRewrite::command());
     let command = with(command, "bench", MoreBench::command());
+    #[cfg(feature = "protocols")]
+    let command = command
+        .mut_subcommand("read-atomic", read_atomic::attach_flags)
+        .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
     command.subcommands([Scale::command(), Migrate::command()]).mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) && verb.get_name() != "scale" {
             return verb;
@@ -146,7 +156,8 @@ fn end_with_the_reader() {
     }));
 }
 
-fn dispatch(command: Command, protocols: &Protocols, matches: &ArgMatches) -> Result {
+/// `flags` are the arguments of the innermost subcommand, including those that [`verbs`] attaches.
+fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Result {
     match command {
         Command::New(args) => new::run(&args),
         Command::Node(args) => node::run(&args, protocols),
@@ -166,20 +177,19 @@ fn dispatch(command: Command, protocols: &Protocols, matches: &ArgMatches) -> Re
         Command::Log(args) => log::run(&args, protocols),
         Command::Status(args) => status::run(&args, protocols),
         Command::Trace(args) => trace::run(&args, protocols),
-        Command::Workflows(args) => workflows::run(&args, protocols),
+        Command::Workflows(args) => workflows::run(&args, protocols, flags),
         #[cfg(feature = "protocols")]
         Command::Kv(args) => kv::run(&args),
         #[cfg(feature = "protocols")]
-        Command::ReadAtomic(args) => read_atomic::run(&args),
-        Command::Tool(tool) => use_tool(tool, protocols, matches),
+        Command::ReadAtomic(args) => read_atomic::run(&args, flags),
+        Command::Tool(tool) => use_tool(tool, protocols, flags),
     }
 }
 
 #[cfg(feature = "tools")]
-fn use_tool(tool: Tool, protocols: &Protocols, matches: &ArgMatches) -> Result {
-    fn more<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
-        let given = matches.subcommand().map_or(matches, |(_, given)| given);
-        T::from_arg_matches(given).map_err(|error| CommandError::usage(error.to_string()))
+fn use_tool(tool: Tool, protocols: &Protocols, flags: &ArgMatches) -> Result {
+    fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
+        T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
     }
     use source::on_large_stack;
     match &tool {
@@ -187,10 +197,10 @@ fn use_tool(tool: Tool, protocols: &Protocols, matches: &ArgMatches) -> Result {
         Tool::Fmt(args) => on_large_stack(|| fmt::run(args)),
         Tool::Graph(args) => on_large_stack(|| graph::run(args)),
         Tool::Explain(args) => on_large_stack(|| explain::run(args)),
-        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(matches)?)),
+        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(flags)?)),
         Tool::Verify(args) => on_large_stack(|| verify::run(args, protocols)),
         Tool::Replay(args) => on_large_stack(|| replay::run(args, protocols)),
-        Tool::Bench(args) => bench::run(args, &more(matches)?, protocols),
+        Tool::Bench(args) => bench::run(args, &more(flags)?, protocols),
     }
 }
 

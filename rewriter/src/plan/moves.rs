@@ -178,10 +178,15 @@ impl<'a> Moves<'a> {
         let mut steps_ns = None;
         if let Rewrite::Partial { key, .. } = &step {
             let sequenced: Vec<RelId> = inputs(p, role).filter(|rel| routing(*rel).is_none()).collect();
-            // Without a profile, an input that lacks the key is taken to be rare, and one that has it to be frequent.
+            // Without a profile, an input that has the key is taken to be frequent, and any other to be rare. Every request has a
+            // `req`; with that key, an input is frequent if it shares an argument with an input of the partitions.
+            let has = |rel: RelId, column: &str| over_columns(p.relation(rel), column).is_some();
+            let shares_argument = |rel: RelId| {
+                let keyed = inputs(p, role).filter(|other| routing(*other).is_some());
+                keyed.flat_map(|other| &p.relation(other).columns).any(|c| c.name != "req" && has(rel, &c.name))
+            };
             let is_frequent = |rel: &&RelId| {
-                self.model.profile.is_measured()
-                    || key != "req" && over_columns(p.relation(**rel), key).is_some()
+                self.model.profile.is_measured() || if key == "req" { shares_argument(**rel) } else { has(**rel, key) }
             };
             let is_noticed = |rel: &&RelId| {
                 let now = format!("{}_now", p.relation(**rel).name);
