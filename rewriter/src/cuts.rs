@@ -136,6 +136,11 @@ struct Graph<'p> {
     read: BTreeSet<RelId>,
     /// Rules that send or answer.
     leaves: BTreeSet<RuleId>,
+    readers: BTreeMap<RelId, Vec<RuleId>>,
+    /// By relation; those of a machine under its feed.
+    writers: BTreeMap<RelId, Vec<RuleId>>,
+    /// The rules of each head, as cuts name it.
+    heads: BTreeMap<&'p str, Vec<RuleId>>,
 }
 
 impl<'p> Graph<'p> {
@@ -163,7 +168,23 @@ impl<'p> Graph<'p> {
             local_head(p, rule).is_none() && rule.head != Head::Nothing
         };
         let leaves = rules.iter().copied().filter(leaf).collect();
-        Graph { p, rules, reads, read, leaves }
+        let (readers, writers, heads) = Default::default();
+        let mut graph = Graph { p, rules, reads, read, leaves, readers, writers, heads };
+        for (id, rule) in p.rules_of(role).filter(|(_, rule)| rule.head != Head::Nothing) {
+            graph.reads[&id].iter().for_each(|rel| graph.readers.entry(*rel).or_default().push(id));
+            if let Some(head) = local_head(p, rule) {
+                graph.writers.entry(graph.bundle(head)).or_default().push(id);
+            }
+            graph.heads.entry(graph.name(id)).or_default().push(id);
+        }
+        graph
+    }
+
+    fn bundle(&self, rel: RelId) -> RelId {
+        self.p.relation(rel).kind.machine().map_or(rel, |m| self.p.machines[m.index()].feed)
+    }
+    fn name(&self, id: RuleId) -> &'p str {
+        self.p.relation(self.head(id)).name.split('.').next().unwrap_or_default()
     }
 
     fn head(&self, id: RuleId) -> RelId {
@@ -171,16 +192,11 @@ impl<'p> Graph<'p> {
         rule.head.relation().unwrap_or_else(|| self.p.role(rule.role).relation)
     }
     fn readers(&self, rel: RelId) -> impl Iterator<Item = RuleId> {
-        let empty = |id: &RuleId| self.p.rules[id.index()].head == Head::Nothing;
-        self.rules.iter().copied().filter(move |id| self.reads[id].contains(&rel) && !empty(id))
+        self.readers.get(&rel).into_iter().flatten().copied()
     }
     /// The rules of a relation, or of a machine.
     fn writers(&self, rel: RelId) -> impl Iterator<Item = RuleId> {
-        let machine = |r: RelId| self.p.relation(r).kind.machine();
-        self.rules.iter().copied().filter(move |id| {
-            local_head(self.p, &self.p.rules[id.index()])
-                .is_some_and(|h| h == rel || (machine(h).is_some() && machine(h) == machine(rel)))
-        })
+        self.writers.get(&self.bundle(rel)).into_iter().flatten().copied()
     }
     /// Whether a relation is the only event of a rule.
     fn driven(&self, id: RuleId, rel: RelId) -> bool {
@@ -229,30 +245,14 @@ impl<'p> Graph<'p> {
 
     /// The heads of rules, single ones only where others with the same head are left behind.
     fn moved(&self, rules: &BTreeSet<RuleId>) -> Vec<Moved> {
-        let mut heads: BTreeMap<String, (BTreeSet<usize>, usize)> = BTreeMap::new();
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        for id in &self.rules {
-            let rule = &self.p.rules[id.index()];
-            let Some(rel) = rule.head.relation() else { continue };
-            let full = &self.p.relation(rel).name;
-            let name = full.split('.').next().unwrap_or(full).to_string();
-            let n = counts.entry(name.clone()).or_default();
-            let entry = heads.entry(name).or_default();
-            if rules.contains(id) {
-                entry.0.insert(*n);
-            }
-            *n += 1;
-            entry.1 = *n;
-        }
+        let named = rules.iter().filter(|id| self.p.rules[id.index()].head != Head::Nothing);
         let mut out = Vec::new();
-        for (head, (found, all)) in heads {
-            if found.is_empty() {
-                continue;
-            }
-            if found.len() == all {
-                out.push(Moved { head, rule: None });
-            } else {
-                out.extend(found.into_iter().map(|n| Moved { head: head.clone(), rule: Some(n) }));
+        for head in named.map(|id| self.name(*id)).collect::<BTreeSet<_>>() {
+            let all = &self.heads[head];
+            let found: Vec<usize> = (0..all.len()).filter(|n| rules.contains(&all[*n])).collect();
+            match found.len() == all.len() {
+                true => out.push(Moved { head: head.into(), rule: None }),
+                false => out.extend(found.into_iter().map(|n| Moved { head: head.into(), rule: Some(n) })),
             }
         }
         out

@@ -65,21 +65,20 @@ enum Writer<'p> {
 impl Dependencies {
     /// Those of a protocol.
     pub fn of(p: &Protocol) -> Dependencies {
-        let mut known = Dependencies::default();
+        let (mut known, all) = (Dependencies::default(), writers(p));
         loop {
             let mut changed = false;
-            for i in 0..p.relations.len() {
-                let rel = RelId(i as u32);
-                for equation in candidates(p, rel, &known) {
+            for (rel, writers) in (0..).map(RelId).zip(&all) {
+                for equation in candidates(p, rel, writers, &known) {
                     if known.has(rel, &equation) {
                         continue;
                     }
                     // Induction: rows that a rule starts from were derived before.
-                    let mut assumed = known.clone();
-                    assumed.0.entry(rel).or_default().push(equation.clone());
-                    if writers(p, rel).iter().all(|w| proves(p, rel, w, &equation, &assumed)) {
-                        known = assumed;
+                    known.0.entry(rel).or_default().push(equation.clone());
+                    if writers.iter().all(|w| proves(p, rel, w, &equation, &known)) {
                         changed = true;
+                    } else if known.0.get_mut(&rel).is_some_and(|all| all.pop().is_some() && all.is_empty()) {
+                        known.0.remove(&rel);
                     }
                 }
             }
@@ -159,15 +158,18 @@ fn value(p: &Protocol, closure: &mut Closure<'_>, rel: RelId, columns: &[Term], 
     }
 }
 
-fn writers(p: &Protocol, rel: RelId) -> Vec<Writer<'_>> {
-    if matches!(p.relation(rel).kind, RelationKind::Timer(_)) {
-        return vec![Writer::Timer(rel)];
+/// By relation.
+fn writers(p: &Protocol) -> Vec<Vec<Writer<'_>>> {
+    let timer =
+        |rel: RelId| matches!(p.relation(rel).kind, RelationKind::Timer(_)).then_some(Writer::Timer(rel));
+    let mut all: Vec<Vec<Writer<'_>>> =
+        (0..p.relations.len() as u32).map(|rel| Vec::from_iter(timer(RelId(rel)))).collect();
+    for rule in &p.rules {
+        if let Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } = rule.head {
+            all[rel.index()].push(Writer::Rule(rule));
+        }
     }
-    let writes = |r: &&Rule| match &r.head {
-        Head::Now { rel: x, .. } | Head::Next { rel: x, .. } | Head::Send { rel: x, .. } => *x == rel,
-        _ => false,
-    };
-    p.rules.iter().filter(writes).map(Writer::Rule).collect()
+    all
 }
 
 fn closure<'p>(
@@ -184,7 +186,7 @@ fn closure<'p>(
 }
 
 /// What the first rule that derives a relation suggests.
-fn candidates(p: &Protocol, rel: RelId, known: &Dependencies) -> Vec<Equation> {
+fn candidates<'p>(p: &'p Protocol, rel: RelId, all: &[Writer<'p>], known: &Dependencies) -> Vec<Equation> {
     let relation = p.relation(rel);
     let derived = matches!(
         relation.kind,
@@ -195,7 +197,6 @@ fn candidates(p: &Protocol, rel: RelId, known: &Dependencies) -> Vec<Equation> {
             | RelationKind::Timer(_)
     );
     let lattice = relation.columns.iter().any(|c| c.lattice.is_some());
-    let all = writers(p, rel);
     // The rule that says most: any of them must prove what holds.
     let Some((closure, head)) =
         all.first().filter(|_| derived && !lattice).and_then(|w| closure(p, w, known))

@@ -105,24 +105,47 @@ impl Way {
         let costs = cuts::named(self.rewrite.name()).map_or(Costs::Nothing, |(.., costs)| *costs);
         match self.gain {
             Some(Gain::Keys { .. }) => true,
+            // It may be the order of its steps that keeps the rest from being partitioned.
+            Some(Gain::Part { .. }) if self.rewrite.name() == crate::in_order::NAME => true,
             Some(Gain::Part { relieves, .. }) => relieves > 0 && costs != Costs::Time,
             None => false,
         }
     }
 }
 
+/// How many cuts of a role are examined, those that would relieve it most. Each takes time in proportion to the protocol.
+pub const CUTS_EXAMINED: usize = 24;
+/// How many keys of a role are tried with a sequencer.
+const KEYS_SEQUENCED: usize = 4;
+
 /// All ways to rewrite a role: keys first, then cuts, those first that relieve it most. Of a cut that some decoupling admits
 /// only the first that does is told; of one that none admits, the refusal of the monotone rewrite, which asks least of the
 /// rules, and what the others find. A key that co-hashing refuses is tried with a sequencer.
 pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     let mut ways = Vec::new();
-    for candidate in cohash::find_keys(p, role) {
-        ways.extend(key_ways(p, role, [vec![candidate.key], candidate.also].concat(), candidate.verdict));
+    let candidates = cohash::find_keys(p, role);
+    let refused =
+        candidates.iter().filter(|c| c.verdict.is_err()).flat_map(|c| std::iter::once(&c.key).chain(&c.also));
+    let mut likely: Vec<String> = refused.cloned().collect();
+    likely.sort_by_cached_key(|key| {
+        Reverse((cohash::near::is_natural(p, role, key), cohash::known(p, role, key)))
+    });
+    likely.truncate(KEYS_SEQUENCED);
+    for candidate in candidates {
+        ways.extend(key_ways(
+            p,
+            role,
+            [vec![candidate.key], candidate.also].concat(),
+            &likely,
+            candidate.verdict,
+        ));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
-    for cut in cuts::cuts(p, &p.role(role).name) {
-        ways.extend(split_way(p, role, &traffic, &names, &cut));
-    }
+    let mut all: Vec<(usize, Cut)> = cuts::cuts(p, &p.role(role).name).into_iter().enumerate().collect();
+    all.sort_by_cached_key(|(_, cut)| Reverse(traffic.saving(cut)));
+    all.truncate(CUTS_EXAMINED);
+    all.sort();
+    ways.extend(all.iter().filter_map(|(_, cut)| split_way(p, role, &traffic, &names, cut)));
     ways.sort_by_key(|way| match way.gain {
         _ if way.partitions() => (0, Reverse(0)),
         Some(Gain::Part { relieves, .. }) => (1, Reverse(relieves)),
@@ -152,6 +175,8 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
                 let verdict = Err(refusal);
                 told = Some(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain: None });
             }
+            // Few programs have an in-order executor, so this refusal says nothing.
+            Err(_) if *name == crate::in_order::NAME => {}
             Err(refusal) => also.push(refusal.item),
         }
     }
@@ -221,11 +246,12 @@ fn rules(p: &Protocol, role: RoleId) -> usize {
     p.rules_of(role).filter(|(_, r)| r.head != Head::Nothing).count()
 }
 
-/// A key by co-hashing; where that is refused, each of the keys that are for this reason with a sequencer.
+/// A key by co-hashing; where that is refused, with a sequencer, each `likely` key that is refused for this reason.
 fn key_ways(
     p: &Protocol,
     role: RoleId,
     keys: Vec<String>,
+    likely: &[String],
     verdict: Result<Justification, Box<Refusal>>,
 ) -> Vec<Way> {
     let name = &p.role(role).name;
@@ -242,7 +268,12 @@ fn key_ways(
     }
     let mut ways = vec![whole];
     let mut refused: Vec<Item> = Vec::new();
-    for way in keys.iter().map(|key| sequenced(p, role, key)).filter(|way| !is_needless(way)) {
+    for way in keys
+        .iter()
+        .filter(|key| likely.contains(key))
+        .map(|key| sequenced(p, role, key))
+        .filter(|way| !is_needless(way))
+    {
         // One refusal of a kind is enough.
         match &way.verdict {
             Err(refusal) if refused.contains(&refusal.item) => continue,
@@ -371,7 +402,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let only = |key: &str| {
         let rewrite = Rewrite::cohash(&p.role(role).name, key);
         let verdict = carry_out(p, &rewrite).map(|done| done.justification);
-        key_ways(p, role, vec![key.into()], verdict)
+        key_ways(p, role, vec![key.into()], &[key.into()], verdict)
     };
     let mut ways = key.map_or_else(|| ways(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);

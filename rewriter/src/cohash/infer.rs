@@ -91,6 +91,7 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
         wide: false,
         using: Using::Columns,
         constants: false,
+        seen: vec![None; uses.scopes.len()],
         trail,
         step: 0,
     };
@@ -150,6 +151,8 @@ pub(crate) fn first_column(p: &Protocol, rel: RelId) -> Routing {
     }
 }
 
+type Settings = (bool, Using, bool);
+
 struct Spread<'t> {
     routings: Routings,
     keys: &'t [String],
@@ -159,6 +162,8 @@ struct Spread<'t> {
     using: Using,
     /// Last of all, what meets one constant key is routed by that constant.
     constants: bool,
+    /// By scope: how many of its relations were routed, and with which settings, when it was last followed.
+    seen: Vec<Option<(usize, Settings)>>,
     trail: &'t mut Trail,
     step: usize,
 }
@@ -171,10 +176,17 @@ impl Spread<'_> {
 
     /// To a fixpoint: each relation is given a routing at most once.
     fn along_rules(&mut self, uses: &mut Uses<'_>) {
+        let settings = (self.wide, self.using, self.constants);
         loop {
             let before = self.routings.0.len();
             for i in 0..uses.scopes.len() {
-                self.along(uses, i);
+                // A scope has nothing new to give until one more of its relations is routed.
+                let scope = &uses.scopes[i];
+                let relations = scope.closure.reads.iter().map(|read| read.rel).chain(scope.writes);
+                let state = (relations.filter(|rel| self.routings.0.contains_key(rel)).count(), settings);
+                if state.0 > 0 && self.seen[i].replace(state) != Some(state) {
+                    self.along(uses, i);
+                }
             }
             if self.routings.0.len() == before {
                 return;

@@ -306,7 +306,7 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
 }
 
 /// How many inputs of a role, and relations in all, have a column of this name.
-fn known(p: &Protocol, role: RoleId, column: &str) -> (usize, usize) {
+pub(crate) fn known(p: &Protocol, role: RoleId, column: &str) -> (usize, usize) {
     let has = |r: &&Relation| r.role == Some(role) && r.columns.iter().any(|c| c.name == column);
     let all = p.relations.iter().filter(has);
     (all.clone().filter(|r| is_input(r)).count(), all.count())

@@ -98,7 +98,7 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
 
 /// Whether a user would think of a column as a role's key: it comes with an input, and the role's tables are organised by it.
 /// A checksum that every message carries, and that no table keeps, is no such column.
-fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
+pub(crate) fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
     let mut tables = p.relations.iter().filter(|r| r.is_table() && r.role == Some(role)).peekable();
     let has_key = |r: &Relation| {
         r.columns.iter().position(|c| c.name == key).is_some_and(|place| r.key.is_none_or(|key| place < key))

@@ -1,6 +1,6 @@
 //! The page that `anabranch explain` begins with: a table of what can be done, and below it what is in the way.
 
-use super::{Obstacle, Outlook, Way, heads};
+use super::{CUTS_EXAMINED, Obstacle, Outlook, Way, heads};
 use crate::plan::{Rewrite, auto};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -79,6 +79,9 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
                 "splits that gain nothing".into(),
                 "the role's cost per request would not fall; see the details".into(),
             );
+        }
+        if role.ways.iter().filter(|way| !way.partitions()).count() == CUTS_EXAMINED {
+            row("incomplete".into(), format!("only the {CUTS_EXAMINED} most promising splits were examined"));
         }
     }
     let mut out = format!("{protocol}\n\n");

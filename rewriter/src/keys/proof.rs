@@ -138,11 +138,13 @@ impl Closure<'_> {
     pub fn express(&mut self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
         // Routing values are compared, so that ids that inherit count: any `route(x)` in the class will do.
         let route = self.route(t);
+        let routed = self.graph[self.graph.find(route.0)].nodes.iter().filter(|n| n.op.as_str() == "route");
+        let routed: Vec<egg::Id> = routed.map(|n| self.graph.find(n.children[0])).collect();
+        if !routed.iter().any(|class| self.may_express(*class, names)) {
+            return None;
+        }
         let best = self.expressions(names, using);
-        let class = &self.graph[self.graph.find(route.0)];
-        let routed = class.nodes.iter().filter(|n| n.op.as_str() == "route");
-        let mut found: Vec<&String> =
-            routed.filter_map(|n| best.get(&self.graph.find(n.children[0]))).collect();
+        let mut found: Vec<&String> = routed.iter().filter_map(|class| best.get(class)).collect();
         found.sort_by_key(|text| (text.len(), (*text).clone()));
         found.first().map(|text| (*text).clone())
     }
@@ -159,7 +161,29 @@ impl Closure<'_> {
 
     /// A Rust expression over the given names whose value is `t`, the shortest one.
     pub fn express_value(&self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
-        self.expressions(names, using).remove(&self.graph.find(t.0))
+        let class = self.graph.find(t.0);
+        self.may_express(class, names).then(|| self.expressions(names, using).remove(&class))?
+    }
+
+    /// A quick test that spares writing all expressions: a class can be written only if it is named, or computed from classes
+    /// that can.
+    fn may_express(&self, class: egg::Id, names: &[(&str, Term)]) -> bool {
+        let (mut seen, mut open) = (BTreeSet::from([class]), vec![class]);
+        while let Some(class) = open.pop() {
+            let nodes = &self.graph[class].nodes;
+            let is_number = |node: &SymbolLang| {
+                node.op
+                    .as_str()
+                    .strip_prefix("const ")
+                    .is_some_and(|text| text.starts_with(|c: char| c.is_ascii_digit()))
+            };
+            if names.iter().any(|(_, term)| self.graph.find(term.0) == class) || nodes.iter().any(is_number) {
+                return true;
+            }
+            let children = nodes.iter().flat_map(|node| &node.children).map(|child| self.graph.find(*child));
+            open.extend(children.filter(|child| seen.insert(*child)));
+        }
+        false
     }
 
     /// What can be written over the given names, by class.

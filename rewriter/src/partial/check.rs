@@ -105,6 +105,22 @@ fn durable(p: &Protocol, led: &BTreeSet<RuleId>) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
+pub(super) fn without_machine(p: &Protocol, role: RoleId) -> Result<(), Box<Refusal>> {
+    let r = p.role(role);
+    if let Some(machine) = p.machines.iter().find(|m| m.role == role) {
+        return Err(refuse(
+            "partial",
+            "machine",
+            machine.place,
+            format!("`{}` runs the state machine `{}`", r.name, machine.name),
+            "",
+            &[],
+            "split off the rules that feed the state machine, and partition the rest",
+        ));
+    }
+    Ok(())
+}
+
 fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let r = p.role(role);
     if d.shared.is_empty() && d.parts.is_empty() {
@@ -127,17 +143,6 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
             "",
             &[],
             "partition it by co-hashing",
-        ));
-    }
-    if let Some(machine) = p.machines.iter().find(|m| m.role == role) {
-        return Err(refuse(
-            "partial",
-            "machine",
-            machine.place,
-            format!("`{}` runs the state machine `{}`", r.name, machine.name),
-            "",
-            &[],
-            "split off the rules that feed the state machine, and partition the rest",
         ));
     }
     for (_, rule) in p.rules_of(role) {

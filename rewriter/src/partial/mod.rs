@@ -53,6 +53,7 @@ pub const NAME: &str = "partial";
 
 /// Partitions a role by a key, with a sequencer of the given name for what has no key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
+    check::without_machine(p, role)?;
     let d = divide(p, role, key)?;
     // The rules that copy state are no ghosts, and may not read one.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {

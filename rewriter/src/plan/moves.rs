@@ -7,12 +7,12 @@ use super::origin::{carry_out_tagged, origin};
 use super::traffic::broadcasts;
 use crate::analysis::{Side, Sides, Way, walk};
 use crate::cohash::{self, Assume};
-use crate::routing::{Routings, is_input, over_columns};
-use crate::{Assumption, Cut, Moved, Naming, cuts, explain, hoist};
+use crate::routing::{Routings, is_input, over_columns, routable};
+use crate::{Assumption, Cut, Moved, Naming, Rewritten, cuts, explain, hoist};
 use anabranch_lang::fresh::Names;
-use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, Routing};
+use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 /// How many cuts of a role are checked, those that take the most work off it first.
@@ -47,6 +47,8 @@ type Splits = HashMap<(String, RoleId), Rc<[Rc<State>]>>;
 
 pub(super) struct Moves<'a> {
     pub model: Model<'a>,
+    /// By the steps so far, and the next one.
+    results: RefCell<HashMap<String, Option<Rc<Rewritten>>>>,
     splits: RefCell<Splits>,
     /// By the rules of a role, which splits of other roles do not change.
     keys: RefCell<HashMap<String, Rc<[Key]>>>,
@@ -54,18 +56,22 @@ pub(super) struct Moves<'a> {
 
 impl<'a> Moves<'a> {
     pub fn new(model: Model<'a>) -> Moves<'a> {
-        Moves { model, splits: RefCell::default(), keys: RefCell::default() }
+        Moves { model, results: RefCell::default(), splits: RefCell::default(), keys: RefCell::default() }
     }
 
     /// The state after further steps, if all of them are accepted.
     pub fn after(&self, state: &State, steps: &[Rewrite]) -> Option<State> {
         let (mut p, mut taken) = (None, state.steps.clone());
         for step in steps {
-            let done = carry_out_tagged(p.as_ref().unwrap_or(&state.p), step).ok()?;
-            taken.push((step.clone(), done.justification.assumptions));
-            p = Some(done.protocol);
+            let before = p.as_ref().map_or(&state.p, |done: &Rc<Rewritten>| &done.protocol);
+            // Several sequences begin with the same preparation.
+            let mut results = self.results.borrow_mut();
+            let result = results.entry(format!("{taken:?} {step:?}"));
+            let done = result.or_insert_with(|| carry_out_tagged(before, step).ok().map(Rc::new)).clone()?;
+            taken.push((step.clone(), done.justification.assumptions.clone()));
+            p = Some(done);
         }
-        let p = p.unwrap_or_else(|| state.p.clone());
+        let p = p.map_or_else(|| state.p.clone(), |done| done.protocol.clone());
         Some(State { load: self.model.load(&p), p, steps: taken })
     }
 
@@ -109,6 +115,20 @@ impl<'a> Moves<'a> {
     fn find_keys(&self, state: &State, role: RoleId) -> Vec<Key> {
         let (p, name) = (&state.p, &state.p.role(role).name);
         if p.role(role).partitioned || p.role(role).sequencer || p.machines.iter().any(|m| m.role == role) {
+            return Vec::new();
+        }
+        // If ordinary operations write state that has no key, each of them would be a step of a sequencer.
+        let is_keyless = |rel: RelId| {
+            p.relation(rel).is_table() && !p.relation(rel).ghost && routable(p.relation(rel)).is_empty()
+        };
+        let keyless = || {
+            p.rules_of(role).filter(|(_, rule)| crate::analysis::local_head(p, rule).is_some_and(is_keyless))
+        };
+        let is_hot = |(id, rule): (RuleId, &Rule)| {
+            let is_direct = walk::mentions(rule).iter().any(|m| is_input(p.relation(m.rel)));
+            state.load.firings[id.index()] > if is_direct { 0.6 } else { 0.05 }
+        };
+        if keyless().any(is_hot) {
             return Vec::new();
         }
         let assume = cohash::needed_assumptions(p, role);
@@ -183,10 +203,13 @@ impl<'a> Moves<'a> {
             let has = |rel: RelId, column: &str| over_columns(p.relation(rel), column).is_some();
             let shares_argument = |rel: RelId| {
                 let keyed = inputs(p, role).filter(|other| routing(*other).is_some());
-                keyed.flat_map(|other| &p.relation(other).columns).any(|c| c.name != "req" && has(rel, &c.name))
+                keyed
+                    .flat_map(|other| &p.relation(other).columns)
+                    .any(|c| c.name != "req" && has(rel, &c.name))
             };
             let is_frequent = |rel: &&RelId| {
-                self.model.profile.is_measured() || if key == "req" { shares_argument(**rel) } else { has(**rel, key) }
+                self.model.profile.is_measured()
+                    || if key == "req" { shares_argument(**rel) } else { has(**rel, key) }
             };
             let is_noticed = |rel: &&RelId| {
                 let now = format!("{}_now", p.relation(**rel).name);
@@ -246,19 +269,26 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
                 split(crate::functional::NAME),
             ]);
         }
-        let calculating = cut.heads.iter().filter(|moved| !hoist::blocks(p, name, &moved.head).is_empty());
+        let is_torn = |(id, rule): (RuleId, &Rule)| {
+            let stays = |other: RuleId| sides.rule(other).on.map(|on| on.0) == rule.on.map(|on| on.0);
+            sides.rules[&id] == Side::Moves && rule.on.is_some() && sides.rules_on(Side::Stays).any(stays)
+        };
+        let torn =
+            p.rules_of(role).filter(|rule| is_torn(*rule)).filter_map(|(_, rule)| rule.head.relation());
+        let torn: BTreeSet<&str> = torn.filter_map(|rel| p.relation(rel).name.split('.').next()).collect();
+        let calculating = torn.into_iter().filter(|head| !hoist::blocks(p, name, head).is_empty());
         let calculating: Vec<Moved> =
-            calculating.map(|moved| Moved { rule: None, ..moved.clone() }).collect();
+            calculating.map(|head| Moved { head: head.into(), rule: None }).collect();
         if !calculating.is_empty() {
             let hoist = [Rewrite::hoist(name, calculating)];
-            options.extend(options.clone().into_iter().map(|steps| [&hoist[..], &steps].concat()));
+            options.iter_mut().for_each(|steps| *steps = [&hoist[..], steps].concat());
         }
         // A part with little work may hold the state that keeps the rest from being partitioned.
         let has_own_state =
             sides.relations.iter().any(|(rel, side)| *side == Side::Moves && p.relation(*rel).is_table());
         let is_loose = has_own_state && sides.crossings.len() <= 1;
         let saving = if is_loose { moved.max(total / 4.0) } else { moved };
-        if saving > total / 25.0 {
+        if saving > total / 12.0 {
             found.push((saving, options));
         }
     }

@@ -74,13 +74,12 @@ impl Grant {
 /// The requests of the original that lead to a rule which reads the clock, among the rules that are now those of `role`.
 pub fn reading_the_clock(base: &Protocol, scaled: &Protocol, role: &str) -> Vec<String> {
     let whole = roles(scaled).find(|id| scaled.role(*id).name == role).map_or(role, |id| family(scaled, id));
-    let effects = crate::obligations::Effects::of(base);
-    let readers =
-        effects.iter().filter(|effects| effects.clock.is_some() && family(base, effects.rule.role) == whole);
-    let traffic = super::traffic::Traffic::of(base);
-    Vec::from_iter(
-        readers.flat_map(|effects| traffic.requests_firing(effects.rule)).collect::<BTreeSet<String>>(),
-    )
+    let (effects, traffic) = (crate::obligations::Effects::of(base), super::traffic::Traffic::of(base));
+    let readers = (0..)
+        .map(RuleId)
+        .zip(effects)
+        .filter(|(_, e)| e.clock.is_some() && family(base, e.rule.role) == whole);
+    Vec::from_iter(readers.flat_map(|(rule, _)| traffic.requests_firing(rule)).collect::<BTreeSet<String>>())
 }
 
 /// What a plan must keep to.

@@ -18,39 +18,46 @@ pub struct Traffic<'p> {
     statics: BTreeSet<RelId>,
     /// By role that is no part.
     instances: BTreeMap<String, u32>,
+    /// By rule: what it reads.
+    reads: Vec<Vec<RelId>>,
+    /// By rule: its calls of the user's functions.
+    calls: Vec<i64>,
+    /// By relation: the rules that read it.
+    readers: Vec<Vec<RuleId>>,
+    /// By relation: the rules that send it.
+    senders: Vec<Vec<RuleId>>,
+    /// By relation: the indices of the requests that lead to it.
+    led_by: Vec<Vec<usize>>,
+    /// By role and head, as cuts name it.
+    heads: Vec<BTreeMap<&'p str, Vec<RuleId>>>,
+    /// The roles that clients call.
+    called: BTreeSet<RoleId>,
 }
 
-/// A request, and the relations that it leads to.
+/// A request, and the relations and rules that it leads to.
 struct Asked {
     request: RelId,
     live: BTreeSet<RelId>,
+    fired: BTreeSet<RuleId>,
 }
 
 impl Asked {
-    /// Follows a request through all rules.
-    fn of(p: &Protocol, request: RelId) -> Asked {
-        let mut asked = Asked { request, live: BTreeSet::from([request]) };
-        loop {
-            let before = asked.live.len();
-            for rule in &p.rules {
-                let adds = !matches!(rule.head, Head::Delete { .. }) && answers(rule).is_none();
-                if let (Some(rel), true) = (rule.head.relation(), adds && asked.fires(p, rule)) {
-                    asked.live.insert(rel);
+    /// A request leads to a rule through one of its events or, if it has none, through anything that it reads. Responses to
+    /// other requests do not count. `triggers` has these rules by relation.
+    fn of(p: &Protocol, request: RelId, triggers: &[Vec<RuleId>]) -> Asked {
+        let mut asked = Asked { request, live: BTreeSet::from([request]), fired: BTreeSet::new() };
+        let mut open = vec![request];
+        while let Some(rel) = open.pop() {
+            for id in &triggers[rel.index()] {
+                let rule = &p.rules[id.index()];
+                if answers(rule).is_some_and(|other| other != request) || !asked.fired.insert(*id) {
+                    continue;
                 }
-            }
-            if asked.live.len() == before {
-                return asked;
+                let adds = !matches!(rule.head, Head::Delete { .. }) && answers(rule).is_none();
+                open.extend(rule.head.relation().filter(|head| adds && asked.live.insert(*head)));
             }
         }
-    }
-
-    /// Whether the request leads to a rule: to an event of it, or, if it has none, to anything that it reads. Answers to other
-    /// requests are none of its affair.
-    fn fires(&self, p: &Protocol, rule: &Rule) -> bool {
-        let all = walk::mentions(rule);
-        let driven = all.iter().any(|m| m.drives(p));
-        answers(rule).is_none_or(|request| request == self.request)
-            && all.iter().any(|m| (!driven || m.drives(p)) && self.live.contains(&m.rel))
+        asked
     }
 }
 
@@ -70,49 +77,88 @@ impl<'p> Traffic<'p> {
 
     /// The same for given numbers of instances.
     pub fn with_instances(p: &'p Protocol, instances: BTreeMap<String, u32>) -> Traffic<'p> {
+        let by_relation = || vec![Vec::new(); p.relations.len()];
+        let (mut readers, mut senders, mut triggers) = (by_relation(), by_relation(), by_relation());
+        let (mut reads, mut heads) = (Vec::new(), vec![BTreeMap::<_, Vec<RuleId>>::new(); p.roles.len()]);
+        for (id, rule) in (0..).map(RuleId).zip(&p.rules) {
+            let all = walk::mentions(rule);
+            let driven = all.iter().any(|m| m.drives(p));
+            all.iter().for_each(|m| readers[m.rel.index()].push(id));
+            all.iter().filter(|m| !driven || m.drives(p)).for_each(|m| triggers[m.rel.index()].push(id));
+            reads.push(all.iter().map(|m| m.rel).collect());
+            if let Head::Send { rel, .. } = rule.head {
+                senders[rel.index()].push(id);
+            }
+            if let Some(head) = rule.head.relation().and_then(|rel| p.relation(rel).name.split('.').next()) {
+                heads[rule.role.index()].entry(head).or_default().push(id);
+            }
+        }
         let all = (0..p.relations.len() as u32).map(RelId);
         let requests = all.filter(|r| matches!(p.relation(*r).kind, RelationKind::Request(_)));
-        let requests = requests.map(|request| Asked::of(p, request)).collect();
-        Traffic { p, requests, statics: sides::statics(p), instances }
+        let requests: Vec<Asked> = requests.map(|request| Asked::of(p, request, &triggers)).collect();
+        let mut led_by = vec![Vec::new(); p.relations.len()];
+        for (number, asked) in requests.iter().enumerate() {
+            asked.live.iter().for_each(|rel| led_by[rel.index()].push(number));
+        }
+        let called =
+            requests.iter().filter_map(|asked| Some(p.family(p.relation(asked.request).role?))).collect();
+        let calls = p.rules.iter().map(|rule| walk::exprs(rule).into_iter().map(calls).sum()).collect();
+        Traffic {
+            p,
+            requests,
+            statics: sides::statics(p),
+            instances,
+            reads,
+            calls,
+            readers,
+            senders,
+            led_by,
+            heads,
+            called,
+        }
     }
 
     /// The firings and inputs of an average request.
     pub fn profile(&self) -> Profile {
-        let p = self.p;
-        let mean = |count: &dyn Fn(&Asked) -> f64| {
-            vec![self.requests.iter().map(count).sum::<f64>() / self.requests.len().max(1) as f64]
+        let (p, share) = (self.p, 1.0 / self.requests.len().max(1) as f64);
+        let inputs = p.relations.iter().filter(|relation| is_input(relation));
+        let inputs = inputs
+            .map(|relation| (relation.name.clone(), Input { received: vec![0.0], columns: Vec::new() }));
+        let mut profile = Profile {
+            firings: vec![vec![0.0]; p.rules.len()],
+            inputs: inputs.collect(),
+            ..Profile::default()
         };
-        let firings = p.rules.iter().map(|rule| mean(&|asked| self.firings(rule, asked))).collect();
-        let inputs = (0..).map(RelId).zip(&p.relations).filter(|(_, relation)| is_input(relation));
-        let inputs = inputs.map(|(rel, relation)| {
-            let received =
-                mean(&|asked| if asked.live.contains(&rel) { self.arriving(rel, asked) as f64 } else { 0.0 });
-            (relation.name.clone(), Input { received, columns: Vec::new() })
-        });
-        Profile { firings, inputs: inputs.collect(), ..Profile::default() }
+        for asked in &self.requests {
+            asked
+                .fired
+                .iter()
+                .for_each(|id| profile.firings[id.index()][0] += share * self.firings(*id, asked));
+            for rel in asked.live.iter().filter(|rel| is_input(p.relation(**rel))) {
+                let input = profile.inputs.get_mut(&p.relation(*rel).name);
+                input
+                    .into_iter()
+                    .for_each(|input| input.received[0] += share * self.arriving(*rel, asked) as f64);
+            }
+        }
+        profile
     }
 
     /// The names of the requests that lead to a rule.
-    pub fn requests_firing(&self, rule: &Rule) -> Vec<String> {
-        let firing = self.requests.iter().filter(|asked| asked.fires(self.p, rule));
+    pub fn requests_firing(&self, rule: RuleId) -> Vec<String> {
+        let firing = self.requests.iter().filter(|asked| asked.fired.contains(&rule));
         firing.map(|asked| self.p.relation(asked.request).name.clone()).collect()
     }
 
-    fn firings(&self, rule: &Rule, asked: &Asked) -> f64 {
-        let p = self.p;
-        if !asked.fires(p, rule) {
-            return 0.0;
-        }
+    fn firings(&self, id: RuleId, asked: &Asked) -> f64 {
+        let (p, rule) = (self.p, &self.p.rules[id.index()]);
         if answers(rule).is_some() {
             return 1.0
-                / p.rules.iter().filter(|other| answers(other).is_some() && asked.fires(p, other)).count()
+                / asked.fired.iter().filter(|other| answers(&p.rules[other.index()]).is_some()).count()
                     as f64;
         }
-        let messages =
-            walk::mentions(rule).into_iter().filter(|m| m.drives(p) && is_input(p.relation(m.rel)));
-        let matches = messages.map(|m| self.arriving(m.rel, asked)).max().unwrap_or(1);
-        let to = rule.head.relation().and_then(|rel| p.relation(rel).role).filter(|_| broadcasts(p, rule));
-        (matches * to.map_or(1, |role| self.instances(role))) as f64
+        let messages = self.reads[id.index()].iter().filter(|rel| is_input(p.relation(**rel)));
+        (messages.map(|rel| self.arriving(*rel, asked)).max().unwrap_or(1) * self.sent(rule).max(1)) as f64
     }
 
     /// How much a cut takes off its role, less what must cross.
@@ -120,29 +166,27 @@ impl<'p> Traffic<'p> {
         let Some(role) = self.p.roles.iter().position(|r| r.name == cut.role) else { return 0 };
         let role = RoleId(role as u32);
         let moved = self.moved(role, cut);
-        self.requests.iter().map(|asked| self.saved(role, &moved, asked)).sum()
+        let there: BTreeSet<RelId> = moved.iter().flat_map(|id| &self.reads[id.index()]).copied().collect();
+        let concerned: BTreeSet<usize> =
+            there.iter().flat_map(|rel| &self.led_by[rel.index()]).copied().collect();
+        concerned.into_iter().map(|number| self.saved(role, &moved, &there, &self.requests[number])).sum()
     }
 
-    /// The same for one kind of request.
-    fn saved(&self, role: RoleId, moved: &BTreeSet<RuleId>, asked: &Asked) -> i64 {
-        let (mut here, mut there) = (BTreeSet::new(), BTreeSet::new());
-        let (mut written, mut saving, mut answered) = (BTreeSet::new(), 0, false);
-        for (id, rule) in self.p.rules_of(role) {
-            let side = if moved.contains(&id) { &mut there } else { &mut here };
-            side.extend(walk::mentions(rule).iter().map(|m| m.rel));
-            if moved.contains(&id) {
-                written.extend(local_head(self.p, rule));
-                saving += self.work(rule, asked);
-                answered |= answers(rule).is_some() && asked.fires(self.p, rule);
-            }
-        }
-        saving += i64::from(answered);
-        for rel in there.into_iter().filter(|r| asked.live.contains(r) && !self.statics.contains(r)) {
-            let own = self.p.relation(rel).role == Some(role);
-            let input = matches!(self.p.relation(rel).kind, RelationKind::Message | RelationKind::Request(_));
-            if input && own && !here.contains(&rel) {
-                saving += self.arriving(rel, asked);
-            } else if !written.contains(&rel) && own {
+    /// The same for one kind of request. The moved rules read `there`.
+    fn saved(&self, role: RoleId, moved: &BTreeSet<RuleId>, there: &BTreeSet<RelId>, asked: &Asked) -> i64 {
+        let rule = |id: &RuleId| &self.p.rules[id.index()];
+        let written: BTreeSet<RelId> = moved.iter().filter_map(|id| local_head(self.p, rule(id))).collect();
+        let fired = || moved.iter().filter(|id| asked.fired.contains(id));
+        let mut saving: i64 = fired().map(|id| self.sent(rule(id)) + self.calls[id.index()]).sum();
+        saving += i64::from(fired().any(|id| answers(rule(id)).is_some()));
+        for rel in there.iter().filter(|r| asked.live.contains(r) && !self.statics.contains(r)) {
+            let own = self.p.relation(*rel).role == Some(role);
+            if own
+                && is_input(self.p.relation(*rel))
+                && self.readers[rel.index()].iter().all(|id| moved.contains(id))
+            {
+                saving += self.arriving(*rel, asked);
+            } else if own && !written.contains(rel) {
                 saving -= 1;
             }
         }
@@ -151,42 +195,29 @@ impl<'p> Traffic<'p> {
 
     /// The rules that a cut names.
     pub fn moved(&self, role: RoleId, cut: &Cut) -> BTreeSet<RuleId> {
-        let mut counts = BTreeMap::<&str, usize>::new();
-        let mut out = BTreeSet::new();
-        for (id, rule) in self.p.rules_of(role) {
-            let Some(rel) = rule.head.relation() else { continue };
-            let full = self.p.relation(rel).name.as_str();
-            let name = full.split('.').next().unwrap_or(full);
-            let n = counts.entry(name).or_default();
-            if cut.heads.iter().any(|m| m.head == name && m.rule.is_none_or(|r| r == *n)) {
-                out.insert(id);
-            }
-            *n += 1;
-        }
-        out
+        let named = cut.heads.iter().flat_map(|moved| {
+            let rules = self.heads[role.index()].get(&*moved.head).into_iter().flatten().enumerate();
+            rules.filter(|(n, _)| moved.rule.is_none_or(|wanted| wanted == *n)).map(|(_, id)| *id)
+        });
+        named.collect()
     }
 
-    /// What a rule sends and calls, its answer aside.
-    fn work(&self, rule: &Rule, asked: &Asked) -> i64 {
-        if !asked.fires(self.p, rule) {
-            return 0;
-        }
-        let sent = match &rule.head {
+    /// The messages that one match of a rule sends.
+    fn sent(&self, rule: &Rule) -> i64 {
+        match &rule.head {
             Head::Send { rel, .. } if broadcasts(self.p, rule) => {
                 self.p.relation(*rel).role.map_or(1, |to| self.instances(to))
             }
             Head::Send { .. } => 1,
             _ => 0,
-        };
-        sent + walk::exprs(rule).into_iter().map(calls).sum::<i64>()
+        }
     }
 
     /// How often a message arrives, if every instance that may send it does.
     fn arriving(&self, rel: RelId, by: &Asked) -> i64 {
-        let writers = walk::writers(self.p, rel).into_iter().map(|id| &self.p.rules[id.index()]);
-        let several =
-            writers.filter(|rule| by.fires(self.p, rule) && !asked(self.p, self.p.family(rule.role)));
-        several.map(|rule| self.instances(rule.role)).max().unwrap_or(1)
+        let senders = self.senders[rel.index()].iter().filter(|id| by.fired.contains(id));
+        let roles = senders.map(|id| self.p.family(self.p.rules[id.index()].role));
+        roles.filter(|role| !self.called.contains(role)).map(|role| self.instances(role)).max().unwrap_or(1)
     }
 
     /// How many instances of a role to reckon with.
