@@ -8,6 +8,7 @@ mod table;
 pub use table::table;
 
 use crate::cuts::{self, Costs, DECOUPLINGS};
+use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
 use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
@@ -123,7 +124,8 @@ const KEYS_SEQUENCED: usize = 4;
 /// rules, and what the others find. A key that co-hashing refuses is tried with a sequencer.
 pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     let mut ways = Vec::new();
-    let candidates = cohash::find_keys(p, role);
+    let mut candidates = cohash::find_keys(p, role);
+    candidates.sort_by_cached_key(|key| key.verdict.is_err() || is_skewed(p, &key.routings));
     let refused =
         candidates.iter().filter(|c| c.verdict.is_err()).flat_map(|c| std::iter::once(&c.key).chain(&c.also));
     let mut likely: Vec<String> = refused.cloned().collect();
@@ -315,7 +317,7 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
     Names::of(p).declare(&format!("{role}_sequencer"))
 }
 
-/// The halves of a split that can be partitioned, with their finest keys.
+/// The halves of a split that can be partitioned, with their finest keys that spread.
 fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
     let Rewrite::Split(_, cut) = &way.rewrite else { return None };
     let mut steps = way.before.iter().chain([&way.rewrite]);
@@ -323,7 +325,7 @@ fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
     let halves =
         after.roles.iter().zip(0..).filter(|(role, _)| role.name == cut.role || role.name == cut.part);
     let key = |(role, id): (&Role, u32)| {
-        let found = cohash::find_keys(&after, RoleId(id)).into_iter().find(|key| key.verdict.is_ok())?;
+        let found = cohash::find_keys(&after, RoleId(id)).into_iter().find(|key| key.verdict.is_ok() && !is_skewed(&after, &key.routings))?;
         Some((if role.name == cut.role { "the rest" } else { "that part" }.to_owned(), found.key))
     };
     Some(halves.filter_map(key).collect())

@@ -6,7 +6,7 @@
 //! All deployments are measured in every round, so that a disturbance of the machine affects them alike.
 
 use crate::report::median;
-use crate::turns::Run;
+use crate::turns::{Clients, Run};
 use crate::{Deployed, Target};
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Write};
@@ -18,6 +18,7 @@ const BATCH: usize = 1024;
 /// Clients are not added beyond this latency, since retries and elections would then be measured.
 const LONGEST_LATENCY: f64 = 0.12;
 const PILOT_CLIENTS: usize = 128;
+const MOST_CLIENTS: usize = 32 * BATCH;
 
 /// The median and the range of a figure over the rounds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -96,16 +97,22 @@ impl<'a> Loaded<'a> {
     /// If most requests are refused or get no response.
     pub fn warm(target: &'a Deployed) -> Result<Loaded<'a>> {
         let mut loaded = Loaded { target, sent: 0, answered: 0, pace: 0.0 };
+        let pilot = |loaded: &mut Loaded<'_>| loaded.run(&mut Clients::connect(target, PILOT_CLIENTS)?, 1, false);
         // The first requests may fail while a leader is elected.
-        if loaded.run(PILOT_CLIENTS as u64, PILOT_CLIENTS, false).is_err() {
+        if pilot(&mut loaded).is_err() {
             std::thread::sleep(Duration::from_secs(2));
-            loaded.run(PILOT_CLIENTS as u64, PILOT_CLIENTS, false)?;
+            pilot(&mut loaded)?;
         }
+        // A wave also has a fixed cost, so the pace improves as clients are added.
         let mut clients = PILOT_CLIENTS;
-        for _ in 0..2 {
-            let run = loaded.run(2 * clients as u64, clients, true)?;
+        loop {
+            let run = loaded.warmed(clients, Duration::ZERO, true)?;
             loaded.pace = run.elapsed.as_secs_f64() / (run.answered + run.refused) as f64;
-            clients = loaded.at_most(4 * BATCH);
+            let more = loaded.at_most(4 * clients);
+            if more < clients + clients / 4 {
+                break;
+            }
+            clients = more;
         }
         Ok(loaded)
     }
@@ -121,27 +128,29 @@ impl<'a> Loaded<'a> {
     }
 
     fn at_most(&self, clients: usize) -> usize {
-        clients.min(((LONGEST_LATENCY / self.pace) as usize).max(16))
+        clients.min(((LONGEST_LATENCY / self.pace) as usize).clamp(16, MOST_CLIENTS))
     }
 
-    /// Whole waves of requests that take about this long.
-    fn operations(&self, clients: usize, duration: Duration) -> u64 {
-        ((duration.as_secs_f64() / self.pace) as u64 / clients as u64).max(2) * clients as u64
+    /// A run of about this duration, after one wave that lets the nodes allocate buffers for the new connections.
+    fn warmed(&mut self, clients: usize, duration: Duration, in_turns: bool) -> Result<Run> {
+        let waves = (duration.as_secs_f64() / (self.pace * clients as f64).max(1e-4)) as u64;
+        let clients = &mut Clients::connect(self.target, clients)?;
+        self.run(clients, 1, in_turns)?;
+        self.run(clients, waves.max(1), in_turns)
     }
 
     fn costs(&mut self, clients: usize, duration: Duration) -> Result<Vec<f64>> {
-        let run = self.run(self.operations(clients, duration), clients, true)?;
-        Ok(run.cpu_ns.iter().map(|ns| *ns as f64 / run.answered as f64).collect())
+        let run = self.warmed(clients, duration, true)?;
+        Ok(run.cpu_ns.iter().map(|ns| ns / run.answered as f64).collect())
     }
 
     fn throughput(&mut self, duration: Duration) -> Result<f64> {
-        let clients = self.at_most(BATCH);
-        let run = self.run(self.operations(clients, duration), clients, false)?;
+        let run = self.warmed(self.at_most(BATCH), duration / 2, false)?;
         Ok(run.answered as f64 / run.elapsed.as_secs_f64().max(1e-9))
     }
 
-    fn run(&mut self, operations: u64, clients: usize, in_turns: bool) -> Result<Run> {
-        let run = self.target.run(self.sent, operations, clients, in_turns)?;
+    fn run(&mut self, clients: &mut Clients<'_>, waves: u64, in_turns: bool) -> Result<Run> {
+        let run = clients.run(self.sent, waves, in_turns)?;
         let Run { answered, refused, unanswered, .. } = run;
         self.sent += answered + refused + unanswered;
         self.answered += answered;
@@ -172,8 +181,7 @@ pub fn gains(
     let levels = |loaded: &Loaded<'_>| {
         let partitions =
             loaded.target.deployment().roles.iter().map(|role| role.partitions).max().unwrap_or(1);
-        let mut levels = [1, 4, partitions as usize].map(|batches| loaded.at_most(batches * BATCH)).to_vec();
-        levels.sort_unstable();
+        let mut levels = [1, 2].map(|batches| loaded.at_most(batches * BATCH * partitions.max(2) as usize)).to_vec();
         levels.dedup_by(|more, fewer| *more < *fewer + *fewer / 4);
         levels
     };

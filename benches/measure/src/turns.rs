@@ -3,9 +3,11 @@
 //! On one machine, the scheduler decides how much input a node finds when it wakes, and a small batch costs several times as
 //! much per operation as a large one. So for a measurement of CPU time, all nodes are stopped, and each in turn is continued
 //! until it has drained its sockets. It then always finds a full queue, as a saturated node on its own machine does. Signals
-//! to one's own processes need no privileges.
+//! to one's own processes need no privileges. A saturated node never sleeps, so the cost of a turn without input is
+//! subtracted from every turn.
 
 use crate::deployed::{SESSION, outcome};
+use crate::report::median;
 use crate::{Deployed, NodeProcess, Outcome, Target, Usage};
 use anabranch::client::{Completion, LoadClient};
 use nix::sys::signal::{Signal, kill};
@@ -18,7 +20,9 @@ const STALL: Duration = Duration::from_secs(3);
 /// A node that is still busy after this long is stopped until its next turn.
 const LONGEST_TURN: Duration = Duration::from_millis(50);
 /// Rounds of turns after the last response, for messages that clients do not wait for.
-const TRAILING_ROUNDS: usize = 2;
+const TRAILING_ROUNDS: u64 = 2;
+/// Rounds without input, which show what a turn itself costs.
+const IDLE_ROUNDS: u64 = 5;
 
 /// What a number of operations took.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +33,7 @@ pub(crate) struct Run {
     /// Until the last response.
     pub elapsed: Duration,
     /// By node.
-    pub cpu_ns: Vec<u64>,
+    pub cpu_ns: Vec<f64>,
 }
 
 /// Stopped nodes. They continue when this is dropped; if this process dies, the kernel continues them, because each is then
@@ -90,28 +94,38 @@ fn cpu_ns(nodes: &[NodeProcess]) -> Result<Vec<u64>> {
         .collect()
 }
 
-impl Deployed {
-    /// Sends `operations` requests from closed-loop clients, beginning with request number `first` of the workload.
-    pub(crate) fn run(&self, first: u64, operations: u64, clients: usize, in_turns: bool) -> Result<Run> {
-        let nodes = self.nodes();
-        let sessions: Result<Vec<LoadClient>> =
-            (0..clients.div_ceil(SESSION)).map(|_| self.session()).collect();
-        let (mut sessions, mut done) = (sessions?, Vec::<Completion>::new());
+/// Closed-loop clients of a deployment.
+pub(crate) struct Clients<'a> {
+    target: &'a Deployed,
+    sessions: Vec<LoadClient>,
+    count: usize,
+}
+
+impl<'a> Clients<'a> {
+    pub fn connect(target: &'a Deployed, count: usize) -> Result<Clients<'a>> {
+        let sessions = (0..count.div_ceil(SESSION)).map(|_| target.session()).collect::<Result<_>>()?;
+        Ok(Clients { target, sessions, count })
+    }
+
+    /// Sends some waves of requests, beginning with request number `first` of the workload.
+    pub fn run(&mut self, first: u64, waves: u64, in_turns: bool) -> Result<Run> {
+        let (nodes, workload, operations) = (self.target.nodes(), &self.target.workload, waves * self.count as u64);
         let stopped = in_turns.then(|| Stopped::new(&nodes));
+        let give_turns = |rounds: u64| stopped.iter().for_each(|stopped| (0..rounds).for_each(|_| stopped.give_turns()));
         let before = cpu_ns(&nodes)?;
-        let (mut run, mut sent) = (Run::default(), 0);
+        let (mut run, mut sent, mut rounds, mut done) = (Run::default(), 0, TRAILING_ROUNDS, Vec::<Completion>::new());
         let mut submit = |session: &mut LoadClient| {
             if sent < operations {
-                let request = self.workload.nth(first + sent);
+                let request = workload.nth(first + sent);
                 session.submit(request.tag, &request.args, request.route, sent);
                 sent += 1;
             }
         };
-        (0..clients).for_each(|client| submit(&mut sessions[client / SESSION]));
+        (0..self.count).for_each(|client| submit(&mut self.sessions[client / SESSION]));
         let (started, mut answered_at) = (Instant::now(), Instant::now());
         let wait = if in_turns { Duration::ZERO } else { Duration::from_micros(200) };
-        while sessions.iter().any(|session| session.open() > 0) && answered_at.elapsed() < STALL {
-            for (i, session) in sessions.iter_mut().enumerate() {
+        while self.sessions.iter().any(|session| session.open() > 0) && answered_at.elapsed() < STALL {
+            for (i, session) in self.sessions.iter_mut().enumerate() {
                 // Polling again writes the requests that follow the responses.
                 loop {
                     session.poll(if i == 0 { wait } else { Duration::ZERO }, &mut done)?;
@@ -132,10 +146,21 @@ impl Deployed {
                     }
                 }
             }
-            stopped.iter().for_each(Stopped::give_turns);
+            give_turns(1);
+            rounds += 1;
         }
-        stopped.iter().for_each(|stopped| (0..TRAILING_ROUNDS).for_each(|_| stopped.give_turns()));
-        run.cpu_ns = cpu_ns(&nodes)?.iter().zip(before).map(|(after, before)| after - before).collect();
+        give_turns(TRAILING_ROUNDS);
+        let mut readings = vec![cpu_ns(&nodes)?];
+        for _ in (0..IDLE_ROUNDS).filter(|_| in_turns) {
+            give_turns(1);
+            readings.push(cpu_ns(&nodes)?);
+        }
+        let used = |node: usize| {
+            let idle = readings.windows(2).map(|pair| (pair[1][node] - pair[0][node]) as f64);
+            let (all, turn) = ((readings[0][node] - before[node]) as f64, median(idle.collect()).unwrap_or(0.0));
+            (all - rounds as f64 * turn).max(all / 10.0)
+        };
+        run.cpu_ns = (0..nodes.len()).map(used).collect();
         (run.unanswered, run.elapsed) = (sent - run.answered - run.refused, answered_at - started);
         Ok(run)
     }

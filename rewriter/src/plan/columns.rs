@@ -37,8 +37,18 @@ impl<'a> Columns<'a> {
         (0..self.p.relation(rel).columns.len()).map(|i| self.column(rel, i).unwrap_or(CONSTANT).bytes).sum()
     }
 
-    /// The share of a relation's rows that a routing sends to one partition, however many there are.
-    pub fn commonest(&mut self, rel: RelId, routing: &Routing) -> f64 {
+    /// The share of inputs that go to one partition, however many partitions there are, given each relation's routing and
+    /// rate. `None` if there are no inputs.
+    pub fn skew<'r>(&mut self, routings: impl Iterator<Item = (RelId, &'r Routing, f64)>) -> Option<f64> {
+        let (p, mut skewed, mut all) = (self.p, 0.0, 0.0);
+        for (rel, routing, rate) in routings.filter(|(rel, ..)| crate::routing::is_input(p.relation(*rel))) {
+            skewed += rate * self.commonest(rel, routing);
+            all += rate;
+        }
+        (all > 0.0).then(|| skewed / all)
+    }
+
+    fn commonest(&mut self, rel: RelId, routing: &Routing) -> f64 {
         let (Routing::By(e) | Routing::To(e)) = routing else { return 1.0 };
         let columns = self.p.relation(rel).columns.iter().enumerate();
         let used = columns.filter(|(_, column)| e.vars.contains(&column.name));

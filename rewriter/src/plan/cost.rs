@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 // Nanoseconds at a saturated node, where system calls are shared by large batches.
 const REQUEST: f64 = 170.0;
-const REPLY: f64 = 70.0;
+const REPLY: f64 = 45.0;
 const SEND: f64 = 45.0;
 const RECEIVE: f64 = 45.0;
 const BYTE: f64 = 0.6;
@@ -121,7 +121,7 @@ impl<'a> Model<'a> {
         let calls: Vec<Vec<String>> = call_texts(p);
         let work = |((firings, rates), times): ((Vec<f64>, Vec<f64>), &Times)| {
             let rule = |(i, rule): (usize, &Rule)| {
-                let own = origin(rule).map_or(firings[i] * FIRING / 2.0, |number| times.rules[number]);
+                let own = origin(rule).map_or(firings[i] * FIRING, |number| times.rules[number]);
                 let called =
                     |text: &String| times.calls.get(&(family(p, rule.role).to_owned(), text.clone()));
                 (
@@ -278,13 +278,8 @@ impl Load {
         p: &Protocol,
         routings: impl Iterator<Item = (RelId, &'r Routing)>,
     ) -> f64 {
-        let mut columns = Columns::new(p, model.profile, &self.firings);
-        let (mut skewed, mut all) = (0.0, 0.0);
-        for (rel, routing) in routings.filter(|(rel, _)| is_input(p.relation(*rel))) {
-            skewed += self.rates[rel.index()] * columns.commonest(rel, routing);
-            all += self.rates[rel.index()];
-        }
-        if all > 0.0 { skewed / all } else { 1.0 }
+        let routings = routings.map(|(rel, routing)| (rel, routing, self.rates[rel.index()]));
+        Columns::new(p, model.profile, &self.firings).skew(routings).unwrap_or(1.0)
     }
 
     /// The rule of a role that takes the most time.

@@ -10,7 +10,7 @@ use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::{Assumption, Cut, Moved, Naming, Rewritten, cuts, explain, hoist};
 use anabranch_lang::fresh::Names;
-use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
+use anabranch_lang::ir::{Column, Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
@@ -203,9 +203,10 @@ impl<'a> Moves<'a> {
             let has = |rel: RelId, column: &str| over_columns(p.relation(rel), column).is_some();
             let shares_argument = |rel: RelId| {
                 let keyed = inputs(p, role).filter(|other| routing(*other).is_some());
+                let is_role = |c: &Column| p.roles.iter().any(|role| c.ty.0.to_string() == role.name);
                 keyed
                     .flat_map(|other| &p.relation(other).columns)
-                    .any(|c| c.name != "req" && has(rel, &c.name))
+                    .any(|c| c.name != "req" && !is_role(c) && has(rel, &c.name))
             };
             let is_frequent = |rel: &&RelId| {
                 self.model.profile.is_measured()

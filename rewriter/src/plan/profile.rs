@@ -3,8 +3,10 @@
 //! A list of figures has one entry for each instance of the role, summed over that instance's partitions. A list with a
 //! single entry stands for every instance.
 
+use super::columns::Columns;
 use super::traffic::Traffic;
-use anabranch_lang::ir::{Head, Protocol};
+use crate::routing::Routings;
+use anabranch_lang::ir::{Head, Protocol, RelId};
 use std::collections::BTreeMap;
 
 /// Counts and times per operation, measured or estimated.
@@ -72,6 +74,15 @@ impl Profile {
             }
         }
     }
+}
+
+/// Whether the rules suggest that most inputs would go to one partition under these routings, as they do by ballot.
+pub(crate) fn is_skewed(p: &Protocol, routings: &Routings) -> bool {
+    let profile = Traffic::of(p).profile();
+    let firings: Vec<f64> = profile.firings.iter().map(|firings| at(firings, 0)).collect();
+    let rate = |rel: RelId| profile.inputs.get(&p.relation(rel).name).map_or(0.0, |input| at(&input.received, 0));
+    let routings = routings.0.iter().map(|(rel, routing)| (*rel, routing, rate(*rel)));
+    Columns::new(p, &profile, &firings).skew(routings).is_some_and(|skew| skew >= super::moves::SKEWED)
 }
 
 /// The figure of one instance.

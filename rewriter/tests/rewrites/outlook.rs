@@ -145,7 +145,7 @@ fn only_what_stands_against_the_key_is_named() {
     let text = "protocol p; role store; request set(series: u64, limit: u32) -> () at store;
         request get(series: u64) -> (rows: Vec<u32>) at store;
         at store { table limits(series: u64 => limit: u32); reply set(req) <~ set(req, ..);
-        limits(s, max(req => l)) <+ set(req, s, l);
+        limits(s, max(req => l)) <+ set(req, s, l); limits(s, _) <- set(_, s, 0);
         reply get(req, collect(l)) <~ get(req, s), limits(s, l), limits(0, _); }";
     let lines = |key| {
         let store = anabranch_rewriter::explain::outlook_by(&parse(text), RoleId(0), key);

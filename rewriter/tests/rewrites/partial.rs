@@ -157,7 +157,7 @@ fn sequencers_are_independent() {
 fn steps_take_one_tick() {
     check(
         &node(&format!(
-            "{RAISE} table last(b: u64); last(b) <+ raise(b); raised(b) @ p <~ raise(_), last(b), peer(p);"
+            "{RAISE} table last(b: u64); last(b) <+ raise(b); raised(b) @ p <~ new last(b), peer(p);"
         )),
         "k",
         Err(("partial.deferred", "last(b) <+ raise(b)")),

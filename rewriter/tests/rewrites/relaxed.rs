@@ -82,7 +82,7 @@ fn arithmetic_is_hoisted_where_a_plan_needs_it() {
     let scaled = accepted(&text, &plan, "hoist.unconditional");
     assert!(scaled.contains("let value = have - n"), "{scaled}");
     let conditional = ("stock(i, have - n) <+;", "stock(i, have - n) <+ if n > 1;");
-    refused(&text, conditional, &plan, "functional.block", "reply buy");
+    refused(&text, conditional, &plan, "hoist.unconditional", "if n > 1");
     let explicit = "name = 's'\n[[step]]\nrewrite = 'hoist'\nrole = 'shop'\nmove = ['buy']";
     accepted(&text, explicit, "hoist.unconditional");
     refused(&text, conditional, explicit, "hoist.unconditional", "if n > 1");

@@ -160,8 +160,10 @@ pub(super) fn respelled_script(
     dice: &mut Dice,
 ) -> Vec<Call> {
     let mut calls = long_script(requests, length, layout, roles, dice);
+    // Two spellings of one text must meet, so every other list has only one text, which has letters.
+    let only = dice.percent(50).then_some("a");
     let mut respell = |part: &Value| match part {
-        Value::Str(text) => Some(Value::str(&respelled(text, dice))),
+        Value::Str(text) => Some(Value::str(&respelled(only.unwrap_or(text), dice))),
         _ => None,
     };
     calls.iter_mut().flat_map(|call| &mut call.args).for_each(|arg| *arg = replaced(arg, &mut respell));
