@@ -11,6 +11,7 @@ mod main_job;
 mod new;
 mod pinned;
 mod releases;
+mod scale;
 mod ssh;
 mod verify;
 

@@ -325,7 +325,9 @@ fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
     let halves =
         after.roles.iter().zip(0..).filter(|(role, _)| role.name == cut.role || role.name == cut.part);
     let key = |(role, id): (&Role, u32)| {
-        let found = cohash::find_keys(&after, RoleId(id)).into_iter().find(|key| key.verdict.is_ok() && !is_skewed(&after, &key.routings))?;
+        let found = cohash::find_keys(&after, RoleId(id))
+            .into_iter()
+            .find(|key| key.verdict.is_ok() && !is_skewed(&after, &key.routings))?;
         Some((if role.name == cut.role { "the rest" } else { "that part" }.to_owned(), found.key))
     };
     Some(halves.filter_map(key).collect())

@@ -97,7 +97,8 @@ impl<'a> Loaded<'a> {
     /// If most requests are refused or get no response.
     pub fn warm(target: &'a Deployed) -> Result<Loaded<'a>> {
         let mut loaded = Loaded { target, sent: 0, answered: 0, pace: 0.0 };
-        let pilot = |loaded: &mut Loaded<'_>| loaded.run(&mut Clients::connect(target, PILOT_CLIENTS)?, 1, false);
+        let pilot =
+            |loaded: &mut Loaded<'_>| loaded.run(&mut Clients::connect(target, PILOT_CLIENTS)?, 1, false);
         // The first requests may fail while a leader is elected.
         if pilot(&mut loaded).is_err() {
             std::thread::sleep(Duration::from_secs(2));
@@ -181,7 +182,8 @@ pub fn gains(
     let levels = |loaded: &Loaded<'_>| {
         let partitions =
             loaded.target.deployment().roles.iter().map(|role| role.partitions).max().unwrap_or(1);
-        let mut levels = [1, 2].map(|batches| loaded.at_most(batches * BATCH * partitions.max(2) as usize)).to_vec();
+        let mut levels =
+            [1, 2].map(|batches| loaded.at_most(batches * BATCH * partitions.max(2) as usize)).to_vec();
         levels.dedup_by(|more, fewer| *more < *fewer + *fewer / 4);
         levels
     };

@@ -109,11 +109,14 @@ impl<'a> Clients<'a> {
 
     /// Sends some waves of requests, beginning with request number `first` of the workload.
     pub fn run(&mut self, first: u64, waves: u64, in_turns: bool) -> Result<Run> {
-        let (nodes, workload, operations) = (self.target.nodes(), &self.target.workload, waves * self.count as u64);
+        let (nodes, workload, operations) =
+            (self.target.nodes(), &self.target.workload, waves * self.count as u64);
         let stopped = in_turns.then(|| Stopped::new(&nodes));
-        let give_turns = |rounds: u64| stopped.iter().for_each(|stopped| (0..rounds).for_each(|_| stopped.give_turns()));
+        let give_turns =
+            |rounds: u64| stopped.iter().for_each(|stopped| (0..rounds).for_each(|_| stopped.give_turns()));
         let before = cpu_ns(&nodes)?;
-        let (mut run, mut sent, mut rounds, mut done) = (Run::default(), 0, TRAILING_ROUNDS, Vec::<Completion>::new());
+        let (mut run, mut sent, mut rounds, mut done) =
+            (Run::default(), 0, TRAILING_ROUNDS, Vec::<Completion>::new());
         let mut submit = |session: &mut LoadClient| {
             if sent < operations {
                 let request = workload.nth(first + sent);
@@ -157,7 +160,8 @@ impl<'a> Clients<'a> {
         }
         let used = |node: usize| {
             let idle = readings.windows(2).map(|pair| (pair[1][node] - pair[0][node]) as f64);
-            let (all, turn) = ((readings[0][node] - before[node]) as f64, median(idle.collect()).unwrap_or(0.0));
+            let (all, turn) =
+                ((readings[0][node] - before[node]) as f64, median(idle.collect()).unwrap_or(0.0));
             (all - rounds as f64 * turn).max(all / 10.0)
         };
         run.cpu_ns = (0..nodes.len()).map(used).collect();

@@ -80,7 +80,8 @@ impl Profile {
 pub(crate) fn is_skewed(p: &Protocol, routings: &Routings) -> bool {
     let profile = Traffic::of(p).profile();
     let firings: Vec<f64> = profile.firings.iter().map(|firings| at(firings, 0)).collect();
-    let rate = |rel: RelId| profile.inputs.get(&p.relation(rel).name).map_or(0.0, |input| at(&input.received, 0));
+    let rate =
+        |rel: RelId| profile.inputs.get(&p.relation(rel).name).map_or(0.0, |input| at(&input.received, 0));
     let routings = routings.0.iter().map(|(rel, routing)| (*rel, routing, rate(*rel)));
     Columns::new(p, &profile, &firings).skew(routings).is_some_and(|skew| skew >= super::moves::SKEWED)
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -19,7 +19,7 @@ impl Acceptor {
         // The parser's errors quote lines of the file, which is secret.
         let private = PrivateKeyDer::from_pem_slice(&read(key)?)
             .map_err(|_| format!("{} holds no unencrypted private key in PEM format", key.display()))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))
             .map_err(|error| {
@@ -56,7 +56,7 @@ impl Connector {
                 }
             });
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)
@@ -67,6 +67,12 @@ impl Connector {
     pub async fn connect(&self, socket: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
         self.connector.connect(self.host.clone(), socket).await
     }
+}
+
+/// The cryptography: that of *ring*, which compiles in a fraction of the time that AWS-LC takes.
+#[expect(deprecated, reason = "no key exchange that withstands quantum computers")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
