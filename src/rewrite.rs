@@ -77,7 +77,8 @@ fn auto(
     let (plan, file) = (&chosen.found.plan, args.file.display());
     write(args, original, &chosen.derivation, plan, &chosen.checked)?;
     let is_changed = |name: &String| plan.steps.iter().any(|step| step.rewrite.role() == name);
-    for role in base.roles.iter().filter(|role| role.part_of.is_none() && !is_changed(&role.name)) {
+    let wholes = base.roles.iter().filter(|role| role.part_of.is_none() && !role.partitioned);
+    for role in wholes.filter(|role| !is_changed(&role.name)) {
         println!(
             "`{0}` is unchanged: `anabranch explain {file} {0}` shows what would allow a rewrite",
             role.name

@@ -132,7 +132,7 @@ pub fn run(args: &Scale) -> Result {
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
     offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
     if let Some(last) =
-        scaled.gains.last().filter(|last| last.gain.median < LEAST_MEASURED_GAIN && kept.is_none())
+        scaled.gains.last().filter(|last| last.gain.value < LEAST_MEASURED_GAIN && kept.is_none())
     {
         let message = format!(
             "the best plan gains nothing when it is measured, so nothing is written\n  {}\n  after the rewrite, `{}` limits it",

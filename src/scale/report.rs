@@ -54,7 +54,7 @@ impl Report<'_> {
         let predicted = self.scaled.curve.iter().map(|p| Point { x: p.nodes.into(), y: p.gain, range: None });
         let measured = self.scaled.gains.iter().map(|g| Point {
             x: g.nodes as f64,
-            y: g.gain.median,
+            y: g.gain.value,
             range: Some((g.gain.low, g.gain.high)),
         });
         let lines = [
@@ -72,7 +72,7 @@ impl Report<'_> {
         let (original, before, after) = (&self.bench.original.base, self.before(), self.after());
         let mut page = Page::new(&format!(
             "`{}` on {} nodes: {:.1}× the throughput",
-            original.name, after.nodes, after.gain.median
+            original.name, after.nodes, after.gain.value
         ));
         page.paragraph(&format!(
             "With a machine for each node, `{}` carries {} the load of the original on {} nodes. {}",
@@ -111,7 +111,7 @@ impl Report<'_> {
                 if i == 0 { "1".into() } else { gain.gain.to_string() },
                 predicted.filter(|_| i > 0).map_or(String::new(), |p| format!("{:.2}×", p.gain)),
                 format!("`{}`, {:.2} µs", busiest.role, busiest.cpu_us),
-                format!("{:.0} ({:.0}–{:.0})", ran.median, ran.low, ran.high),
+                format!("{:.0} ({:.0}–{:.0})", ran.value, ran.low, ran.high),
                 format!("{:.0}%", 100.0 * gain.failed),
             ]
         };
@@ -126,7 +126,7 @@ impl Report<'_> {
         ];
         page.table(&columns, &Vec::from_iter(self.scaled.gains.iter().enumerate().map(row)));
         page.paragraph(
-            "The gain is the ratio of the busiest nodes' CPU times per operation at saturation: the median of the rounds, with their range. \
+            "The gain is the ratio of the busiest nodes' CPU times per operation at saturation, each the lower quartile of the rounds. The range is that of single rounds. \
              As run, all nodes shared one machine. Failed requests are not counted. The measurement uses loopback without TLS, and a local \
              disk; a slower network or disk may limit a real deployment first.",
         );

@@ -20,11 +20,11 @@ const LONGEST_LATENCY: f64 = 0.12;
 const PILOT_CLIENTS: usize = 128;
 const MOST_CLIENTS: usize = 32 * BATCH;
 
-/// The median and the range of a figure over the rounds.
+/// A figure, and its range over the rounds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Spread {
-    /// The median.
-    pub median: f64,
+    /// The figure.
+    pub value: f64,
     /// The lowest.
     pub low: f64,
     /// The highest.
@@ -32,17 +32,16 @@ pub struct Spread {
 }
 
 impl Spread {
-    fn of(figures: impl Iterator<Item = f64>) -> Spread {
-        let all: Vec<f64> = figures.collect();
-        let (low, high) = all.iter().fold((f64::MAX, 0.0_f64), |(low, high), x| (low.min(*x), high.max(*x)));
-        Spread { median: median(all).unwrap_or(0.0), low, high }
+    fn around(value: f64, rounds: impl Iterator<Item = f64>) -> Spread {
+        let (low, high) = rounds.fold((value, value), |(low, high), x| (low.min(x), high.max(x)));
+        Spread { value, low, high }
     }
 }
 
 /// As a ratio: `2.10× (1.95–2.31)`.
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.2}× ({:.2}–{:.2})", self.median, self.low, self.high)
+        write!(f, "{:.2}× ({:.2}–{:.2})", self.value, self.low, self.high)
     }
 }
 
@@ -204,11 +203,18 @@ pub fn gains(
     let roles: Vec<_> = targets.iter().zip(&costs).map(|(target, costs)| by_role(target, costs)).collect();
     let busiest =
         |target: usize, round: usize| roles[target].iter().map(|(_, ns)| ns[round]).fold(1e-9, f64::max);
+    let cost = |target: usize| roles[target].iter().map(|(role, _)| role.cpu_us).fold(1e-9, f64::max);
     let gain = |(i, loaded): (usize, &Loaded<'_>)| Gain {
         name: loaded.target.name(),
         nodes: loaded.target.nodes().len(),
-        gain: Spread::of((0..rounds.max(1)).map(|round| busiest(0, round) / busiest(i, round))),
-        throughput: Spread::of(throughputs[i].iter().copied()),
+        gain: Spread::around(
+            cost(0) / cost(i),
+            (0..rounds.max(1)).map(|round| busiest(0, round) / busiest(i, round)),
+        ),
+        throughput: Spread::around(
+            median(throughputs[i].clone()).unwrap_or(0.0),
+            throughputs[i].iter().copied(),
+        ),
         roles: roles[i].iter().map(|(role, _)| role.clone()).collect(),
         failed: 1.0 - loaded.answered as f64 / loaded.sent as f64,
     };
@@ -227,14 +233,20 @@ fn by_role(target: &Deployed, levels: &[Vec<Vec<f64>>]) -> Vec<(RoleTime, Vec<f6
     target.deployment().roles.iter().map(of_role).collect()
 }
 
-/// The busiest of some nodes is chosen by its median: the highest of many noisy figures would be too high.
+/// The busiest of some nodes is chosen over all rounds: the highest of many noisy figures would be too high.
 fn lowest(levels: &[Vec<Vec<f64>>], nodes: std::ops::Range<usize>) -> (f64, Vec<f64>) {
     let busiest = |rounds: &Vec<Vec<f64>>| {
         let of_node = |node: usize| Vec::from_iter(rounds.iter().map(|costs| costs[node]));
-        let all = nodes.clone().map(of_node).map(|costs| (median(costs.clone()).unwrap_or(0.0), costs));
+        let all = nodes.clone().map(of_node).map(|costs| (undisturbed(costs.clone()), costs));
         all.max_by(|a, b| a.0.total_cmp(&b.0))
     };
     levels.iter().filter_map(busiest).min_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default()
+}
+
+/// The lower quartile. Other work on the processor only adds time, and on a shared host it may do so in half of the rounds.
+fn undisturbed(mut costs: Vec<f64>) -> f64 {
+    costs.sort_by(f64::total_cmp);
+    costs.get(costs.len() / 4).copied().unwrap_or(0.0)
 }
 
 /// A table of gains.
@@ -245,7 +257,7 @@ pub fn table(gains: &[Gain]) -> String {
     for (i, gain) in gains.iter().enumerate() {
         let (ratio, busiest) = (if i == 0 { "1".into() } else { gain.gain.to_string() }, gain.bottleneck());
         let Gain { name, nodes, throughput, .. } = gain;
-        let _ = write!(out, "{name:width$}  {nodes:>5}  {ratio:22}  {:>11.0}  ", throughput.median);
+        let _ = write!(out, "{name:width$}  {nodes:>5}  {ratio:22}  {:>11.0}  ", throughput.value);
         let _ = write!(out, "{}, {:.2} µs per operation", busiest.role, busiest.cpu_us);
         if gain.failed >= 0.005 {
             let _ = write!(out, "; {:.0}% of requests failed and are not counted", 100.0 * gain.failed);
@@ -265,6 +277,11 @@ mod tests {
         let small_batches = vec![vec![9.0, 8.0], vec![9.0, 8.0], vec![9.0, 8.0]];
         // One disturbed round does not make node 0 the busiest.
         let large_batches = vec![vec![2.0, 3.0], vec![7.0, 3.5], vec![2.0, 3.1]];
-        assert_eq!(lowest(&[small_batches, large_batches], 0..2), (3.1, vec![3.0, 3.5, 3.1]));
+        assert_eq!(lowest(&[small_batches, large_batches], 0..2), (3.0, vec![3.0, 3.5, 3.1]));
+    }
+
+    #[test]
+    fn disturbed_rounds_and_one_low_reading_do_not_count() {
+        assert_eq!(undisturbed(vec![2.0, 1.0, 1.9, 0.2, 2.1, 1.0, 1.8]), 1.0);
     }
 }

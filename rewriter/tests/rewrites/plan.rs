@@ -88,21 +88,18 @@ fn chosen(text: &str) -> Vec<String> {
 #[test]
 #[ignore = "slow; CI runs it"]
 fn a_plan_is_found() {
-    assert_eq!(
-        chosen(include_str!("../../../protocols/multi_paxos/src/lib.rs"))[..3],
-        [
-            "functional: split proposer_phase2a off proposer",
-            "functional: split replica_inquire off replica",
-            "partial with sealing: partition acceptor, phase2a by slot, poll by slot",
-        ]
-    );
+    // The proposer is the bottleneck, and only an assumption relieves it. Partitioning the acceptors would gain nothing.
+    assert_eq!(chosen(include_str!("../../../protocols/multi_paxos/src/lib.rs")), [""; 0]);
     // Each role has a key.
     let two_pc = chosen(include_str!("../../../protocols/two_pc/src/lib.rs"));
     assert!(two_pc.len() == 2 && two_pc.iter().all(|step| step.contains(": partition ")), "{two_pc:#?}");
-    // Nothing that it does has a key, so a stream of ticks is worth while, behind what goes by single facts.
+    // Nothing that it does has a key, so a stream of ticks is worthwhile.
     assert_eq!(
         chosen(include_str!("../../../protocols/micro/src/state_machine.rs"))[..2],
-        ["functional: split leader_answer off leader", "state_machine: split leader_history off leader",]
+        [
+            "state_machine: split leader_next off leader",
+            "functional: split leader_next_answer off leader_next"
+        ]
     );
     let partial = chosen(include_str!("../../../protocols/micro/src/partial.rs"));
     assert!(partial.contains(&"partial: partition replica, store by req".to_string()), "{partial:#?}");
