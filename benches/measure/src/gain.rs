@@ -181,10 +181,9 @@ pub fn gains(
     let levels = |loaded: &Loaded<'_>| {
         let partitions =
             loaded.target.deployment().roles.iter().map(|role| role.partitions).max().unwrap_or(1);
-        let mut levels =
-            [1, 2].map(|batches| loaded.at_most(batches * BATCH * partitions.max(2) as usize)).to_vec();
-        levels.dedup_by(|more, fewer| *more < *fewer + *fewer / 4);
-        levels
+        // The lower level is there in case the higher one's latency already sets off retries.
+        let most = loaded.at_most(2 * BATCH * partitions.max(2) as usize);
+        vec![most * 2 / 5, most]
     };
     let levels: Vec<Vec<usize>> = loaded.iter().map(levels).collect();
     // By deployment, level and round: the cost of each node.
