@@ -33,6 +33,12 @@ def test_commit_and_abort(url: str) -> None:
         transaction.put("anabranch/reserved", b"")
 
 
+@pytest.mark.parametrize("value", ["é", None])
+def test_values_are_bytes(url: str, value: object) -> None:
+    with pytest.raises(TypeError, match="must be bytes"), Store(url).transaction() as transaction:
+        transaction.put("key", value)
+
+
 def test_another_function_writes(url: str) -> None:
     with Store(url).transaction() as transaction:
         Store(url).resume(transaction.id).put("key", b"value")

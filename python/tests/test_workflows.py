@@ -366,3 +366,13 @@ def test_an_invalid_command_does_not_lose_the_effect_before_it(client: Client) -
     shown = reaches(client, "typo", "fails", "no function `app.missing`")
     assert [step["step"] for step in shown["steps"]] == ["once"] == effects["typo"]
     client.cancel("typo", force=True)
+
+
+@app.function
+def ordered(ctx: Context, _: None) -> list[Any]:
+    amounts = ctx.run("fetch", lambda _: {"zoe": 100, "amy": 7})
+    return [ctx.table(ctx.key).add(name, amount) for name, amount in amounts.items()]
+
+
+def test_a_dict_has_one_order_in_the_first_execution_and_in_replays(client: Client) -> None:
+    assert run(client, ordered, "ordered") == [7, 100]

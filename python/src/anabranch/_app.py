@@ -2,7 +2,6 @@
 
 import hmac
 import inspect
-import json
 import logging
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,7 @@ from typing import Any, TypeVar
 from . import _platforms
 from ._context import Context, Function, execute
 from ._platforms import Message, Receive, Response, Send
-from ._replay import Replay
+from ._replay import Replay, loads
 from ._token import Token, TokenError
 
 A = TypeVar("A")
@@ -88,7 +87,7 @@ class _Handler:
 
     def respond(self, body: bytes) -> Response:
         try:
-            request = json.loads(body)
+            request = loads(body)
             if request["version"] < 2:
                 raise ValueError
             name, key, argument = str(request["function"]), request["key"], request["arguments"]

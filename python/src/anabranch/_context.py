@@ -89,8 +89,9 @@ class Context:
     def transaction(self) -> Iterator[None]:
         """A strictly serializable transaction over the tables of this function and of those that it calls.
 
-        It commits at the end of the block, and aborts on an exception. Inside another transaction, an abort
-        undoes only the writes of this block.
+        It commits at the end of the block, and aborts on a `FinalError` or on an exception that the function
+        catches. Any other exception is retried, and the transaction keeps its locks meanwhile. Inside another
+        transaction, an abort undoes only the writes of this block.
         """
         replay = self._replay
         self._announce("transaction")

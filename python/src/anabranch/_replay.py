@@ -34,6 +34,11 @@ def dumps(value: object) -> str:
     return json.dumps(value, allow_nan=False, separators=(",", ":"))
 
 
+def loads(text: str | bytes) -> Any:
+    """Sorts the keys of objects: the service does not keep their order, and a function may iterate over them."""
+    return json.loads(text, object_hook=lambda fields: dict(sorted(fields.items())))
+
+
 class Replay:
     """The state of one execution of a function, from its start until it returns or is suspended."""
 
@@ -84,7 +89,7 @@ class Replay:
         finally:
             self._performing = False
         # The first execution sees exactly what a replay will see.
-        return _value(json.loads(self._performed))
+        return _value(loads(self._performed))
 
     def execute(self, function: Callable[[], Any]) -> str | None:
         """Runs the function. Returns the response, or None if there is nothing but the `failure`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
+from math import inf
 from pathlib import Path
 from time import monotonic, sleep
 from urllib.parse import quote
@@ -69,13 +70,13 @@ class Store:
         transaction.commit()
 
     def attempts(self) -> Iterator[AbstractContextManager[Transaction]]:
-        """Repeats a transaction until it commits, for `retry_seconds`.
+        """Repeats a transaction until it commits, for `retry_seconds` after the first attempt.
 
         for attempt in store.attempts():
             with attempt as transaction:
                 transaction.put("alice", b"90")
         """
-        deadline = monotonic() + self._retry_seconds
+        deadline = inf
         restart = False
 
         @contextmanager
@@ -90,6 +91,7 @@ class Store:
                 restart = True
 
         yield attempt()
+        deadline = monotonic() + self._retry_seconds
         while restart:
             restart = False
             sleep(PAUSE_SECONDS)
@@ -143,6 +145,8 @@ class Transaction:
 
     def put(self, key: str, value: bytes) -> None:
         """Writes a key. Other transactions see the value after the commit."""
+        if not isinstance(value, (bytes, bytearray, memoryview)):
+            raise TypeError(f"a value must be bytes, not {type(value).__name__}")
         self._writes = True
         _checked(self._store._request("PUT", f"{self._path}/{quote(key, safe='')}", value))
 
