@@ -181,7 +181,7 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     let removed = storage.remove(vec![mark()]).await;
     anabranch::logs::flush();
     let keys = exported.map_err(|error| undone(&error))?;
-    println!("exported {keys} keys: each has its newest value under its own name");
+    println!("exported {keys} keys: each has its newest value");
     removed.map_err(failure)?;
     if !storage.list(OWN.into(), String::new(), 1).await.map_err(failure)?.is_empty() {
         println!(

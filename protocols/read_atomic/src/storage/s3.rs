@@ -262,7 +262,7 @@ impl Place {
         if name.is_empty() || names::is_relative(name) {
             return Ok(false);
         }
-        if !names::has_empty_segment(name) {
+        if !names::is_ambiguous(name) {
             return Ok(true);
         }
         if let Some(keeps) = self.keeps_empty_segments.get() {
@@ -302,11 +302,12 @@ impl Place {
 
     fn read(&self, name: String) -> io::Result<Option<Bytes>> {
         let mut reply = self.stored(Method::Get, &name)?;
-        // A store that drops empty segments may hold a version that was written without an alias. Only committed versions are
-        // read, so this finds no stranger's object.
+        // The value may have been written without an alias. Look for it unless that could find another key's object, which it
+        // cannot for a version, since only committed versions are read.
+        let is_distinct = !names::has_empty_segment(&name) && !names::has_directory_marker(&name);
         if reply.is_absent()
-            && name.starts_with(OWN)
-            && names::has_empty_segment(&name)
+            && (name.starts_with(OWN) || is_distinct)
+            && names::is_ambiguous(&name)
             && !names::is_relative(&name)
         {
             let plain = self.object(Method::Get, &name)?;

@@ -1,7 +1,7 @@
 //! Names that not every store can keep, and the aliases that replace them there.
 //!
 //! Amazon keeps any name of up to 1024 bytes. Stores that map names to file paths, such as MinIO, refuse long or empty segments,
-//! or drop the empty ones and so address another object.
+//! or drop the empty ones and so address another object. MinIO also keeps each object's metadata in a file `xl.meta`.
 
 use crate::storage::OWN;
 use ring::digest::{SHA256, digest};
@@ -11,8 +11,20 @@ pub(super) fn is_relative(name: &str) -> bool {
     name.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 
+/// Whether a store that maps names to paths may confuse the name with another.
+pub(super) fn is_ambiguous(name: &str) -> bool {
+    has_empty_segment(name)
+        || has_directory_marker(name)
+        || name.split('/').any(|segment| segment == "xl.meta")
+}
+
 pub(super) fn has_empty_segment(name: &str) -> bool {
     name.starts_with('/') || name.contains("//")
+}
+
+/// MinIO stores the object `a/` as `a__XLDIR__`.
+pub(super) fn has_directory_marker(name: &str) -> bool {
+    name.split('/').any(|segment| segment.ends_with("__XLDIR__"))
 }
 
 /// Whether the name may be too long. MinIO refuses to write such a name, but a read only finds nothing.
