@@ -28,6 +28,9 @@ use std::time::Instant;
 /// A measured gain below this is within the noise.
 const LEAST_MEASURED_GAIN: f64 = 1.05;
 
+/// A smaller deployment replaces the planned one if it gains this much more.
+const CLEARLY_BETTER: f64 = 1.2;
+
 /// Everything that is known about a scaled protocol.
 struct Scaled {
     chosen: Chosen,
@@ -35,7 +38,7 @@ struct Scaled {
     compiled: String,
     /// With the best numbers of partitions for each budget, in ascending order.
     curve: Vec<Prediction>,
-    /// The original, then the scaled protocol at ascending numbers of nodes. The last one is the plan's.
+    /// The original, then the scaled protocol at several numbers of nodes. The last one is the plan's.
     gains: Vec<Gain>,
 }
 
@@ -74,7 +77,7 @@ pub fn run(args: &Scale) -> Result {
         stage("Comparing the result with the original, from source");
     };
     let mut scaled = loop {
-        let chosen = match &kept {
+        let mut chosen = match &kept {
             Some((plan, derivation)) => {
                 stage(&format!("Keeping the plan in {}; `--replan` searches again", args.out.display()));
                 let (prediction, _) = predict(&search, plan, &[])?;
@@ -124,10 +127,18 @@ pub fn run(args: &Scale) -> Result {
         stage("Measuring");
         let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
         curve.dedup_by_key(|prediction| prediction.nodes);
-        let gains = bench.measure(&worker, &chosen, &three_counts(&curve, planned))?;
+        let counts = three_counts(&curve, planned);
+        let mut gains = bench.measure(&worker, &chosen, &counts)?;
+        print!("{}", gain::table(&gains));
+        let measured = Vec::from_iter(gains[1..].iter().map(|gain| gain.gain.value));
+        if let Some(better) = better_than_last(&measured).filter(|_| kept.is_none()) {
+            println!("\nMore nodes gain less, so the deployment gets {}.", counts[better].nodes);
+            chosen.found.plan = measure::resized(&chosen.found.plan, &counts[better]);
+            chosen.found.prediction = counts[better].clone();
+            gains[1 + better..].rotate_left(1);
+        }
         break Scaled { chosen, compiled, curve, gains };
     };
-    print!("{}", gain::table(&scaled.gains));
 
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
     offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
@@ -226,4 +237,26 @@ fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
     let mut picked = vec![smaller.len() / 3, smaller.len() * 2 / 3];
     picked.dedup();
     picked.into_iter().filter_map(|i| smaller.get(i).copied().cloned()).chain([planned]).collect()
+}
+
+/// The position of the highest gain, if that is clearly above the last one, or the last one is no gain.
+fn better_than_last(gains: &[f64]) -> Option<usize> {
+    let (last, smaller) = gains.split_last()?;
+    let least = if *last < LEAST_MEASURED_GAIN { LEAST_MEASURED_GAIN } else { last * CLEARLY_BETTER };
+    (0..smaller.len())
+        .max_by(|a, b| smaller[*a].total_cmp(&smaller[*b]))
+        .filter(|best| smaller[*best] >= least)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_smaller_deployment_is_written_if_it_measures_clearly_better() {
+        assert_eq!(better_than_last(&[1.84, 2.04, 0.62]), Some(1));
+        assert_eq!(better_than_last(&[1.1, 0.9, 1.0]), Some(0));
+        assert_eq!(better_than_last(&[2.8, 5.0, 4.9]), None);
+        assert_eq!(better_than_last(&[0.9, 0.7, 0.5]), None);
+    }
 }

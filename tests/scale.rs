@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// A store whose requests are expensive, because of a function that is private to its crate.
+/// A store whose requests are expensive, because of a function that is private to its module.
 const STORE: &str = r#"
 fn digest(n: u64) -> u64 {
     (0..3000).fold(n, |sum, i| sum.wrapping_mul(31).wrapping_add(i))
@@ -14,7 +14,7 @@ fn digest(n: u64) -> u64 {
 
 anabranch::protocol! {
     protocol store;
-    use crate::digest;
+    use super::digest;
     role server;
     request put(k: u64, v: u64) -> (sum: u64) at server;
     request get(k: u64) -> (sum: Option<u64>) at server;
@@ -174,9 +174,11 @@ fn bad_input_is_refused_before_anything_is_built() {
 #[ignore = "compiles a crate; CI runs it"]
 fn a_crate_is_scaled_and_its_plan_is_kept() {
     let dir = Dir::with_crate("whole");
-    let own = || ["Cargo.toml", "Cargo.lock", "src/lib.rs"].map(|file| dir.read(file));
+    dir.write("src/lib.rs", "mod rules;\n");
+    dir.write("src/rules.rs", STORE);
+    let own = || ["Cargo.toml", "Cargo.lock", "src/lib.rs", "src/rules.rs"].map(|file| dir.read(file));
     let before = own();
-    dir.run("scale src/lib.rs --nodes 4").is(0, "To run it");
+    dir.run("scale src/rules.rs --nodes 4").is(0, "To run it");
     assert_eq!(own(), before);
     let plan = dir.read("scaled/store_scaled.plan.toml");
     assert!(plan.contains("cohash") && plan.contains("partitions = 4"), "{plan}");
@@ -184,9 +186,9 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     assert!(report.contains("<svg") && !report.contains("<script"), "{report}");
 
     // After an edit, and with more nodes, the plan stays: stored data depends on it.
-    dir.write("src/lib.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
+    dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
     dir.run("check scaled/store_scaled.rs").is(0, "no longer matches");
-    dir.run("scale src/lib.rs --nodes 6").is(0, "Keeping the plan");
+    dir.run("scale src/rules.rs --nodes 6").is(0, "Keeping the plan");
     assert_eq!(dir.read("scaled/store_scaled.plan.toml"), plan);
     assert!(dir.read("scaled/store_scaled.rs").contains("v / 2"));
 
@@ -207,9 +209,9 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     put.is(0, "");
     get.is(0, "Some(");
 
-    dir.write("src/lib.rs", &STORE.replace("reply put(req, sum) <~;", ""));
+    dir.write("src/rules.rs", &STORE.replace("reply put(req, sum) <~;", ""));
     dir.write("w.toml", "[[request]]\nname = \"put\"\n");
-    dir.run("scale src/lib.rs --nodes 4 --workload w.toml --out other")
+    dir.run("scale src/rules.rs --nodes 4 --workload w.toml --out other")
         .is(3, "most requests to `store` fail");
     assert!(!dir.0.join("other").exists());
 }

@@ -60,13 +60,8 @@ impl Bench<'_> {
 
     /// Measures the original, and the scaled protocol with the partitions of each prediction.
     pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Vec<Gain>> {
-        let scaled = counts.iter().map(|prediction| {
-            let mut plan = chosen.found.plan.clone();
-            for role in &prediction.roles {
-                plan.roles.entry(role.role.clone()).or_default().partitions = role.partitions;
-            }
-            self.local(&chosen.derivation, &plan)
-        });
+        let scaled =
+            counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory));
         worker.run(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
@@ -173,6 +168,15 @@ impl Bench<'_> {
         profile.count_messages(base);
         profile
     }
+}
+
+/// A plan with the partitions of a prediction.
+pub fn resized(plan: &Plan, prediction: &Prediction) -> Plan {
+    let mut plan = plan.clone();
+    for role in &prediction.roles {
+        plan.roles.entry(role.role.clone()).or_default().partitions = role.partitions;
+    }
+    plan
 }
 
 /// The durability of a deployment file.

@@ -65,8 +65,16 @@ impl Program<'_> {
             edit(&resolved(&self.original.file), &|_| self.with_probes());
         }
         let scaled_file = self.scaled.map(|(name, _)| to.join(format!("{name}.rs")));
-        let declared = scaled_file.as_ref().map(|file| relative(&mirrored(sources), file));
-        edit(root, &|text| text + &self.appendix(declared.as_deref()));
+        if let Some(file) = &scaled_file {
+            // A child of the original's module may use its private functions.
+            let own = resolved(&self.original.file);
+            let path = relative(&mirrored(own.parent().unwrap_or(sources)), file);
+            let module = format!(
+                "\n/// The scaled protocol. Clients use its module.\n#[path = {path:?}]\npub mod scaled_by_anabranch;\n"
+            );
+            edit(&own, &|text| text + &module);
+        }
+        edit(root, &|text| text + &self.appendix());
         if let Some(binary) = &package.binary {
             edit(binary, &|text| self.with_protocols(text));
         }
@@ -166,16 +174,14 @@ impl Program<'_> {
     }
 
     /// What the crate's root gets, so that a binary can name the protocols even if their modules are private.
-    fn appendix(&self, scaled_file: Option<&Path>) -> String {
+    fn appendix(&self) -> String {
         let Original { file, text, base, .. } = self.original;
         let (module, name) = (source::module_path(file, text, &base.name), &base.name);
         let mut text = format!(
             "\n// {WRITTEN}\n#[doc(hidden)]\npub use {module}::{name}::protocol as original_protocol;\n"
         );
-        if let Some(file) = scaled_file {
-            text += &format!(
-                "/// The scaled protocol. Clients use its module.\n#[path = {file:?}]\npub mod scaled_by_anabranch;\n"
-            );
+        if self.scaled.is_some() && self.package.root() != Some(&resolved(file)) {
+            text += &format!("pub use {}::scaled_by_anabranch;\n", source::module_path(file, "", name));
         }
         text
     }

@@ -115,7 +115,7 @@ impl Worker {
                 if errors.is_empty() { std::fs::read_to_string(&log).unwrap_or_default() } else { errors };
             let help = match program.scaled {
                 Some(_) => {
-                    "the scaled protocol is a module of the crate's root: make what its rules use `pub(crate)`"
+                    "the scaled protocol is a module at the end of the original's file: make what its rules use `pub(crate)`"
                 }
                 None => "make `cargo build` succeed first",
             };

@@ -141,6 +141,8 @@ impl<'a> Loaded<'a> {
 
     fn costs(&mut self, clients: usize, duration: Duration) -> Result<Vec<f64>> {
         let run = self.warmed(clients, duration, true)?;
+        // A disturbed warm-up must not keep the batches of all rounds small.
+        self.pace = self.pace.min(run.elapsed.as_secs_f64() / (run.answered + run.refused) as f64);
         Ok(run.cpu_ns.iter().map(|ns| ns / run.answered as f64).collect())
     }
 
@@ -183,17 +185,15 @@ pub fn gains(
             loaded.target.deployment().roles.iter().map(|role| role.partitions).max().unwrap_or(1);
         // The lower level is there in case the higher one's latency already sets off retries.
         let most = loaded.at_most(2 * BATCH * partitions.max(2) as usize);
-        vec![most * 2 / 5, most]
+        [most * 2 / 5, most]
     };
-    let levels: Vec<Vec<usize>> = loaded.iter().map(levels).collect();
     // By deployment, level and round: the cost of each node.
-    let mut costs: Vec<Vec<Vec<Vec<f64>>>> =
-        levels.iter().map(|levels| vec![Vec::new(); levels.len()]).collect();
+    let mut costs: Vec<Vec<Vec<Vec<f64>>>> = vec![vec![Vec::new(); 2]; targets.len()];
     let mut throughputs = vec![Vec::new(); targets.len()];
     for round in 0..rounds.max(1) {
         begin(round + 1);
         for (i, loaded) in loaded.iter_mut().enumerate() {
-            for (level, clients) in levels[i].iter().enumerate() {
+            for (level, clients) in levels(loaded).iter().enumerate() {
                 costs[i][level].push(loaded.costs(*clients, duration)?);
             }
             throughputs[i].push(loaded.throughput(duration)?);

@@ -53,7 +53,8 @@ pub fn svg(protocol: &Protocol, measured: &Gain) -> String {
         let room = ((from.abs_diff(*to).max(1) as f64 * spacing - 16.0) / CHARACTER) as usize;
         let fits = |n: &usize| names[..*n].join(", ").len() + if *n < names.len() { 4 } else { 0 } <= room;
         let shown = (1..=names.len()).rfind(fits).unwrap_or(1);
-        let rest = if shown < names.len() { format!(" +{}", names.len() - shown) } else { String::new() };
+        let rest =
+            if shown < names.len() { format!(" and {} more", names.len() - shown) } else { String::new() };
         svg.text((x(*from.min(to)) + 10.0, y - 6.0), "start", INK, &(names[..shown].join(", ") + &rest));
     }
     svg.finish()
