@@ -276,6 +276,6 @@ mod tests {
         assert_eq!((e.nodes, e.cpu_us, e.busiest_cpu_us), (2, 2.5, 1.5));
         let text = same.text();
         assert!(text.contains("s against p, at the same clients"), "{text}");
-        assert!(text.contains("ratio") && text.contains("1.50×") && text.contains("2.00×"), "{text}");
+        assert!(text.contains("ratio") && text.contains("1.50×") && text.contains("0.90×"), "{text}");
     }
 }

@@ -230,10 +230,10 @@ fn first_ticks() {
         "{rest} table asked(k: u64); asked(k) <= get(_, k); table t(k: u64); var v(k: u64) = 0; v(k) <+ get(_, k);"
     );
     // The part has an input of its own, so it could reveal that the role has had its first tick.
-    let note = "note(k) @ sink.at(0) <~ put(_, k, _);";
-    against(&format!("{rest} t(0) <= sink(_), !asked(_); {note}"), &["note", "put"], "start", "t(0)");
+    let note = "note(k) @ sink.at(0) <~ poke(k); } message poke(k: u64) to server; at sink { poke(v) @ s <~ told(_, v), server(s);";
+    against(&format!("{rest} t(0) <= sink(_), !asked(_); {note}"), &["note"], "start", "t(0)");
     let machine = "machine m(slot: u64, c: u64) -> (done: u64) = M; m(0, k) <= get(_, k);";
-    against(&format!("{rest} {machine} t(n) <= m.next(n); {note}"), &["note", "put"], "start", "t(n)");
+    against(&format!("{rest} {machine} t(n) <= m.next(n); {note}"), &["note"], "start", "t(n)");
     against(
         &format!("{rest} t(k) <= v(k); note(k) @ sink.at(0) <~ new t(k);"),
         &["note"],

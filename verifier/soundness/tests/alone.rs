@@ -18,6 +18,11 @@ const UNSEEN: &[(&str, &str)] = &[
     ("echo.key", "of two requests the later one must cross first, in one of many orders"),
     ("cohash.agree", "needs neighbouring keys in different partitions, the smaller one asked first"),
     ("cohash.calls", "needs neighbouring keys in different partitions, the larger one asked first"),
+    ("in_order.entries", "needs four particular requests, the last one to another role"),
+    (
+        "in_order.one-entry",
+        "needs two entries for one position, in the other order, and then a request to another role",
+    ),
     ("partial.timer", STEPS),
     ("partial.durable", STEPS),
     ("partial.draws", STEPS),

@@ -378,18 +378,20 @@ pub(super) const ALL: &[Entry] = &[
     },
     Entry {
         item: "in_order.entries",
-        rules: "table log(k: u64 => r: Req); log(k, min(r)) <+ a(r, k); var done(k: u64) = 1; view due(k, r) <= done(k), log(k, r);
-            on new due(k, r) { done(k + 1) <+; reply a(r, k) <~; } reply b(r, 0) <~ b(r, _);",
-        how: Split("in_order", &["due", "done", "a"]),
-        at: "log(k, min(r))",
-        forced: Differs(asks(&[&[("a", 2)], &[("a", 2)], &[("a", 1)]])),
+        rules: "table log(k: u64); log(k) <= a(_, k); log(k) <- b(_, k); reply a(r, 0) <~ a(r, _); reply b(r, 0) <~ b(r, _);
+            var done(k: u64) = 1; view due(k) <= done(k), log(k); on new due(k) { done(k + 1) <+; seen(k) @ peer.at(0) <~; }
+            } message seen(v: u64) to peer; request c(k: u64) -> (n: u64) at peer;
+            at peer { var last(v: Max<u64>); last(v) <= seen(v); reply c(r, v) <~ c(r, _), last(v);",
+        how: Split("in_order", &["due", "done", "seen"]),
+        at: "log(k) <- b",
+        forced: Differs(asks(&[&[("a", 2), ("b", 2), ("a", 1), ("c", 0)]])),
     },
     Entry {
         item: "in_order.cursor",
         rules: "table log(k: u64, r: Req); log(k, r) <= a(r, k); var done(k: u64) = 0; view due(k, r) <= log(k, r);
             on new due(k, r), done(n) { done(k) <+; reply a(r, n) <~; } reply b(r, 0) <~ b(r, _);",
         how: Split("in_order", &["due", "done", "a"]),
-        at: "view due",
+        at: "due(k, r) <= log",
         forced: Same(A, "cautious: with one entry there is no order"),
     },
     Entry {
