@@ -176,6 +176,7 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     let dir = Dir::with_crate("whole");
     dir.write("src/lib.rs", "mod rules;\n");
     dir.write("src/rules.rs", STORE);
+    dir.write("build.rs", "fn main() { std::fs::read(\"src/lib.rs\").unwrap(); }\n");
     let own = || ["Cargo.toml", "Cargo.lock", "src/lib.rs", "src/rules.rs"].map(|file| dir.read(file));
     let before = own();
     dir.run("scale src/rules.rs --nodes 4").is(0, "To run it");

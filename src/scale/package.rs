@@ -139,6 +139,9 @@ impl Package {
             Path::new("crate").join(path.strip_prefix(&self.directory).unwrap_or(path)).display().to_string()
         };
         let mut package = table([("name", name.into()), ("publish", false.into())]);
+        // Directories that are linked beside the manifest add no targets.
+        let discovery = ["autolib", "autobins", "autoexamples", "autotests", "autobenches"];
+        package.extend(discovery.map(|key| (key.to_owned(), false.into())));
         package.extend(["version", "edition"].map(|key| (key.to_owned(), text(&self.metadata[key]).into())));
         let build = list(&self.metadata["targets"]).find(|target| target["kind"][0] == "custom-build");
         package.extend(build.map(|target| {

@@ -114,7 +114,8 @@ impl Program<'_> {
         {
             put(path, contents)?;
         }
-        self.link_the_rest(&mirror, to)
+        self.link_the_rest(&mirror, to)?;
+        link_beside_manifest(&mirror, to, &files)
     }
 
     fn read_sources(&self, directory: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
@@ -229,6 +230,26 @@ impl Program<'_> {
         text.replace_range(path, &format!("{}::main", self.main.package().replace('-', "_")));
         text
     }
+}
+
+/// A build script, and code that uses `CARGO_MANIFEST_DIR`, look for directories beside the manifest. Files are not linked,
+/// since a result of the same name would be written through the link.
+fn link_beside_manifest(mirror: &Path, to: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+    let sources = files.values().map(|text| String::from_utf8_lossy(text).into_owned());
+    let script = std::fs::read_to_string(mirror.join("build.rs"));
+    let readers = Vec::from_iter(sources.filter(|text| text.contains("CARGO_MANIFEST_DIR")).chain(script));
+    for path in entries(mirror).into_iter().filter(|path| path.is_dir()) {
+        let name = path.file_name().unwrap_or_default();
+        let mentions = ["\"", "/"].map(|end| format!("{}{end}", name.display()));
+        let link = to.join(name);
+        if readers.iter().any(|text| mentions.iter().any(|mention| text.contains(mention)))
+            && link.symlink_metadata().is_err()
+        {
+            std::os::unix::fs::symlink(relative(to, &path), &link)
+                .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", link.display())))?;
+        }
+    }
+    Ok(())
 }
 
 fn has_ident(text: &str, wanted: &str) -> bool {
