@@ -85,7 +85,7 @@ fn auto(
         );
     }
     println!(
-        "\nThis plan for {} nodes rests on estimates from the rules. `anabranch scale {file} --nodes N` profiles and measures.",
+        "\nThis plan for {} nodes depends on estimates from the rules. `anabranch scale {file} --nodes N` profiles and measures.",
         chosen.found.prediction.nodes
     );
     Ok(Exit::Ok)

@@ -88,7 +88,7 @@ impl Key<'_> {
         let hint = if once { " (the last column distinguishes the two occurrences)" } else { "" };
         let own = format!("at {role} {{ {keeps} {body}; }}");
         let own = with(&own)?;
-        // A key must not rest on a `forget`, which may never happen.
+        // A key must not depend on a `forget`, which may never happen.
         let mut keeping = own.clone();
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
         let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();

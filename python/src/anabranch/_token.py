@@ -18,7 +18,7 @@ class Token:
         self._variable = variable
 
     def current(self) -> str | None:
-        """Reads the token anew, so that it can be replaced at any time. None if there is no token."""
+        """Reads the token again, so that it can be replaced at any time. None if there is no token."""
         if self._value is not None:
             source, text = "`token`", self._value
         elif self._file is not None:

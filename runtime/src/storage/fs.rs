@@ -49,7 +49,7 @@ fn look_up(path: &Path) -> io::Result<(FileId, u64)> {
 
 /// Makes the name of a new file or directory durable, by fsyncing each directory on its path. A file's contents are not synced.
 ///
-/// Ancestors that already existed are included, because whoever created them may not have synced them yet.
+/// Ancestors that already existed are included, because the process that created them may not have synced them yet.
 pub fn sync_directories(path: &Path) -> io::Result<()> {
     // A link to a pipe has no canonical path.
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;

@@ -24,7 +24,7 @@ pub(crate) const ENDLESS: usize = 200;
 const FEW_ROWS: usize = 200;
 /// So many further rows cost as much as another one.
 const ROWS_A_RUN: usize = 10;
-/// So many steps of the expression evaluator cost as much as another macro-step.
+/// The number of evaluator steps that cost as much as another macro-step.
 const STEPS_A_RUN: u64 = 5000;
 /// A state without rows takes about as much memory as so many.
 const EMPTY_ROWS: usize = 10;

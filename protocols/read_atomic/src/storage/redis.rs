@@ -50,7 +50,7 @@ pub struct Redis {
 struct Server {
     address: String,
     /// What every connection begins with.
-    greeting: Vec<Vec<u8>>,
+    handshake: Vec<Vec<u8>>,
     #[cfg(feature = "tls")]
     tls: Option<tls::Tls>,
 }
@@ -88,27 +88,27 @@ impl Server {
         if host.is_empty() {
             return Err(wrong("names no host"));
         }
-        let mut greeting = Vec::new();
+        let mut handshake = Vec::new();
         if let Some(account) = account {
             let (user, password) = account.split_once(':').unwrap_or(("", account));
             let plain =
                 |text| decoded(text).ok_or_else(|| wrong("holds a name or a password that is no text"));
             let words = ["AUTH".into(), plain(user)?, plain(password)?];
-            greeting.push(command(words.iter().filter(|word| !word.is_empty()).map(|word| word.as_bytes())));
+            handshake.push(command(words.iter().filter(|word| !word.is_empty()).map(|word| word.as_bytes())));
         }
         if !database.is_empty() {
             database.parse::<u32>().map_err(|_| wrong("names a database that is no number"))?;
-            greeting.push(command(["SELECT".as_bytes(), database.as_bytes()]));
+            handshake.push(command(["SELECT".as_bytes(), database.as_bytes()]));
         }
         // Without a password it answers this with what it lacks.
-        greeting.push(command(["PING".as_bytes()]));
+        handshake.push(command(["PING".as_bytes()]));
         let port = if host.rsplit(']').next().unwrap_or(host).contains(':') { "" } else { ":6379" };
         let address = format!("{host}{port}");
         #[cfg(feature = "tls")]
         let tls = encrypted.then(|| tls::Tls::new(&address, query)).transpose()?;
         Ok(Server {
             address,
-            greeting,
+            handshake,
             #[cfg(feature = "tls")]
             tls,
         })
@@ -126,9 +126,9 @@ impl Server {
 
     async fn dial(&self) -> io::Result<Connection> {
         let mut stream = BufReader::new(self.open().await?);
-        stream.write_all(&self.greeting.concat()).await?;
+        stream.write_all(&self.handshake.concat()).await?;
         stream.flush().await?;
-        for _ in &self.greeting {
+        for _ in &self.handshake {
             if let Reply::Failed(why) = reply(&mut stream).await? {
                 return Err(Error::new(handshake_error(&why), why));
             }

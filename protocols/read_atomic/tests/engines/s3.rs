@@ -190,7 +190,7 @@ async fn serve(listener: std::net::TcpListener, store: Arc<Store>) {
 }
 
 impl Store {
-    /// Its time, so many seconds from now.
+    /// Its time, offset by a number of seconds.
     fn time(&self, seconds: i64) -> Timestamp {
         Timestamp::from_second(Timestamp::now().as_second() + self.ahead + seconds).expect("a time")
     }

@@ -93,7 +93,7 @@ impl Run {
 /// What runs of the original say of a run of the new protocol.
 enum Finding {
     Alike,
-    /// None of so many is like it.
+    /// None of this number is like it.
     Different(usize),
     Undecided,
 }
@@ -380,7 +380,7 @@ impl Setting<'_> {
             };
             if next.history != state.history {
                 progress = progress.max(now);
-                // A client that has its response starts to wait anew before it retries.
+                // A client that has its response starts to wait again before it retries.
                 agenda.retain(|what, _| what.node().is_some());
             }
             if next.history != state.history || emitted.len() > effects {
@@ -396,7 +396,7 @@ impl Setting<'_> {
     }
 }
 
-/// Whether a move is put on the agenda, after so many responses. Clients never give up. One choice stands for all of a tick.
+/// Whether a move is put on the agenda, after a given number of responses. Clients never give up. One choice stands for all of a tick.
 fn is_allowed(world: &World, what: &Move, schedule: Schedule<'_>, answered: usize) -> bool {
     let has_turn = |client: usize| match schedule {
         Schedule::Serial(order) => order.get(answered) == Some(&client),
