@@ -216,3 +216,34 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
         .is(3, "most requests to `store` fail");
     assert!(!dir.0.join("other").exists());
 }
+
+/// The runtime refuses incomplete copies only if the compiler recognises what the rewriter writes.
+#[test]
+fn durable_copies_of_the_rewriter_are_recognised() {
+    let dir = Dir::new("copies");
+    dir.write(
+        "club.anabranch",
+        "protocol club; role desk; request join(k: u64) -> () at desk; request enter(k: u64) -> () at desk;
+         at desk {
+             durable table members(k: u64);
+             on join(req, k) { members(k) <=; reply join(req) <~; }
+             view senior(k) <= members(k), if k < 10;
+             durable table asked(req: Req, k: u64);
+             asked(req, k) <= enter(req, k);
+             view allowed(req, k) <= asked(req, k), members(k), senior(k);
+             reply enter(req) <~ new allowed(req, k);
+         }",
+    );
+    dir.write(
+        "plan.toml",
+        "name = 'split'\n[[step]]\nrewrite = 'monotone'\nrole = 'desk'\npart = 'door'\nmove = ['asked', 'allowed', 'enter']\n",
+    );
+    dir.run("rewrite club.anabranch --plan plan.toml --check none --out out").is(0, "wrote");
+    let written = anabranch_dsl::parse_file(&dir.read("out/split.rs")).remove(0).outcome.protocol.unwrap();
+    let copies =
+        anabranch_dsl::expand::copies::durable_copies(&anabranch_dsl::expand::expand(&written).unwrap());
+    let found = Vec::from_iter(
+        copies.iter().map(|copy| (&*copy.source, copy.stored.contains("members"), copy.rules.len())),
+    );
+    assert_eq!(found, [("members", true, 0), ("senior", true, 1)]);
+}

@@ -1,6 +1,7 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod calls;
+mod copies;
 mod flood;
 mod folders;
 mod scaled;

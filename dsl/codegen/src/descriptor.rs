@@ -20,6 +20,18 @@ pub fn timer_tag(rel: RelId) -> u16 {
     rel.0 as u16
 }
 
+/// The method `copies`, unless its default applies.
+fn copies(protocol: &Protocol) -> Option<TokenStream> {
+    let copies = anabranch_lang::expand::copies::durable_copies(protocol);
+    let infos = copies.iter().map(|copy| {
+        let (role, source, outbox) = (copy.role.0 as u16, &copy.source, &copy.outbox);
+        let (stored, rules) = (&copy.stored, &copy.rules);
+        quote!(__core::node::CopyInfo { role: #role, source: #source, outbox: #outbox, stored: &[#(#stored),*], rules: &[#(#rules),*] })
+    });
+    (!copies.is_empty())
+        .then(|| quote!(fn copies(&self) -> &'static [__core::node::CopyInfo] { &[#(#infos),*] }))
+}
+
 /// Addresses and aliases, for the module's top.
 pub fn types(protocol: &Protocol) -> TokenStream {
     let addresses = protocol.roles.iter().enumerate().map(|(i, role)| {
@@ -262,6 +274,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
     });
+    let copies = copies(protocol);
     quote! {
         struct __Descriptor;
         impl __core::node::Protocol for __Descriptor {
@@ -280,6 +293,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             fn events(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { __core::describe::messages(const { &[#(#events),*] }) }
             fn calls(&self) -> ::std::vec::Vec<__core::node::CallInfo> { ::std::vec![#(#calls),*] }
             fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
+            #copies
             fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
             fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }
             fn check(

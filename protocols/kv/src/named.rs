@@ -39,6 +39,9 @@ impl Protocol for Named {
     fn role_infos(&self) -> Vec<RoleInfo> {
         self.1.role_infos()
     }
+    fn copies(&self) -> &'static [anabranch::core::node::CopyInfo] {
+        self.1.copies()
+    }
     fn requests(&self) -> Vec<RequestInfo> {
         self.1.requests()
     }

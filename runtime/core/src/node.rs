@@ -373,6 +373,10 @@ pub trait Protocol: Send + Sync {
         let plain = RoleInfo { whole: None, partitioned: false, shares_fate: false };
         vec![plain; self.roles().len()]
     }
+    /// Durable state that one part copies to another.
+    fn copies(&self) -> &'static [CopyInfo] {
+        &[]
+    }
     /// Requests.
     fn requests(&self) -> Vec<RequestInfo>;
     /// Messages.
@@ -439,7 +443,7 @@ pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
 }
 
 /// Nodes that share fate: the parts and partitions of one instance whose roles say so. They have one life, which each counts for itself:
-/// when one of them ends, all are stopped, and none runs again before all have stopped (a *barrier*), since what a
+/// when one of them restarts, all do, and none ticks before all have restarted (a *barrier*), since what a
 /// half that has not noticed says to a client cannot be taken back. Nodes in none of the groups restart by
 /// themselves. Groups are in order of their first node, and have at least two.
 pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
@@ -669,6 +673,21 @@ pub struct TableInfo {
     pub columns: Vec<(&'static str, crate::data::Schema)>,
 }
 
+/// A table or view of which another part keeps a durable copy. The copy receives each row when it is new.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyInfo {
+    /// The role that has the original.
+    pub role: u16,
+    /// The name of the original.
+    pub source: &'static str,
+    /// The table in which that role keeps rows until they have arrived.
+    pub outbox: &'static str,
+    /// The relations in the WAL from which the original is derived, or the original itself.
+    pub stored: &'static [&'static str],
+    /// The rules of the views that derive it; none for a table.
+    pub rules: &'static [&'static str],
+}
+
 /// A relation whose changes are in log records.
 #[derive(Clone, Debug)]
 pub struct LoggedInfo {
@@ -756,6 +775,9 @@ macro_rules! as_said_by {
         }
         fn role_infos(&$this) -> Vec<RoleInfo> {
             $to.role_infos()
+        }
+        fn copies(&$this) -> &'static [CopyInfo] {
+            $to.copies()
         }
         fn requests(&$this) -> Vec<RequestInfo> {
             $to.requests()

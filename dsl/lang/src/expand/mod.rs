@@ -7,6 +7,7 @@
 //!
 //! The rules are modules of the language, in the files `*.anabranch` beside this one. The code here says which are used, and with what.
 
+pub mod copies;
 mod held;
 pub mod logged;
 pub mod ordered;

@@ -5,6 +5,8 @@
 //! their names, and the bytes of a value stay as they are. Nothing is converted on the disk; the next snapshot replaces
 //! what the earlier program wrote.
 
+mod copies;
+
 use crate::code::{PUT, log, read_log};
 use crate::data::Schema;
 use crate::node::Protocol;
@@ -53,7 +55,7 @@ impl Catalog {
             key: logged.key,
             columns: logged.columns.into_iter().map(|(name, schema)| (name.to_string(), schema)).collect(),
         });
-        let relations: Vec<Relation> = relations.collect();
+        let relations: Vec<Relation> = relations.chain(copies::markers(protocol, role)).collect();
         let roles = match relations.is_empty() {
             true => Vec::new(),
             false => protocol.roles().iter().map(|role| role.to_string()).collect(),
@@ -94,14 +96,16 @@ impl Catalog {
         if input.is_empty() { Ok(Catalog { roles, relations }) } else { Err(WireError::Trailing) }
     }
 
-    /// How records by this catalog are written by another one; or everything that stands in the way.
+    /// How records by this catalog are written by another one; or everything that stands in the way. `stranded`
+    /// says why a table must have no rows.
     pub(super) fn translation(
         &self,
         other: &Catalog,
         firsts: &Firsts<'_>,
+        stranded: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Translation, Vec<String>> {
         let (mut problems, mut dropped, mut relations) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for old in &self.relations {
+        for old in self.relations.iter().filter(|old| old.tag != copies::MARKER) {
             let found = other.relations.iter().find(|new| new.name == old.name);
             if found.is_none() {
                 dropped.push(format!("`{}` is gone, and its rows with it", old.name));
@@ -116,7 +120,7 @@ impl Catalog {
                 self.relation(old, other, new, firsts, &mut problems)
             });
             let columns = old.columns.iter().map(|(_, schema)| schema.clone()).collect();
-            let missed = new.is_none().then(|| other.misses(old)).flatten();
+            let missed = new.is_none().then(|| other.misses(old)).flatten().or_else(|| stranded(&old.name));
             relations.insert(old.tag, Old { columns, key: old.key, missed, new });
         }
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }

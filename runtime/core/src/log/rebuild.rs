@@ -231,11 +231,11 @@ impl Recovered {
             }
             let translation = match *written == same {
                 true => None,
-                false => Some(
-                    Catalog::decode(written)?
-                        .translation(&catalog, &firsts)
-                        .map_err(RebuildError::Changed)?,
-                ),
+                false => {
+                    let written = Catalog::decode(written)?;
+                    let stranded = |table: &str| written.stranded(table, protocol, role);
+                    Some(written.translation(&catalog, &firsts, &stranded).map_err(RebuildError::Changed)?)
+                }
             };
             translations.push((*from, translation));
         }
