@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
 use anabranch::members::Survey;
-use anabranch::replace::{BRIEF_START, has_disk, has_state, replace};
+use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, replace};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -61,15 +61,24 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         .map_err(|error| CommandError::failure(format!("{name}: {error}")))?;
     let with: Vec<String> =
         group.filter(|other| *other != index).map(|other| deployment.node_name(other)).collect();
+    let (_, elsewhere) = durable_members(protocol, &deployment, seat);
+    let elsewhere: Vec<String> = elsewhere.into_iter().map(|seat| deployment.seat_name(seat)).collect();
     match args.format {
-        Format::Json => println!("{}", json!({ "node": name, "kept": kept, "with": with })),
+        Format::Json => {
+            println!("{}", json!({ "node": name, "kept": kept, "with": with, "elsewhere": elsewhere }))
+        }
         Format::Text => {
             println!("{name} will start with empty state the next time it is started");
             if !with.is_empty() {
                 println!("so will the nodes that share fate with it: {}", with.join(", "));
+            }
+            if !elsewhere.is_empty() {
                 println!(
-                    "if one of them has its data directory on another machine, run this command there too before any of them starts"
+                    "the group waits until these are replaced too; unless that is done, stop each and run on its host:"
                 );
+            }
+            for other in elsewhere {
+                println!("  anabranch replace {} {other} --force", args.deployment.display());
             }
             if let Some(kept) = kept {
                 println!("the old contents of its data directory are kept in {}", kept.display());

@@ -59,7 +59,7 @@ pub enum Exit {
         /// The last record that stays.
         record: u64,
     },
-    /// A node that shares its fate was restarted without it.
+    /// A node that shares its fate has restarted. A node process resets instead of exiting with this.
     Outlived {
         /// That node.
         fellow: String,

@@ -9,6 +9,7 @@
 //! launcher → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
 //! node → launcher   runs                                             (it has its folder)
 //! node → launcher   ready
+//! node → launcher   reset                                            (a new incarnation starts in the same process)
 //! node → launcher   behind                                           (others have given it up)
 //! node → launcher   failed no space is left on the disk …            (before it ends, if it has to)
 //! ```
@@ -22,6 +23,7 @@
 //! running.
 
 mod child;
+mod incarnations;
 mod process;
 mod spec;
 mod supervised;
@@ -114,7 +116,9 @@ pub struct Cluster {
 
 struct Slot {
     name: String,
+    /// The first incarnation of the current process, and the number of further ones in that process.
     incarnation: u64,
+    resets: u64,
     /// Whether one of them has come as far as to open its folder.
     has_run: bool,
     /// Whether the last one ends since others have given it up.
@@ -170,6 +174,7 @@ impl Cluster {
         let slot = |seat| Slot {
             name: deployment.seat_name(seat),
             incarnation: 0,
+            resets: 0,
             has_run: false,
             given_up: false,
             has_left: false,
@@ -212,7 +217,6 @@ impl Cluster {
         assert!(self.pid(node).is_none(), "{} runs", self.nodes[node.0 as usize].name);
         let group = self.fate_of(node);
         for &node in &group {
-            // The barrier: a new incarnation does not begin while any of the old one can still answer a client.
             self.kill(node);
         }
         for &node in &group {
@@ -278,6 +282,7 @@ impl Cluster {
     fn start(&mut self, node: NodeIndex) {
         let number = node.0 as usize;
         let slot = &mut self.nodes[number];
+        slot.incarnation += std::mem::take(&mut slot.resets);
         // The others may remember lives of this node that somebody else has started.
         slot.incarnation = slot.incarnation.max(if self.apart { child::clock_incarnation() } else { 0 }) + 1;
         let monitor = match self.apart {
@@ -361,6 +366,7 @@ impl Cluster {
                 self.introduce();
             }
             ("behind", "") => slot.given_up = true,
+            ("reset", "") => slot.resets += 1,
             ("left", "") => slot.has_left = true,
             ("runs", "") => slot.has_run = true,
             ("ready", "") => {

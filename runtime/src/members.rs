@@ -181,10 +181,11 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
-    /// One that answers of those that share a node's fate: it would go on with what it knows of the node's earlier life.
+    /// A node that shares this one's fate and still serves. One that waits at the restart barrier does not.
     pub fn survivor(&self, node: NodeIndex) -> Option<String> {
         let mut group = fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node).into_iter();
-        group.find(|&other| other != node && self.runs(other)).map(|other| self.deployment.node_name(other))
+        let serves = |other| self.stats(other).is_some_and(|stats| !stats.is_waiting());
+        group.find(|&other| other != node && serves(other)).map(|other| self.deployment.node_name(other))
     }
 
     /// Where nodes speculate: one that may not know all that the others do of where logs have ended, and why. Without this node's folder it
@@ -556,12 +557,6 @@ impl<'a> Survey<'a> {
                  help: check with `status` that the other nodes can work without it, stop it, and then \
                  move it"
             )),
-            Change::Move(_) => self.survivor(node).map_or(Ok(()), |other| {
-                Err(format!(
-                    "{other} is still running, and shares fate with {name}\n  \
-                     help: stop it, move both nodes, and start them together"
-                ))
-            }),
             _ => Ok(()),
         }
     }

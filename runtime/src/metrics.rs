@@ -17,6 +17,8 @@ const HANGS_MS: u64 = 5000;
 pub const DISK: &str = "the disk";
 /// What the trouble is with when a node takes no requests.
 pub const REQUESTS: &str = "requests";
+/// How the alarm of a node at the restart barrier begins.
+pub(crate) const WAITING: &str = "it waits for nodes that share its fate";
 
 /// A node's state as tools see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +64,7 @@ pub struct NodeStats {
     pub in_doubt: bool,
     /// Functions outside that fail whenever it calls them.
     pub failing: Vec<CallStats>,
-    /// What its rules say is wrong: the rows of `alarm`.
+    /// Why it cannot serve: the rows of `alarm`, or the members of its group that it waits for.
     pub alarms: Vec<String>,
     /// What they say somebody should see to, though the node serves: the rows of `warning`.
     pub warnings: Vec<String>,
@@ -162,13 +164,18 @@ impl NodeStats {
         let away: Vec<&str> = away.map(|peer| &*peer.node).collect();
         // A sick node must not keep all that start after it from being ready.
         let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
-        if !self.ready && !goes_without {
+        if !self.ready && !goes_without && !self.is_waiting() {
             return Err(format!("it has not connected to all other nodes yet: {}", away.join(", ")));
         }
         if self.hangs() {
             return Err("its disk hangs".into());
         }
         self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
+    }
+
+    /// Whether it waits for the nodes that share its fate, and has run no tick since it started.
+    pub fn is_waiting(&self) -> bool {
+        self.alarms.first().is_some_and(|alarm| alarm.starts_with(WAITING))
     }
 
     /// Whether its disk hangs.
@@ -323,6 +330,7 @@ impl NodeStats {
         );
         put("process_resident_memory_bytes", "gauge", &[("", &self.rss_bytes)]);
         put("anabranch_ready", "gauge", &[("", &u8::from(self.serves().is_ok()))]);
+        put("anabranch_waiting", "gauge", &[("", &u8::from(self.is_waiting()))]);
         put("anabranch_incarnation", "gauge", &[("", &self.incarnation)]);
         put("anabranch_uptime_seconds", "gauge", &[("", &seconds(self.uptime_ms))]);
         put("anabranch_pressed", "gauge", &[("", &u8::from(self.pressed))]);

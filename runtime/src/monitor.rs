@@ -38,6 +38,11 @@ impl Board {
         now + EVERY
     }
 
+    /// The node resets: it is live but not ready until its next event loop publishes.
+    pub fn clear(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// What `/ready` says.
     pub fn is_ready(&self) -> bool {
         self.look().ready().is_ok()

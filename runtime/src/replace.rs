@@ -95,7 +95,22 @@ pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) ->
     }
 }
 
-/// Prepares a node's folder for a start without the state that it had, and those of the nodes that share its fate. None of them
+/// The members of a node's group that have state to lose: those on the node's host, itself included, and the others.
+pub fn durable_members(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: Seat,
+) -> (Vec<Seat>, Vec<Seat>) {
+    let (layout, addresses) = (deployment.layout(), deployment.addresses());
+    let host = |seat: Seat| addresses.as_ref().map(|all| all[layout.index(seat).0 as usize].ip());
+    let group = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
+    let members = group.into_iter().filter_map(|node| layout.seat(node));
+    members
+        .filter(|member| store::may_lose(protocol, deployment, *member))
+        .partition(|member| host(*member) == host(seat) || deployment.node_dir(*member).is_dir())
+}
+
+/// Prepares a node's folder for a start without the state that it had, and those of the local nodes that share its fate. None of them
 /// may run. What is still in a folder is moved into a folder within it; gives where to, for the node itself.
 pub fn replace(
     protocol: &dyn Protocol,
@@ -103,10 +118,7 @@ pub fn replace(
     seat: Seat,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     has_disk(protocol, deployment, seat)?;
-    let layout = deployment.layout();
-    let fellows = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
-    let mut seats: Vec<Seat> = fellows.into_iter().filter_map(|node| layout.seat(node)).collect();
-    seats.retain(|one| store::may_lose(protocol, deployment, *one));
+    let (seats, _) = durable_members(protocol, deployment, seat);
     // Their locks tell whether they run: all are taken before anything is changed.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &Seat| loop {

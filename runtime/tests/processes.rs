@@ -206,8 +206,7 @@ fn some_nodes_are_started_by_others() {
     // Ports of an address that nobody else listens at.
     let address = |port| SocketAddr::from(([127, 86, 0, 1], port));
     deployment.set_addresses(&[address(7000), address(7001)]);
-    let error = some(fated(), &deployment, 0).err().expect("half of an instance");
-    assert!(error.to_string().contains("server.0, other.0 share their fate"), "{error}");
+    some(fated(), &deployment, 0).expect("the rest of a group may run elsewhere");
     let mut launchers = [0, 1].map(|node| some(protocol(), &deployment, node).expect("both are known"));
     let mut events = Vec::new();
     wait_for(|| {

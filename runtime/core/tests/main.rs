@@ -1,6 +1,7 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod arbiter;
+mod barrier;
 mod breaches;
 mod data;
 mod fuzz;

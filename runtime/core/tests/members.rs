@@ -388,10 +388,26 @@ fn nothing_is_lost_between_nodes_that_share_fate_and_join_one_after_the_other() 
     (0..=NEW).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
     town.client(7);
     town.pass(50);
-    // Fronts are asked in turn.
     (0..2).for_each(|_| tell(&mut town, 1));
     town.pass(1500);
+    assert_eq!(town.host(1).counted().ticks, 0, "it sends nothing before its part has joined");
     town.host(FRONT).change(NEW, at(3)).expect("there is a seat");
     town.pass(1500);
-    assert_eq!(kept(&mut town, NEW), numbers(&[1]));
+    // Fronts are asked in turn.
+    (2..4).for_each(|number| tell(&mut town, number));
+    assert_eq!((town.host(1).counted().requests_in, kept(&mut town, NEW)), (1, numbers(&[2, 3])));
+}
+
+#[test]
+fn messages_to_a_waiting_node_arrive_once_its_group_is_complete() {
+    let protocol = Mock { fate: true, ..Mock::new(Spread::default(), &["front", "back"]) };
+    let mut town = Town::new(protocol.shared(), &[2, 2]);
+    [0, 2, 3].into_iter().for_each(|node| town.start(node, 1, 100 + u64::from(node)));
+    town.client(7);
+    town.pass(100);
+    (1..4).for_each(|number| tell(&mut town, number));
+    assert_eq!(kept(&mut town, 3), []);
+    town.start(1, 1, 101);
+    town.pass(8000);
+    assert_eq!((town.host(3).counted().messages_in, kept(&mut town, 3)), (3, numbers(&[1, 2, 3])));
 }

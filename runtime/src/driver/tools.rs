@@ -6,7 +6,7 @@
 
 use super::Driver;
 use crate::calls::Calling;
-use crate::metrics::{DiskStats, NodeStats, PeerStats, cpu_us, rss_bytes};
+use crate::metrics::{DiskStats, NodeStats, PeerStats, WAITING, cpu_us, rss_bytes};
 use crate::store::Store;
 use anabranch_core::data::Schema;
 use anabranch_core::host::Seen;
@@ -95,7 +95,7 @@ impl Driver {
             crowded: self.host.is_crowded(),
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
-            alarms: self.said("alarm"),
+            alarms: self.barrier_alarm(now).map_or_else(|| self.said("alarm"), |alarm| vec![alarm]),
             warnings: (self.said("warning").into_iter())
                 .chain(self.host.warnings())
                 .chain(self.host.outside.security.warning())
@@ -104,6 +104,20 @@ impl Driver {
                 .collect(),
             counters,
         }
+    }
+
+    /// Names the members that the node waits for at the restart barrier.
+    fn barrier_alarm(&self, now: Duration) -> Option<String> {
+        self.host.is_waiting().then(|| {
+            let awaited = self.host.awaited_members().into_iter().map(|node| self.host.peer(node, now));
+            let (names, connected): (Vec<&str>, Vec<bool>) =
+                awaited.map(|seen| (seen.name, seen.connected)).unzip();
+            let help = match connected.contains(&false) {
+                true => "start them, or check the network",
+                false => "check that they reach all other members, and run the same release of Anabranch",
+            };
+            format!("{WAITING}: {}; {help}", names.join(", "))
+        })
     }
 
     fn said(&self, view: &str) -> Vec<String> {

@@ -1,8 +1,9 @@
 //! The node process: under a launcher, or by itself.
 
+use super::incarnations::{Handle, Incarnations};
 use super::spec::Spec;
 use crate::deploy::Deployment;
-use crate::driver::{Driver, Exit, Remote};
+use crate::driver::Exit;
 use crate::monitor::Board;
 use crate::start::{self, StartError};
 use crate::{logs, monitor, store};
@@ -56,28 +57,35 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
     let peers = peers.map_err(|e| e.to_string())?;
     store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run).map_err(|e| e.to_string())?;
-    let mut driver =
-        start::driver(&protocol, &deployment, seat, listener, peers, spec.incarnation, false, None)
-            .map_err(|e| without_name(&e, &spec.seat))?;
+    let handle = Handle::default();
+    let node = Incarnations {
+        protocol: &protocol,
+        deployment: &deployment,
+        seat,
+        listener,
+        addresses: peers,
+        board: board.clone(),
+        handle: handle.clone(),
+        number: spec.incarnation,
+    };
+    let driver = node.start().map_err(|e| without_name(&e, &spec.seat))?;
     say("runs");
-    driver.with_board(board.clone());
-    let remote = driver.remote();
     // Nothing more is said on standard input: its end means the node's.
-    let stopper = remote.clone();
+    let stopper = handle.clone();
     std::thread::spawn(move || {
         lines.for_each(drop);
         stopper.stop();
     });
-    when_ready(remote, board, || say("ready"));
-    Ok(driver.run())
+    when_ready(handle, board, || say("ready"));
+    node.run(driver, || say("reset")).map_err(|e| without_name(&e, &spec.seat))
 }
 
 /// Tells when a node has met all others, or is ready without some.
-fn when_ready(remote: Remote, board: Arc<Board>, tell: impl FnOnce() + Send + 'static) {
+fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
         // Usually that is soon; if most nodes are down, it may be never.
         let mut pause = Duration::from_millis(1);
-        while !remote.ready() && !board.is_ready() {
+        while !handle.is_ready() && !board.is_ready() {
             std::thread::sleep(pause);
             pause = (pause * 5 / 4).min(Duration::from_millis(200));
         }
@@ -104,16 +112,24 @@ pub fn run_node(
     let board = monitor::start(deployment.monitor_address(deployment.layout().index(seat)))?;
     let own = addresses[deployment.layout().index(seat).0 as usize];
     let listener = start::bind(&name, listen.unwrap_or(own))?;
-    let mut driver =
-        start::driver(&protocol, deployment, seat, listener, addresses, clock_incarnation(), false, None)?;
-    driver.with_board(board.clone());
-    stop_on_signals(&driver)?;
-    when_ready(driver.remote(), board, || tracing::info!("ready"));
-    Ok(driver.run())
+    let handle = Handle::default();
+    let node = Incarnations {
+        protocol: &protocol,
+        deployment,
+        seat,
+        listener,
+        addresses,
+        board: board.clone(),
+        handle: handle.clone(),
+        number: clock_incarnation(),
+    };
+    let driver = node.start()?;
+    stop_on_signals(handle.clone())?;
+    when_ready(handle, board, || tracing::info!("ready"));
+    node.run(driver, || {})
 }
 
-fn stop_on_signals(driver: &Driver) -> io::Result<()> {
-    let remote = driver.remote();
+fn stop_on_signals(handle: Handle) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (interrupt, terminate) = {
         use tokio::signal::unix::{SignalKind, signal};
@@ -134,7 +150,7 @@ fn stop_on_signals(driver: &Driver) -> io::Result<()> {
                     std::process::exit(3);
                 }
                 asked = true;
-                remote.stop();
+                handle.stop();
             }
         });
     });

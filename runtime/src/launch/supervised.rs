@@ -6,6 +6,7 @@ use super::{Cluster, Ended, LaunchOptions, Progress, Restart};
 use crate::deploy::Deployment;
 use crate::start::StartError;
 use anabranch_core::node::{NodeIndex, Protocol};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,9 +38,7 @@ impl Supervised {
     ) -> Result<Supervised, StartError> {
         let all = deployment.present_nodes();
         let cluster = Cluster::new(protocol, deployment, options, &all)?;
-        let mut groups = groups(&cluster);
-        groups.retain(|group| all.contains(&group[0]));
-        Ok(Supervised::of(groups, cluster))
+        Ok(Supervised::of(&all, cluster))
     }
 
     /// The same for some of the nodes: others start the rest, here or on other hosts.
@@ -55,21 +54,15 @@ impl Supervised {
             let problem = "nodes that are not started together need all `addresses` in the deployment file";
             return invalid(problem.into());
         }
-        let mut groups = groups(&cluster);
-        groups.retain(|group| group.iter().any(|node| nodes.contains(node)));
-        if let Some(torn) = groups.iter().find(|group| !group.iter().all(|node| nodes.contains(node))) {
-            let names: Vec<&str> = torn.iter().map(|node| &*cluster.nodes[node.0 as usize].name).collect();
-            return invalid(format!(
-                "{} share their fate: they must be started together, on one host",
-                names.join(", ")
-            ));
-        }
         cluster.apart = true;
-        Ok(Supervised::of(groups, cluster))
+        Ok(Supervised::of(nodes, cluster))
     }
 
-    fn of(groups: Vec<Vec<NodeIndex>>, cluster: Cluster) -> Supervised {
-        let supervisor = Supervisor::new(groups);
+    fn of(nodes: &[NodeIndex], cluster: Cluster) -> Supervised {
+        let local_members = |&node: &NodeIndex| -> Vec<NodeIndex> {
+            cluster.fate_of(node).into_iter().filter(|member| nodes.contains(member)).collect()
+        };
+        let supervisor = Supervisor::new(nodes.iter().map(local_members).collect::<BTreeSet<_>>());
         Supervised { cluster, supervisor, began: Instant::now(), stopped: Vec::new() }
     }
 
@@ -88,7 +81,7 @@ impl Supervised {
         for ended in self.cluster.take_ended() {
             let slot = &mut self.cluster.nodes[ended.node.0 as usize];
             if std::mem::take(&mut slot.has_left) {
-                self.supervisor.left(ended.node, self.began.elapsed());
+                self.supervisor.left(ended.node);
             }
             let given_up = std::mem::take(&mut slot.given_up);
             let follows = self.supervisor.ended(ended.node, given_up, self.began.elapsed());
@@ -108,12 +101,4 @@ impl Supervised {
     pub fn stop(self, grace: Duration) -> Vec<Ended> {
         self.cluster.stop(grace)
     }
-}
-
-/// Nodes that share fate, and each of the others alone.
-fn groups(cluster: &Cluster) -> Vec<Vec<NodeIndex>> {
-    let nodes = (0..cluster.nodes.len()).map(|i| NodeIndex(i as u32));
-    // Each group once: with its first node.
-    let first = |node: NodeIndex| Some(cluster.fate_of(node)).filter(|group| group[0] == node);
-    nodes.filter_map(first).collect()
 }

@@ -4,7 +4,8 @@
 //!   nobody but the next attempt can tell.
 //! - The first time at once; if that does not help, after pauses that double. A node that has run well for a while
 //!   begins anew, and so does one that others have given up: during a pause it would fall behind again.
-//! - Nodes that share fate are one: when one ends, the others are stopped, and none starts before all have ended.
+//! - Local nodes that share fate are stopped and started together. The restart barrier does not depend on that, but it
+//!   unlocks their data directories for `anabranch replace` while one of them cannot start.
 //! - What happens to one group touches no other.
 //!
 //! Times are counted from any moment that the caller likes.
@@ -29,8 +30,6 @@ struct Group {
     failures: u32,
     /// Whether it was given up when it last ended. Once is no failure of its own.
     given_up: bool,
-    /// None of its nodes is stopped before then.
-    spared_until: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +40,7 @@ enum Life {
     Stops,
 }
 
+#[derive(Clone, Copy)]
 enum State {
     /// Started then.
     Up { since: Duration },
@@ -72,7 +72,6 @@ impl Supervisor {
             state: State::Down { until: Duration::ZERO },
             failures: 0,
             given_up: false,
-            spared_until: Duration::ZERO,
         };
         Supervisor { groups: groups.into_iter().map(group).collect() }
     }
@@ -82,13 +81,12 @@ impl Supervisor {
         let mut orders = Vec::new();
         for group in &mut self.groups {
             let State::Down { until } = group.state else { continue };
-            let stops = group.spared_until <= now;
-            for (node, life) in group.nodes.iter_mut().filter(|(_, life)| stops && *life == Life::Runs) {
+            for (node, life) in group.nodes.iter_mut().filter(|(_, life)| *life == Life::Runs) {
                 *life = Life::Stops;
                 orders.push(Order::Stop(*node));
             }
             if until <= now && group.nodes.iter().all(|(_, life)| *life == Life::Ended) {
-                (group.state, group.spared_until) = (State::Up { since: now }, now);
+                group.state = State::Up { since: now };
                 for (node, life) in &mut group.nodes {
                     *life = Life::Runs;
                     orders.push(Order::Start(*node));
@@ -98,10 +96,13 @@ impl Supervisor {
         orders
     }
 
-    /// A node has left the deployment. Those that share its fate leave after it, for which they may have to run.
-    pub fn left(&mut self, node: NodeIndex, now: Duration) {
-        let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node));
-        group.into_iter().for_each(|group| group.spared_until = now + LAST_PAUSE);
+    /// A node was removed, or moved to another host. Its exits no longer stop the rest of its group.
+    pub fn left(&mut self, node: NodeIndex) {
+        let has_it =
+            |group: &&mut Group| group.nodes.len() > 1 && group.nodes.iter().any(|(n, _)| *n == node);
+        let Some(group) = self.groups.iter_mut().find(has_it) else { return };
+        let alone = Group { nodes: group.nodes.extract_if(.., |(n, _)| *n == node).collect(), ..*group };
+        self.groups.push(alone);
     }
 
     /// A node has ended, or could not be started. Says what follows, unless that was said of its group before.
@@ -134,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_of_a_group_has_time_to_leave() {
+    fn a_node_that_has_left_does_not_stop_its_group() {
         let (first, second, now) = (NodeIndex(0), NodeIndex(1), Duration::ZERO);
         let mut supervisor = Supervisor::new([vec![first, second]]);
         supervisor.orders(now);
-        supervisor.left(first, now);
+        supervisor.left(first);
         supervisor.ended(first, false, now);
-        assert_eq!(supervisor.orders(FIRST_PAUSE), []);
-        assert_eq!(supervisor.orders(LAST_PAUSE), [Stop(second)]);
+        assert_eq!(supervisor.orders(FIRST_PAUSE), [Start(first)]);
+        assert_eq!(supervisor.orders(LAST_PAUSE), []);
     }
 
     const A: NodeIndex = NodeIndex(0);

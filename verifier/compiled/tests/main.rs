@@ -3,6 +3,7 @@
 mod arithmetic;
 mod bite;
 mod calls;
+mod fate;
 mod held;
 mod linearizable;
 mod logged;

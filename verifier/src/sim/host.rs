@@ -115,6 +115,8 @@ pub(super) struct Home {
     pub incarnation: u64,
     /// Grows with each crash, so that events of a former life are told.
     pub lives: u32,
+    /// Once this incarnation has ticked: the members of its group that have ticked while it ran.
+    pub ticked_beside: Option<Vec<u32>>,
     pub disk: SimDisk,
     /// Connections with something to read.
     pub ready: Vec<u32>,
@@ -149,6 +151,7 @@ impl Home {
             boot: 0,
             incarnation: 0,
             lives: 0,
+            ticked_beside: None,
             disk: SimDisk::new(),
             ready: Vec::new(),
             written: Written::default(),
@@ -235,6 +238,7 @@ impl Onlooker for Eye<'_, '_> {
         Some(self.world.homes[self.node as usize].seeds.word())
     }
     fn before(&mut self, node: &dyn Node) {
+        self.world.check_fate(self.node);
         let incarnation = self.world.homes[self.node as usize].incarnation;
         if let Some(copies) = &mut self.world.copies {
             copies.before(self.node, incarnation, node);
@@ -405,26 +409,25 @@ impl World<'_> {
         }
         let home = &mut self.homes[node as usize];
         match Host::new(config, compiled, shell, Duration::from_micros(self.now_us)) {
-            Ok(host) => home.life = Some(Box::new(host)),
+            Ok(mut host) => {
+                if self.skips_barrier {
+                    host.skip_barrier();
+                }
+                home.life = Some(Box::new(host));
+            }
             Err(error) => return self.violation("log", format!("{}: {error}", self.place(node))),
         }
         self.tell_start(node, incarnation);
         self.wake(node);
     }
 
-    /// Stops a node at once, and with it those that share its fate. They start again together: that is the barrier.
+    /// Stops a node at once. Those that share its fate continue until they meet its next incarnation.
     pub(super) fn crash(&mut self, node: u32, power: bool, down_us: u64) {
-        let group = self.fates.iter().find(|group| group.contains(&NodeIndex(node))).cloned();
-        for NodeIndex(member) in group.unwrap_or_else(|| vec![NodeIndex(node)]) {
-            self.crash_one(member, power, down_us);
-        }
-    }
-
-    fn crash_one(&mut self, node: u32, power: bool, down_us: u64) {
         self.sample(node, None, true);
         let home = &mut self.homes[node as usize];
         let Some(mut life) = home.life.take() else { return };
         home.lives += 1;
+        home.ticked_beside = None;
         home.round_at = None;
         home.doomed = None;
         home.ready.clear();
@@ -455,9 +458,9 @@ impl World<'_> {
 
     /// Takes a node's disk away, and those of the nodes that share its fate; they begin without, as after `anabranch replace`.
     pub(super) fn replace(&mut self, node: u32, down_us: u64) {
-        self.crash(node, false, down_us);
         let fellows = fate_of(&self.protocol.role_infos(), &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
+            self.crash(member, false, down_us);
             let (identity, told) = (self.identity(member), !self.plan.runtime.hides_losses);
             let home = &mut self.homes[member as usize];
             home.disk = SimDisk::new();
@@ -543,9 +546,13 @@ impl World<'_> {
                     format!("{} has its own data directory, but: {exit}", self.place(node)),
                 );
             }
-            // Nodes that share fate crash together here.
             Err(exit @ Exit::Outlived { .. }) => {
-                return self.violation("fate", format!("{} exits: {exit}", self.place(node)));
+                self.tell_note(format!("{} resets: {exit}", self.place(node)));
+                // If fencing has caused it, this crash is in no plan either.
+                if !self.checks.cut_off_us.is_empty() {
+                    self.checks.cut_off_us.push(self.now_us);
+                }
+                return self.crash(node, false, 0);
             }
             Err(exit @ Exit::GivenUp { .. }) => {
                 self.tell_note(format!("{} exits: {exit}", self.place(node)));

@@ -15,7 +15,7 @@
 //!
 //! # What is left out
 //! Full disks and rotting bits, which the log's own tests have.
-//! `forget` rules see their events at once or never, not late. Nodes that share fate crash and restart together.
+//! `forget` rules see their events at once or never, not late.
 //!
 //! # Speculation
 //! Where nodes speculate ([`plan::Vary::speculates`]) a state may turn out void. So properties look at nodes only at moments when all are up
@@ -35,6 +35,7 @@ pub mod checks;
 
 mod client;
 mod copies;
+mod fate;
 pub mod faults;
 pub mod file;
 pub mod kv;

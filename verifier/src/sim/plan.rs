@@ -253,6 +253,13 @@ impl Plan {
             faults.extend(super::storm::draw(protocol, &layout, rate, span_us, &mut Dice::part(seed, 12)));
             faults.sort_by_key(|fault| fault.at_us);
         }
+        super::fate::disturb_barriers(
+            protocol,
+            &layout,
+            &shape.faults,
+            &mut faults,
+            &mut Dice::part(seed, 22),
+        );
         pace.leap(&mut faults, &mut Dice::part(seed, 20));
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());

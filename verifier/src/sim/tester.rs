@@ -59,6 +59,7 @@ pub struct Tester {
     properties: Rc<Properties>,
     /// Those for other layouts, which shrinking tries.
     others: RefCell<Vec<(Arc<Layout>, Rc<Properties>)>>,
+    skips_barrier: bool,
     pub(super) checks: Vec<CheckMaker>,
     /// Rules that some run has used: the interpreter asks for the others only.
     fired: RefCell<BTreeSet<ir::RuleId>>,
@@ -135,6 +136,7 @@ impl Tester {
             ir,
             properties,
             others: RefCell::default(),
+            skips_barrier: false,
             checks: Vec::new(),
             fired: RefCell::default(),
             every: 4,
@@ -167,6 +169,12 @@ impl Tester {
         self
     }
 
+    /// Injects a bug, for tests of the simulator: nodes that share fate tick without waiting for each other.
+    #[doc(hidden)]
+    pub fn without_barrier(self) -> Tester {
+        Tester { skips_barrier: true, ..self }
+    }
+
     /// Whether runs are looked at for a violation of this name.
     pub fn looks_for(&self, property: &str) -> bool {
         self.is_built_in(property) || self.checks.iter().any(|make| make().name() == property)
@@ -178,7 +186,7 @@ impl Tester {
 
     /// Whether that takes no check in Rust.
     pub(super) fn is_built_in(&self, property: &str) -> bool {
-        const OWED: &str = "answered broken interpreter log no-value once panic recovery repeated wire";
+        const OWED: &str = "answered broken fate interpreter log no-value once panic recovery repeated wire";
         OWED.split(' ').any(|name| name == property)
             || self.ir.invariants.iter().any(|own| own.name == property)
     }
@@ -264,6 +272,7 @@ impl Tester {
         });
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
         world.shadow = shadow;
+        world.skips_barrier = self.skips_barrier;
         // Nodes tell all their rows at every tick for this, which in a run of minutes takes as long as hundreds of others.
         if plan.vary.repeats && plan.calm_us < 20_000_000 {
             let repeated = self.repeated.get_or_init(|| copies::kinds(&self.ir));

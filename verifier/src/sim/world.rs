@@ -117,8 +117,10 @@ pub(super) struct World<'a> {
     pub keyed: BTreeMap<String, (usize, BTreeMap<Row, Row>)>,
     /// Clients that are not done.
     pub busy: u32,
-    /// Nodes that crash together.
+    /// Groups of nodes that share fate.
     pub fates: Vec<Vec<NodeIndex>>,
+    /// An injected bug: those nodes tick without waiting for each other.
+    pub skips_barrier: bool,
     /// What calls of functions outside may give, once there was one.
     pub results: Option<Pool>,
     calm: bool,
@@ -179,6 +181,7 @@ impl<'a> World<'a> {
             keyed: BTreeMap::new(),
             busy: 0,
             fates: fate_groups(&protocol.role_infos(), &plan.layout),
+            skips_barrier: false,
             results: None,
             calm: false,
             settled: false,
@@ -280,7 +283,8 @@ impl<'a> World<'a> {
                 break;
             }
             let begun = !self.answered.is_empty() || self.busy == 0;
-            self.settled |= self.calm && self.down == 0 && begun;
+            self.settled =
+                self.settled || self.calm && self.down == 0 && begun && self.waiting_node().is_none();
             if self.settled && !self.checks.is_calm && self.is_certain() {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
                 self.checks.calm(self.now_us);
@@ -496,6 +500,9 @@ impl<'a> World<'a> {
     }
 
     fn finish(&mut self) {
+        if !self.settled {
+            self.check_convergence();
+        }
         let lives = self.homes.iter().filter_map(|home| home.life.as_ref());
         self.outcome.undone += lives.map(|life| life.counted().undone).sum::<u64>();
         for node in 0..self.nodes() {

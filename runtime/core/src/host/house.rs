@@ -8,7 +8,7 @@ use crate::session::stream::Stream;
 use std::time::Duration;
 
 /// A connection that was silent for so long is broken.
-const SILENT: Duration = Duration::from_secs(5);
+pub(super) const SILENT: Duration = Duration::from_secs(5);
 /// Answers for a client that does not come back are kept for so long.
 const CLIENT_GRACE: Duration = Duration::from_secs(60);
 /// So often at least it is written down how far the logs of others have come, and whenever one is met or lost.
@@ -24,9 +24,9 @@ impl<O: Outside> Host<O> {
     pub(super) fn house(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.house_at = now + self.config.pace.look;
         // Nobody dials a process that its node has moved away from. So it asks those who should.
-        let asks = self.config.address.is_some() && now >= self.asked_at + SILENT;
+        let asks = self.config.address.is_some() && now >= self.ask_at;
         if asks {
-            self.asked_at = now;
+            self.ask_at = now + SILENT;
         }
         for peer in 0..self.peers.len() as u32 {
             let state = &self.peers[peer as usize];
@@ -234,7 +234,7 @@ impl<O: Outside> Host<O> {
         let quiet = self.self_inbox.is_empty()
             && !self.node.has_input()
             && now.saturating_sub(self.quiet_since) > QUIET;
-        let quiet = quiet || self.has_finished();
+        let quiet = quiet || self.has_finished() || self.is_waiting();
         // Others that end, too, need the arbiter's word for their last records.
         let needed = self.speculation.as_ref().is_some_and(|speculation| {
             let waits = |peer: u32| speculation.with(peer) && self.connection(peer).is_some();

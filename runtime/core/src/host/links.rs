@@ -191,6 +191,12 @@ impl<O: Outside> Host<O> {
                         link.conn.push(Header::side(Kind::Directory), ours.to_string().as_bytes());
                     }
                     self.news.merge(&seat);
+                    // The peer is up, so there is no need to wait for the backoff.
+                    if let Some(dial_at) =
+                        self.peers[from as usize].dial_at.as_mut().filter(|_| from < config.me)
+                    {
+                        *dial_at = now;
+                    }
                     return Err(Refusal::Noted);
                 }
                 if hello.durability != self.config.durability {
@@ -204,10 +210,6 @@ impl<O: Outside> Host<O> {
                     link.conn.push(Header::side(Kind::Directory), seat.as_bytes());
                     return Err(Refusal::Moved);
                 }
-                // Before it is met: else its next life would end this one in turn.
-                if self.shares_fate(from) && hello.peer_boot != 0 && !knows_us {
-                    return Err(Refusal::Outlived);
-                }
                 self.known(from, hello.boot, hello.incarnation, hello.extent, now)?;
                 if let Some(old) = self.peers[from as usize].link.take() {
                     self.close(old, now);
@@ -219,6 +221,10 @@ impl<O: Outside> Host<O> {
                 link.with = With::Node(from);
             }
             Who::Client(session) => {
+                // To clients, a waiting node is down. One that had a session with an earlier incarnation learns that it is lost.
+                if self.is_waiting() {
+                    return Err(if hello.peer_boot == 0 { Refusal::Stopping } else { Refusal::Forgotten });
+                }
                 if full {
                     return Err(Refusal::Full);
                 }
@@ -250,10 +256,7 @@ impl<O: Outside> Host<O> {
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
         let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, extent };
         link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
-        self.introduce_drop(link, now);
-        self.introduce_directory(link);
-        self.introduce_log(link);
-        self.introduce_clock(link);
+        self.introduce(link, now);
         Ok(())
     }
 
@@ -274,12 +277,22 @@ impl<O: Outside> Host<O> {
         self.known(peer, welcome.boot, welcome.incarnation, welcome.extent, now)?;
         self.attach(peer, welcome.boot, true, welcome.received)?;
         link.with = With::Node(peer);
+        self.introduce(link, now);
+        self.met(peer, number, now);
+        Ok(())
+    }
+
+    /// Queues what the other side has to know before any message.
+    fn introduce(&mut self, link: &mut Link<O::Sock>, now: Duration) {
         self.introduce_drop(link, now);
         self.introduce_directory(link);
         self.introduce_log(link);
         self.introduce_clock(link);
-        self.met(peer, number, now);
-        Ok(())
+        if let With::Node(peer) = link.with
+            && let Some(confirmation) = self.confirmation(peer)
+        {
+            link.conn.push(self.peers[peer as usize].stream.beat(self.pressed), &confirmation);
+        }
     }
 
     /// Tells a node, before any message, if some were dropped that it may have been there for.
@@ -293,10 +306,8 @@ impl<O: Outside> Host<O> {
 
     /// Whether a crash of this node accounts for messages that were dropped so long ago. The word's own delay only makes that seem later.
     pub(super) fn has_crashed_since(&self, ago_ms: u64, now: Duration) -> bool {
-        // Those that share its fate may have begun much earlier.
-        self.config.incarnation > 1
-            && self.config.fate.len() == 1
-            && now.saturating_sub(self.began_at) < Duration::from_millis(ago_ms)
+        // This holds for a group too: no other member ticks beside this incarnation before it has started.
+        self.config.incarnation > 1 && now.saturating_sub(self.began_at) < Duration::from_millis(ago_ms)
     }
 
     /// The last life of a node that was met, unless that may have been a process at an address that the node had left already.
@@ -336,7 +347,9 @@ impl<O: Outside> Host<O> {
         }
         // If this node had been replaced with it, it would not know of its earlier folder.
         let is_replaced = (1..extent.epoch).contains(&self.peers[peer as usize].life.stable.epoch);
-        if is_replaced && self.config.extent.epoch > 0 && self.shares_fate(peer) {
+        // Members on different hosts are replaced one after the other, and the first one may have met the old state of the next.
+        let has_state = self.config.extent.epoch > 0 && !(self.config.replaced && self.is_waiting());
+        if is_replaced && has_state && self.shares_fate(peer) {
             return Err(Refusal::ReplacedAlone);
         }
         let last = self.last_met(peer);
@@ -371,7 +384,8 @@ impl<O: Outside> Host<O> {
         }
         self.yields |= self.peers[peer as usize].fate.is_given_up(Some(boot)) && self.is_outnumbered(peer);
         // Streams and sequencers count on it that no message passes from one life of theirs into another.
-        if self.shares_fate(peer) && self.peers[peer as usize].boot.is_some_and(|met| met != boot) {
+        let has_restarted = self.peers[peer as usize].boot.is_some_and(|met| met != boot);
+        if has_restarted && self.shares_fate(peer) && !self.is_waiting() {
             self.outlived = Some(peer);
         }
         if self.yields || self.outlived.is_some() {
@@ -516,10 +530,14 @@ impl<O: Outside> Host<O> {
         match refusal {
             Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by: Some(by) }),
             Refusal::Superseded => return Err(Exit::Superseded { by }),
-            Refusal::Outlived => return Err(Exit::Outlived { fellow: by }),
+            // Only versions without the restart barrier send this.
+            Refusal::Outlived if !self.is_waiting() => return Err(Exit::Outlived { fellow: by }),
             _ => {}
         }
-        self.peers[peer as usize].backoff = LAST_BACKOFF;
+        // A member that resets is back at once.
+        if refusal != Refusal::Stopping || !self.shares_fate(peer) {
+            self.peers[peer as usize].backoff = LAST_BACKOFF;
+        }
         if refusal != Refusal::Stopping && self.note_refusal(peer, format!("it says: {refusal}")) {
             tracing::error!(node = %self.name(), peer = %by, "refused: {refusal}");
         }

@@ -23,6 +23,7 @@
 
 mod ahead;
 mod arbiter;
+mod barrier;
 pub mod client;
 mod clock;
 mod conn;
@@ -390,7 +391,7 @@ pub enum Exit<E> {
         /// The last record that stays.
         record: u64,
     },
-    /// A node that shares its fate was restarted without it.
+    /// A node that shares its fate has restarted. The shell resets this node as after a crash, with a new host.
     Outlived {
         /// That node.
         fellow: String,
@@ -603,8 +604,8 @@ pub struct Host<O: Outside> {
     /// How far that is behind the median of all nodes.
     behind_ms: i64,
     began_at: Duration,
-    /// When it last dialled the higher nodes that it misses.
-    asked_at: Duration,
+    /// When it next dials the higher nodes that it has no connection with.
+    ask_at: Duration,
     quiet_since: Duration,
     /// When it last went on after it had been stopped. What it did not hear before that says nothing of others.
     awake_at: Duration,
@@ -614,6 +615,8 @@ pub struct Host<O: Outside> {
     yields: bool,
     /// A node that shares its fate, of which it has met a second life.
     outlived: Option<u32>,
+    /// Present until the node has passed the restart barrier of its group.
+    waiting: Option<Box<barrier::Waiting>>,
     ready: bool,
     /// When the world is told next what it knows of other nodes' lives, if that is more than [`Config::met`].
     met_at: Duration,
@@ -706,12 +709,14 @@ impl<O: Outside> Host<O> {
             leaves: false,
             misplaced: false,
             began_at: now,
-            asked_at: now,
+            // A whole group would wait for the backoff of the nodes that dial this one.
+            ask_at: if config.fate.len() > 1 { now } else { now + house::SILENT },
             quiet_since: now,
             awake_at: now,
             greetings: 0,
             yields: false,
             outlived: None,
+            waiting: barrier::Waiting::new(&config),
             // A single node has nobody to meet.
             ready: alone,
             met_at: now,
@@ -741,9 +746,9 @@ impl<O: Outside> Host<O> {
         self.node.next_due_ms()
     }
 
-    /// Whether it has met all others.
+    /// Whether it has met all others, and does not wait for its group.
     pub fn is_ready(&self) -> bool {
-        self.ready
+        self.ready && !self.is_waiting()
     }
 
     /// What it has counted, open connections included.
@@ -793,6 +798,9 @@ impl<O: Outside> Host<O> {
         }
         if !self.news.is_empty() {
             self.take_news(now)?;
+        }
+        if self.is_waiting() {
+            self.advance_barrier(now);
         }
         self.step(clock_ms, look)?;
         self.give(now)?;
@@ -1136,9 +1144,7 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
             ),
             Exit::Outlived { fellow } => write!(
                 f,
-                "{fellow}, which shares fate with this node, was restarted without it, so this node must \
-                 be restarted too. Stop all nodes that share fate before starting any of them, as \
-                 `anabranch deploy` does"
+                "{fellow}, which shares fate with this node, was restarted without it, so this node restarts too"
             ),
             Exit::Differs => f.write_str(
                 "replaying earlier work gave a different result: a function that a rule calls is not \

@@ -608,7 +608,7 @@ impl<O: Outside> Host<O> {
 
     /// Whether nothing is worked on: until such a fault is judged, or since the node is not to act any more.
     pub(super) fn stands_still(&self) -> bool {
-        self.leaves || self.misplaced || self.is_in_doubt() || self.has_finished()
+        self.leaves || self.misplaced || self.is_waiting() || self.is_in_doubt() || self.has_finished()
     }
 
     /// Goes back to the state before it took the first thing that rests on something lost, if there is any. Between taking things in and

@@ -260,6 +260,9 @@ impl<O: Outside> Host<O> {
                 }
                 // They are lost with this node, as those that come a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
+                (With::Node(peer), Kind::Messages) if let Some(waiting) = &mut self.waiting => {
+                    waiting.skipped.insert(peer);
+                }
                 (With::Node(peer), kind) => {
                     let state = &mut self.peers[peer as usize];
                     state.pressed = header.pressed;
@@ -312,6 +315,7 @@ impl<O: Outside> Host<O> {
                         Kind::Beat => {
                             acknowledged(&mut state.stream, &header)?;
                             self.hear_clock(peer, payload);
+                            self.hear_confirmation(peer, payload);
                         }
                         Kind::Stable => {
                             // The first that a node says which speculates, before any message.
@@ -538,6 +542,7 @@ impl<O: Outside> Host<O> {
                 }
                 // Whoever waits to join asks again and again.
                 if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
+                    && !(refusal == Refusal::Forgotten && self.is_waiting())
                     && self.may_complain(now)
                 {
                     let from = peer

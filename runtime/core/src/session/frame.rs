@@ -46,7 +46,7 @@ pub enum Kind {
     Welcome = 2,
     /// The accepting side refuses, and closes.
     Reject = 3,
-    /// Acknowledgement, pressure, sign of life. Only a node's first one may have a payload: its clock.
+    /// Acknowledgement, pressure, heartbeat. A node's may have a payload: its clock, or a confirmation for the restart barrier.
     Beat = 4,
     /// A batch of messages between nodes. Sequenced.
     Messages = 5,

@@ -99,7 +99,7 @@ pub enum Refusal {
     },
     /// Bytes that are no introduction.
     Malformed,
-    /// The node is about to stop.
+    /// The node is about to stop or reset, or is not yet open to clients.
     Stopping,
     /// The other side belongs to another deployment.
     Deployment,
@@ -156,12 +156,12 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
             Refusal::ReplacedAlone => f.write_str(
-                "the two nodes share fate, and only one was replaced: stop both, run `anabranch replace` \
-                 on the machine of each, and only then start them",
+                "the two nodes share fate, and only one was replaced: stop the other one, run \
+                 `anabranch replace` for it on its host, and start it",
             ),
             Refusal::Outlived => f.write_str("the two nodes share fate, and only one was restarted: the other must be restarted too"),
             Refusal::Noted => f.write_str("it has noted where this node is"),
-            Refusal::Stopping => f.write_str("the node is stopping"),
+            Refusal::Stopping => f.write_str("the node is stopping, or waits for the nodes that share its fate"),
             Refusal::Deployment => {
                 f.write_str("the other side belongs to another deployment of this protocol: check the addresses")
             }
