@@ -329,7 +329,7 @@ pub struct Deploy {
     /// With `--target ssh`: the SSH command and its options
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     pub ssh: String,
-    /// Name of the container image; derived from the protocol's name by default
+    /// Name of the container image; by default the installation's name, tagged with a hash of the program
     #[arg(long, value_name = "NAME", requires = "target")]
     pub image: Option<String>,
     /// Output format; json prints one event per line
@@ -1123,4 +1123,9 @@ pub(crate) struct MoreBench {
     /// A file with a mix of requests, the distributions of their arguments, instances and durability
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "arg", "payload"])]
     pub workload: Option<PathBuf>,
+    /// Start no nodes: load the deployments that already run at the addresses of --deployment
+    ///
+    /// The requests are real, and change the deployment's data. CPU times come from the nodes' metrics.
+    #[arg(long, requires = "deployment", conflicts_with_all = ["slice", "partitions"])]
+    pub running: bool,
 }

@@ -1,4 +1,4 @@
-//! `anabranch bench`: deployments on loopback under closed-loop load; a base against its scaled forms.
+//! `anabranch bench`: deployments under closed-loop load, on loopback or where they already run; a base against its scaled forms.
 
 use crate::Protocols;
 use crate::args::{Bench, Format, MoreBench};
@@ -39,6 +39,9 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
         }
         named_protocols.push(named(protocols, name)?);
     }
+    if more.running && args.deployment.len() != args.protocols.len() {
+        return Err(CommandError::usage("`--running` needs one `--deployment` for each protocol"));
+    }
     let rules = rules_of(named_protocols[0], &Default::default()).map_err(CommandError::failure)?;
     let workload =
         more.workload.as_deref().map(|path| crate::scale::read_workload(path, &rules)).transpose()?;
@@ -46,20 +49,26 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     let deployments = deployments(args, protocols, &named_protocols, workload.as_ref(), data.path())?;
     let mut running = Vec::new();
     for (protocol, deployment) in named_protocols.into_iter().zip(deployments) {
-        running.push(start(args, workload.as_ref(), protocol, deployment)?);
+        let deployment = match deployment.file.as_deref().filter(|_| more.running) {
+            Some(file) => crate::deployment::running(file, protocols)?.1,
+            None => deployment,
+        };
+        running.push(start(args, more, workload.as_ref(), protocol, deployment)?);
     }
     let found = match slice {
         Some(slice) => saturate(args, slice, &mut running).map(|found| {
             let all = serde_json::to_value(&found).expect("figures are plain data");
             (found.text(), all)
         }),
-        None => {
-            load(args, &mut running).and_then(|report| Ok(compared(args, &report, &gain(args, &running)?)))
-        }
+        None if more.running => load(args, &mut running).map(|report| compared(args, &report, RUNNING, &[])),
+        None => load(args, &mut running)
+            .and_then(|report| Ok(compared(args, &report, LOCAL, &gain(args, &running)?))),
     };
     for Running { cluster, target, .. } in running {
         drop(target);
-        cluster.stop(Duration::from_secs(10));
+        if let Some(cluster) = cluster {
+            cluster.stop(Duration::from_secs(10));
+        }
     }
     let (text, all) = found?;
     show(args, &text, &all)
@@ -74,15 +83,19 @@ fn share(text: &str) -> Result<Slice> {
     })
 }
 
+const LOCAL: &str = "
+op/s      operations completed per second, with all nodes sharing this machine's cores";
+const RUNNING: &str = "
+op/s      operations completed per second; the load comes from one thread, which can do 1,000,000 / its µs/op
+wakes/op  turns of the nodes' event loops per operation";
 const LEGEND: &str = "
-op/s      operations completed per second, with all nodes sharing this machine's cores
 busiest   the bottleneck: the node that uses the most CPU time per operation (its µs/op)
 limit/s   what the busiest node could do on a dedicated core, at this number of clients
 batch     operations per tick (op/tick); larger batches are cheaper, so scaled protocols also run with more clients
 ";
 
 /// All runs, and the base beside each scaled form: as text, and as one document.
-fn compared(args: &Bench, report: &Report, gains: &[Gain]) -> (String, Value) {
+fn compared(args: &Bench, report: &Report, setting: &str, gains: &[Gain]) -> (String, Value) {
     let scaled = args.protocols[1..].iter();
     let compared: Vec<Comparison> =
         scaled.flat_map(|scaled| comparisons(report, &args.protocols[0], scaled)).collect();
@@ -91,7 +104,7 @@ fn compared(args: &Bench, report: &Report, gains: &[Gain]) -> (String, Value) {
     for comparison in &compared {
         text += &format!("\n{}", comparison.text());
     }
-    text += LEGEND;
+    text.extend([setting, LEGEND]);
     if !gains.is_empty() {
         text += &format!("\n{}", gain::table(gains));
     }
@@ -127,7 +140,8 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
 
 /// A protocol's deployment while it runs.
 struct Running {
-    cluster: Cluster,
+    /// Its nodes, if they were started here.
+    cluster: Option<Cluster>,
     target: Deployed,
     /// The most partitions that an instance of a role has.
     partitions: u32,
@@ -135,6 +149,7 @@ struct Running {
 
 fn start(
     args: &Bench,
+    more: &MoreBench,
     file: Option<&WorkloadFile>,
     protocol: &'static dyn Protocol,
     deployment: Deployment,
@@ -170,12 +185,16 @@ fn start(
         );
     }
     let partitions = deployment.roles.iter().map(|r| r.partitions).max().unwrap_or(1);
+    if more.running {
+        let target = Deployed::attach(protocol.name(), shared(protocol), &deployment, workload);
+        return Ok(Running { target: target.map_err(failure)?, cluster: None, partitions });
+    }
     // Not supervised: whoever measures must know when a node ends.
     let cluster =
         Cluster::launch(shared(protocol), deployment, this_program("node", Format::Text)?, &mut |_| {})
             .map_err(|e| CommandError::failure(e.to_string()))?;
     let target = Deployed::new(protocol.name(), shared(protocol), cluster.deployment().clone(), workload);
-    Ok(Running { target: target.map_err(failure)?, cluster, partitions })
+    Ok(Running { target: target.map_err(failure)?, cluster: Some(cluster), partitions })
 }
 
 fn failure(error: std::io::Error) -> CommandError {

@@ -1,8 +1,10 @@
 //! `anabranch deploy`: nodes of a deployment as processes of this machine, each kept running.
 
+mod warnings;
+
 use crate::Protocols;
 use crate::args::{Deploy, Format};
-use crate::deployment::{load, nodes as find, shared};
+use crate::deployment::{enter_environment, load, nodes as find, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::target;
 use anabranch::core::node::NodeIndex;
@@ -32,6 +34,17 @@ pub(crate) fn this_program(verb: &str, log: Format) -> Result<LaunchOptions> {
 /// Runs the command: until SIGINT or SIGTERM.
 pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
+    if args.target.is_none() {
+        enter_environment(&args.deployment)?;
+    }
+    if !args.stop {
+        for warning in warnings::of(protocol, &deployment, args.target) {
+            match args.log {
+                Format::Text => eprintln!("warning: {warning}"),
+                Format::Json => eprintln!("{}", json!({ "level": "WARN", "message": warning })),
+            }
+        }
+    }
     if let Some(target) = args.target {
         return target::write(args, target, protocol, &deployment);
     }

@@ -3,8 +3,9 @@
 use crate::Protocols;
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{DeployErrors, Deployment};
+use anabranch::deploy::{DeployErrors, Deployment, Installation};
 use std::fs::{File, TryLockError};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -67,6 +68,28 @@ pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Proto
     }
     let protocol = protocol_of(path, protocols)?;
     Ok((protocol, Deployment::load_running(path, protocol).map_err(invalid)?))
+}
+
+/// How a deployment file wants its nodes installed.
+pub(crate) fn installation(path: &Path) -> Result<Installation> {
+    let path = &file_of(path);
+    Installation::parse(path, &read(path)?).map_err(invalid)
+}
+
+/// Gives this process those variables of the file's `[environment]` that it lacks, by executing the program again:
+/// a process that may have threads cannot safely change its own environment.
+pub(crate) fn enter_environment(path: &Path) -> Result<()> {
+    let mut missing = installation(path)?.environment;
+    missing.retain(|name, _| std::env::var_os(name).is_none());
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let failed = |error| {
+        CommandError::failure(format!("this program cannot be started with its `[environment]`: {error}"))
+    };
+    let mut words = std::env::args_os();
+    let mut command = std::process::Command::new(std::env::current_exe().map_err(failed)?);
+    Err(failed(command.arg0(words.next().unwrap_or_default()).args(words).envs(missing).exec()))
 }
 
 fn protocol_of(path: &Path, protocols: &Protocols) -> Result<&'static dyn Protocol> {

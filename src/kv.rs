@@ -333,10 +333,16 @@ fn keep_file(
     }
     let mut text = format!(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\
-         # Addresses stay, and so do params that you add; other changes are lost.\n\
+         # Addresses and `installation` stay, and so do params that you add; other changes are lost.\n\
          protocol = {:?}\nname = {:?}\ndurability = \"group-commit\"\ndata_dir = \".\"\n",
         group.protocol, group.name
     );
+    // An existing store keeps the names under which it may be installed.
+    let installation = match file.is_file() {
+        true => crate::deployment::installation(&file)?.name,
+        false => Some(anabranch::deploy::Installation::name_from(&group.name)),
+    };
+    text.extend(installation.map(|name| format!("installation = {name:?}\n")));
     for (role, info) in group.roles.iter().zip(protocol.role_infos()) {
         text += &format!("\n[roles.{}]\n", role.name);
         if info.whole.is_none() {

@@ -99,7 +99,7 @@ pub fn run(protocols: &Protocols) -> ExitCode {
 /// Carries out a command line, whose first word is the program's name.
 pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>) -> ExitCode {
     end_with_the_reader();
-    #[cfg(feature = "protocols")]
+    #[cfg(feature = "log-storage")]
     anabranch_log::disk::provide();
     let matches = verbs().get_matches_from(line);
     let mut flags = &matches;
@@ -166,7 +166,7 @@ fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Resu
         Command::Certify(args) => certify::run(&args, protocols),
         #[cfg(not(feature = "tls"))]
         Command::Certify(_) => Err(CommandError::usage(
-            "this program was built without TLS support\n  help: enable the feature `tls` of `anabranch-cli` in its Cargo.toml",
+            "this program was built without TLS support\n  help: build it with `--features anabranch-cli/tls`, or enable that feature in its Cargo.toml",
         )),
         Command::Rescale(args) => rescale::run(&args, protocols),
         Command::Replace(args) => replace::run(&args, protocols),

@@ -40,6 +40,7 @@ pub fn run(args: &New) -> Result {
     };
     let fill = |text: &str| {
         text.replace("{name}", &name)
+            .replace("{installation}", &anabranch::deploy::Installation::name_from(&name))
             .replace("{crate}", &name.replace('-', "_"))
             .replace("{anabranch}", &dependency("runtime"))
             .replace("{anabranch_cli}", &dependency(""))

@@ -2,13 +2,14 @@
 
 use crate::Protocols;
 use crate::args::{Format, Node};
-use crate::deployment::{load, nodes, shared};
+use crate::deployment::{enter_environment, load, nodes, shared};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::launch;
 use anabranch::logs::{self, LogFormat};
 
 /// Runs the command: until SIGINT or SIGTERM, or under a launcher until that lets go.
 pub fn run(args: &Node, protocols: &Protocols) -> Result {
+    args.deployment.as_deref().map_or(Ok(()), enter_environment)?;
     start_logs(args.log)?;
     let (Some(file), Some(name)) = (&args.deployment, &args.node) else { launched(protocols) };
     let (protocol, deployment) = load(file, protocols)?;

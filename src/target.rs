@@ -1,304 +1,215 @@
 //! `anabranch deploy --target`: what service managers and container engines need to run a deployment, from the same file.
 //!
-//! They place, start and restart nodes; nothing here does, except for [`ssh`]. Each target gets a deployment file of its
-//! own, with the addresses and folders that hold there.
+//! They place, start and restart nodes; nothing here does, except for [`ssh`]. Each target gets a [`bundle`] of files,
+//! with the addresses and directories that apply there, and a script that installs or [`update`]s the nodes.
 
+mod bundle;
+mod compose;
+mod kubernetes;
 mod ssh;
+mod systemd;
+mod update;
 
 use crate::args::{Deploy, Target};
-use crate::deployment::read;
+use crate::deployment::{file_of, installation};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::core::node::{NodeIndex, Protocol, fate_groups};
-use anabranch::deploy::{Deployment, RoleDeployment};
+use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::deploy::{Deployment, Installation};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::Path;
-use toml::{Table, Value};
+use std::hash::{DefaultHasher, Hasher};
+use std::path::{Path, PathBuf};
+use toml::Table;
 
 /// Where nodes listen in containers: each has an address of its own.
 const PORT: u16 = 7000;
-/// The network of containers on one machine.
-const SUBNET: &str = "10.83.0.0/16";
 
 /// Writes the files of a target.
 pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment: &Deployment) -> Result {
-    let program = std::env::current_exe().map_err(|e| CommandError::failure(e.to_string()))?;
-    if target == Target::Ssh {
-        return ssh::run(args, protocol, deployment, &program);
-    }
-    if args.stop {
+    if args.stop && target != Target::Ssh {
         let message = "`--stop` works only with `--target ssh`; for other targets, stop the nodes with their service manager";
         return Err(CommandError::usage(message));
     }
-    let out = args.out.as_deref().expect("the other targets require `--out`");
-    let group = fate_groups(&protocol.role_infos(), &deployment.layout()).into_iter().next();
-    if let Some(group) = group {
-        let names: Vec<String> = group.iter().map(|&node| deployment.node_name(node)).collect();
-        return Err(CommandError::usage(format!(
-            "{} share fate: if one exits, all must exit before any restarts, and this target cannot ensure \
-             that\n  \
-             help: run them with `anabranch deploy`, locally or with `--target ssh`",
-            names.join(", ")
-        )));
+    let site = Site {
+        args,
+        protocol,
+        deployment,
+        installation: installation(&args.deployment)?,
+        source: bundle::read_table(&file_of(&args.deployment))?,
+        program: std::env::current_exe().map_err(|e| CommandError::failure(e.to_string()))?,
+        instances: instances(protocol, deployment),
+    };
+    if site.installation.name.is_none() && !args.stop {
+        let name = if target == Target::Ssh { deployment.name.clone() } else { site.name() };
+        eprintln!(
+            "note: this installation is named `{name}`, and replaces any other of that name. For a separate one, with \
+             its own data, write `installation = \"NAME\"` in the deployment file"
+        );
     }
-    let files = Files { args, protocol, deployment, program: &program, out };
-    std::fs::create_dir_all(out).map_err(|e| failed(out, &e))?;
     match target {
-        Target::Ssh => unreachable!("see above"),
-        Target::Systemd => files.systemd()?,
-        Target::Compose => files.compose()?,
-        Target::Kubernetes => files.kubernetes()?,
+        Target::Ssh => ssh::run(&site)?,
+        Target::Systemd => systemd::write(&site)?,
+        Target::Compose => compose::write(&site)?,
+        Target::Kubernetes => kubernetes::write(&site)?,
     }
     Ok(Exit::Ok)
 }
 
-struct Files<'a> {
+/// What the original protocol sees as one node: an instance of a role, with all its parts and partitions.
+pub(crate) struct Instance {
+    /// The role that is no part.
+    pub role: u16,
+    /// As in `acceptor.1`.
+    pub name: String,
+    pub nodes: Vec<NodeIndex>,
+}
+
+/// All instances, ordered by role.
+pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<Instance> {
+    let (layout, infos) = (deployment.layout(), protocol.role_infos());
+    let mut all: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
+    for seat in (0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))) {
+        let whole = infos[usize::from(seat.role)].whole.unwrap_or(seat.role);
+        all.entry((whole, seat.instance)).or_default().push(layout.index(seat));
+    }
+    let name = |role: u16, number| format!("{}.{number}", protocol.roles()[usize::from(role)]);
+    all.into_iter()
+        .map(|((role, number), nodes)| Instance { role, name: name(role, number), nodes })
+        .collect()
+}
+
+/// A machine that `addresses` names.
+struct Host {
+    /// As it is written there.
+    name: String,
+    nodes: Vec<NodeIndex>,
+}
+
+impl Host {
+    /// The nodes of an instance that are on this host.
+    fn share(&self, instance: &Instance) -> Vec<NodeIndex> {
+        self.nodes.iter().copied().filter(|node| instance.nodes.contains(node)).collect()
+    }
+}
+
+/// What all targets start from.
+struct Site<'a> {
     args: &'a Deploy,
     protocol: &'a dyn Protocol,
     deployment: &'a Deployment,
-    program: &'a Path,
-    out: &'a Path,
+    installation: Installation,
+    /// The deployment file as it is written.
+    source: Table,
+    program: PathBuf,
+    instances: Vec<Instance>,
 }
 
-impl Files<'_> {
-    /// Where all nodes listen.
-    fn addresses(&self) -> Result<Vec<SocketAddr>> {
-        let known = self.deployment.addresses().filter(|all| all.iter().all(|address| address.port() != 0));
-        known.ok_or_else(|| {
-            let message = "nodes on several machines need `addresses` in the deployment file";
-            CommandError::usage(format!(
-                "{message}\n  help: give each role one per node, as in \"10.0.0.1:7000\""
-            ))
-        })
-    }
-
-    fn systemd(&self) -> Result<()> {
-        let addresses = self.addresses()?;
-        let (name, program) = (self.name(), self.program_name());
-        let text: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let file = self.configured(&text, &format!("/var/lib/anabranch/{name}"), "tls", None)?;
-        self.put("deployment.toml", &file)?;
-        let unit = format!("{name}@.service");
-        let node = self.deployment.node_name(NodeIndex(0));
-        self.put(&unit, &self.fill(include_str!("target/systemd.service"), &[("node", &node)]))?;
-        println!("on each machine, as root, from {}:", self.out.display());
-        println!("  useradd --system anabranch");
-        println!("  install {} /usr/local/bin/{program}", self.program.display());
-        println!("  install -m 644 -D -t /etc/anabranch/{name} deployment.toml");
-        if file.contains("\ntls = ") {
-            println!(
-                "  install -m 400 -o anabranch -D -t /etc/anabranch/{name}/tls authority.pem and its nodes' files"
-            );
-        }
-        println!("  install -m 644 -t /etc/systemd/system {unit}");
-        let mut hosts: BTreeMap<_, Vec<String>> = BTreeMap::new();
-        for (i, address) in addresses.iter().enumerate() {
-            let unit = format!("{name}@{}", self.deployment.node_name(NodeIndex(i as u32)));
-            hosts.entry(address.ip()).or_default().push(unit);
-        }
-        for (host, units) in hosts {
-            println!("on {host}:\n  systemctl enable --now {}", units.join(" "));
-        }
-        Ok(())
-    }
-
-    fn compose(&self) -> Result<()> {
-        // A name would mean nothing while its container is not there.
-        let nodes = self.deployment.layout().nodes() as usize;
-        let addresses: Vec<String> = (0..nodes).map(|node| format!("{}:{PORT}", host(node))).collect();
-        let file = self.configured(&addresses, "/data", "/tls", Some("0.0.0.0:9100"))?;
-        let mut text = self.fill(include_str!("target/compose.head.yaml"), &[("subnet", SUBNET)]);
-        let names = (0..nodes).map(|node| self.deployment.node_name(NodeIndex(node as u32)));
-        let tls = file.contains("\ntls = ");
-        for (i, node) in names.clone().enumerate() {
-            text +=
-                &self.fill(include_str!("target/compose.node.yaml"), &[("node", &node), ("host", &host(i))]);
-            if tls {
-                text += "      - ./tls:/tls:ro\n";
-            }
-        }
-        text += "volumes:\n";
-        names.for_each(|node| text += &format!("  {node}:\n"));
-        self.put("deployment.toml", &file)?;
-        self.put("compose.yaml", &text)?;
-        self.image()?;
-        if tls {
-            println!(
-                "cp -r FOLDER {0}/tls && rm {0}/tls/authority.key && chown -R 10001 {0}/tls",
-                self.out.display()
-            );
-        }
-        println!("docker compose --project-directory {} up --build -d", self.out.display());
-        Ok(())
-    }
-
-    fn kubernetes(&self) -> Result<()> {
-        let sets = self.sets();
-        // A pod is called after its set, by number.
-        let hosts: Vec<String> =
-            sets.iter().flat_map(|set| (0..set.size).map(|i| format!("{}-{i}", set.name))).collect();
-        let addresses: Vec<String> = hosts.iter().map(|host| format!("{host}:{PORT}")).collect();
-        let file = self.configured(&addresses, "/data", "/tls", Some("0.0.0.0:9100"))?;
-        let lines: Vec<String> =
-            file.lines().map(|line| format!("    {line}").trim_end().to_string()).collect();
-        let config = include_str!("target/kubernetes.config.yaml");
-        let mut text = self.fill(config, &[("deployment", &lines.join("\n"))]);
-        for host in &hosts {
-            text += &self.fill(include_str!("target/kubernetes.node.yaml"), &[("host", host)]);
-        }
-        let tls = file.contains("\ntls = ");
-        let (mut mount, mut volume) = (String::new(), String::new());
-        if tls {
-            mount += "\n            - name: tls\n              mountPath: /tls";
-            volume += "\n        - name: tls\n          secret:\n            secretName: {name}-tls";
-        }
-        let template = include_str!("target/kubernetes.set.yaml");
-        let template = template.replace("{tls_mount}", &mount).replace("{tls_volume}", &volume);
-        for set in &sets {
-            let size = set.size.to_string();
-            text += &self.fill(&template, &[("set", &set.name), ("size", &size), ("prefix", &set.prefix)]);
-        }
-        self.put("kubernetes.yaml", &text)?;
-        self.image()?;
-        let (out, image) = (self.out.display(), self.image_name());
-        println!("docker build -t {image} {out}    # then push it to the cluster's registry");
-        if tls {
-            println!(
-                "kubectl create secret generic {}-tls --from-file=FOLDER    # without authority.key",
-                self.name()
-            );
-        }
-        println!("kubectl apply -f {out}/kubernetes.yaml");
-        Ok(())
-    }
-
-    /// The deployment file with other places. It is checked with addresses that this machine understands.
-    fn configured(
-        &self,
-        addresses: &[String],
-        data: &str,
-        tls: &str,
-        monitor: Option<&str>,
-    ) -> Result<String> {
-        let text = read(&self.args.deployment)?;
-        let table: Table = text.parse().map_err(|e: toml::de::Error| CommandError::usage(e.to_string()))?;
-        let fill = |addresses: &[String]| {
-            let mut table = table.clone();
-            // All of these files are called alike.
-            table.entry("name").or_insert_with(|| self.deployment.name.as_str().into());
-            table.insert("data_dir".into(), data.into());
-            for (key, place) in [("events_dir", format!("{data}/events")), ("tls", tls.into())] {
-                table.get_mut(key).into_iter().for_each(|value| *value = Value::String(place.clone()));
-            }
-            if let Some(traces) = table.get_mut("traces").and_then(Value::as_table_mut) {
-                traces.insert("dir".into(), format!("{data}/traces").into());
-            }
-            if let Some(listen) = monitor {
-                table.insert(
-                    "monitor".into(),
-                    Table::from_iter([("listen".to_string(), listen.into())]).into(),
-                );
-            }
-            let mut rest = addresses.iter();
-            for role in &self.deployment.roles {
-                let own = rest.by_ref().take((role.instances * role.partitions) as usize);
-                let own: Vec<Value> = own.map(|address| address.as_str().into()).collect();
-                // A part of another role may have been left out.
-                inner(inner(&mut table, "roles"), &role.name).insert("addresses".into(), own.into());
-            }
-            toml::to_string(&Value::Table(table)).expect("it was read as TOML")
-        };
-        let understood = |(i, address): (usize, &String)| match address.parse::<SocketAddr>() {
-            Ok(_) => address.clone(),
-            Err(_) => format!("{}:{PORT}", host(i)),
-        };
-        let understood: Vec<String> = addresses.iter().enumerate().map(understood).collect();
-        Deployment::parse(&self.out.join("deployment.toml"), &fill(&understood), self.protocol).map_err(
-            |mut all| {
-                // What is to be mended is the user's file. The lines are those of a text that nobody has seen.
-                all.path.clone_from(&self.args.deployment);
-                all.errors.iter_mut().for_each(|error| error.line = 0);
-                CommandError::usage(format!("{all}\n  note: the nodes get their addresses from the target"))
-            },
-        )?;
-        Ok(fill(addresses))
-    }
-
-    /// The recipe of an image with this program.
-    fn image(&self) -> Result<()> {
-        self.put("Dockerfile", &self.fill(include_str!("target/Dockerfile"), &[]))?;
-        let copy = self.out.join(self.program_name());
-        std::fs::copy(self.program, &copy).map(drop).map_err(|e| failed(&copy, &e))
-    }
-
-    fn sets(&self) -> Vec<Set> {
-        let set = |prefix: String, size| {
-            let name = format!("{}-{}", self.name(), prefix.replace(['_', '.'], "-").to_lowercase());
-            Set { prefix, name, size }
-        };
-        let of_role = |role: &RoleDeployment| match role.partitions {
-            1 => vec![set(role.name.clone(), role.instances)],
-            n => (0..role.instances).map(|instance| set(format!("{}.{instance}", role.name), n)).collect(),
-        };
-        self.deployment.roles.iter().flat_map(of_role).collect()
-    }
-
+impl Site<'_> {
     fn name(&self) -> String {
-        self.deployment.protocol.replace('_', "-").to_lowercase()
+        self.installation
+            .name
+            .clone()
+            .unwrap_or_else(|| self.deployment.protocol.replace('_', "-").to_lowercase())
     }
 
-    fn image_name(&self) -> String {
-        self.args.image.clone().unwrap_or_else(|| format!("{}:latest", self.name()))
+    fn nodes(&self) -> Vec<NodeIndex> {
+        (0..self.deployment.layout().nodes()).map(NodeIndex).collect()
+    }
+
+    fn node_names(&self, nodes: &[NodeIndex]) -> Vec<String> {
+        nodes.iter().map(|&node| self.deployment.node_name(node)).collect()
+    }
+
+    fn hosts(&self) -> Result<Vec<Host>> {
+        let known = self.deployment.addresses().filter(|all| all.iter().all(|address| address.port() != 0));
+        let resolved = known.ok_or_else(|| {
+            CommandError::usage(
+                "nodes on several machines need `addresses` in the deployment file\n  \
+                 help: give each role one per node, as in \"10.0.0.1:7000\"",
+            )
+        })?;
+        let roles = self.deployment.roles.iter().filter_map(|role| self.source.get("roles")?.get(&role.name));
+        let mut hosts = BTreeMap::new();
+        for ((node, address), name) in
+            self.nodes().into_iter().zip(resolved).zip(roles.flat_map(bundle::hosts_of))
+        {
+            hosts
+                .entry(address.ip())
+                .or_insert_with(|| Host { name: name.into(), nodes: Vec::new() })
+                .nodes
+                .push(node);
+        }
+        Ok(hosts.into_values().collect())
+    }
+
+    fn out(&self) -> &Path {
+        self.args.out.as_deref().expect("targets that write files require `--out`")
     }
 
     fn program_name(&self) -> String {
         self.program.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// A template with its `{holes}` filled.
+    /// Copies this program to the output, and returns its hash.
+    fn put_program(&self) -> Result<u64> {
+        let bytes = bundle::copy(&self.program, &self.out().join(self.program_name()), 0o755)?;
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&bytes);
+        Ok(hasher.finish())
+    }
+
+    /// Writes the recipe of an image with this program. Returns the image's name, and a hash that changes whenever
+    /// containers have to be replaced.
+    fn put_image(&self, bundle: &bundle::Bundle) -> Result<(String, String)> {
+        let program = self.put_program()?;
+        self.put("Dockerfile", &self.fill(include_str!("target/Dockerfile"), &[]))?;
+        // The directory also holds private keys.
+        self.put(".dockerignore", &format!("*\n!{}\n", self.program_name()))?;
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u64(program);
+        bundle.texts.iter().for_each(|(_, text)| hasher.write(text.as_bytes()));
+        let image = self.args.image.clone().unwrap_or_else(|| format!("{}:{program:016x}", self.name()));
+        Ok((image, format!("{:016x}", hasher.finish())))
+    }
+
+    /// A template with its `{holes}` filled. Values are not searched for further holes.
     fn fill(&self, template: &str, values: &[(&str, &str)]) -> String {
-        let (name, image, program) = (self.name(), self.image_name(), self.program_name());
-        let common = [
-            ("name", &*name),
-            ("image", &image),
-            ("program", &program),
-            ("protocol", &self.deployment.protocol),
-        ];
-        let mut text = template.to_string();
-        for (hole, value) in common.iter().chain(values) {
-            text = text.replace(&format!("{{{hole}}}"), value);
+        let (name, program) = (self.name(), self.program_name());
+        let common = [("name", &*name), ("program", &program), ("protocol", &self.deployment.protocol)];
+        let mut pieces = template.split('{');
+        let mut text = pieces.next().unwrap_or_default().to_string();
+        for piece in pieces {
+            let filled = piece.split_once('}').and_then(|(hole, rest)| {
+                values.iter().chain(&common).find(|(name, _)| *name == hole).map(|(_, value)| [*value, rest])
+            });
+            text.extend(filled.unwrap_or(["{", piece]));
         }
         text
     }
 
     fn put(&self, file: &str, text: &str) -> Result<()> {
-        let path = self.out.join(file);
-        std::fs::write(&path, text).map_err(|e| failed(&path, &e))?;
+        let path = self.out().join(file);
+        let sources = [&self.deployment.file, &self.deployment.storage];
+        if sources.into_iter().flatten().any(|source| bundle::is_same_file(source, &path)) {
+            let help = "choose another directory with `--out`";
+            return Err(CommandError::usage(format!(
+                "{} would be overwritten\n  help: {help}",
+                path.display()
+            )));
+        }
+        bundle::replace(&path, text.as_bytes(), 0o644)?;
         eprintln!("written: {}", path.display());
         Ok(())
     }
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> CommandError {
-    CommandError::failure(format!("{} cannot be written: {error}", path.display()))
+/// A text as one word of a shell command.
+fn shell_word(text: &str) -> String {
+    let is_plain =
+        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@:/._-".contains(c));
+    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// A node's host in [`SUBNET`].
-fn host(node: usize) -> String {
-    format!("10.83.{}.{}", node / 200, node % 200 + 10)
-}
-
-/// A table in a table, made if there is none.
-fn inner<'t>(table: &'t mut Table, name: &str) -> &'t mut Table {
-    let value = table.entry(name).or_insert_with(|| Table::new().into());
-    value.as_table_mut().expect("the file was checked")
-}
-
-/// Nodes that are named by a number after the same words: those of a role, or of one of its instances if that has
-/// partitions.
-struct Set {
-    prefix: String,
-    /// As hosts may be called.
-    name: String,
-    size: u32,
+/// A text as a YAML scalar.
+fn yaml_string(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
 }

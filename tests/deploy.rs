@@ -468,13 +468,20 @@ fn other_targets_get_files_from_the_same_deployment() {
     };
     let said = write("two_pc.toml", "systemd");
     assert!(
-        said.contains("on 127.0.0.1:\n  systemctl enable --now two-pc@coordinator.0 two-pc@participant.0\n"),
+        said.contains(
+            "on 127.0.0.1:\n  sh install.sh deployment.toml tls/authority.pem tls/coordinator.0.pem tls/participant.0.pem\n  \
+             systemctl enable --now two-pc@coordinator.0 two-pc@participant.0\n"
+        ),
         "{said}"
     );
     assert!(dir.join("systemd/two-pc@.service").exists());
     write("two_pc.toml", "compose");
     let compose = std::fs::read_to_string(dir.join("compose/compose.yaml")).unwrap();
-    assert!(compose.contains("ipv4_address: 10.83.0.12") && compose.contains("./tls:/tls:ro"), "{compose}");
+    assert!(
+        compose.contains("ipv4_address: 10.83.0.12")
+            && compose.contains("./tls/participant.1.pem:/tls/participant.1.pem:ro"),
+        "{compose}"
+    );
     // What was written is a deployment file like any other.
     write("compose/deployment.toml", "kubernetes");
     let manifests = std::fs::read_to_string(dir.join("kubernetes/kubernetes.yaml")).unwrap();

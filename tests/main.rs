@@ -5,7 +5,9 @@ mod cli;
 mod deploy;
 mod durability;
 mod exported;
+mod groups;
 mod inputs;
+mod kubernetes;
 mod kv;
 mod main_job;
 mod new;
@@ -13,7 +15,9 @@ mod pinned;
 mod releases;
 mod scale;
 mod ssh;
+mod targets;
 mod verify;
+mod workdir;
 
 // `counterexamples/leaky.rs` was exported from a crate that has the protocol at its root.
 use exported::leaky;

@@ -44,9 +44,14 @@ fn a_new_crate_works() {
     let tree = ["tree", "--offline", "--edges", "normal,build", "--prefix", "none"];
     let (_, said) = cargo(&[&tree[..], &["--features", "tools"]].concat());
     assert!(said.contains("anabranch-verifier") && !said.contains("anabranch-campaigns"), "{said}");
+    let (_, said) = cargo(&[&tree[..], &["--features", "tls,log-storage"]].concat());
+    assert!(
+        said.contains("anabranch-log") && said.contains("rustls") && !said.contains("anabranch-verifier"),
+        "{said}"
+    );
     let (code, said) = cargo(&tree);
     assert_eq!(code, Some(0), "{said}");
-    for tool in ["verifier", "rewriter", "measure", "benches", "protocols"] {
+    for tool in ["verifier", "rewriter", "measure", "benches", "protocols", "log"] {
         assert!(!said.contains(&format!("anabranch-{tool}")), "{said}");
     }
 }

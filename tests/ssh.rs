@@ -138,11 +138,32 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     assert_eq!(lives(), [1, 1, 1]);
 
     // Once more, while they serve: another life of each, with what it had.
-    assert_eq!(said(&hosts.deploy(&[])), ready);
+    assert_eq!(said(&hosts.deploy(&[])), ready.replace(", ", &format!(" ready\n{one}: ")));
     assert_eq!(lives(), [2, 2, 2]);
     assert_eq!(commit("pay again"), "committed = true\n");
 
     let stopped = said(&hosts.deploy(&["--stop"]));
     assert_eq!(stopped, ready.replace("ready", "stopped"));
     assert_eq!(run(&["call", &file, "commit", "late"]).status.code(), Some(3));
+
+    // A second installation, with a group on both hosts.
+    let scaled = |durability: &str| {
+        let text = format!(
+            "protocol = 'two_pc_scaled'\ninstallation = 'orders'\ndurability = '{durability}'\nparams.patience = '1min'\n\
+             roles.coordinator = {{ instances = 1, addresses = ['{one}:7000'] }}\n\
+             roles.broadcaster.addresses = ['{other}:7000']\n\
+             roles.participant = {{ instances = 1, addresses = ['{one}:7001'] }}\n"
+        );
+        std::fs::write(&file, text).expect("a deployment file");
+        said(&hosts.deploy(&[]))
+    };
+    scaled("group-commit");
+    assert!(dir.join(other).join("anabranch/orders/data/broadcaster.0").exists());
+    let in_turn =
+        format!("{one}: coordinator.0 ready\n{other}: broadcaster.0 ready\n{one}: participant.0 ready\n");
+    assert_eq!(scaled("group-commit"), in_turn);
+    assert_eq!(lives(), [2, 2, 2]);
+    assert!(scaled("speculative").starts_with("the running version is not compatible"));
+    let client = file.replace(".toml", ".client.toml");
+    assert_eq!(said(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");
 }

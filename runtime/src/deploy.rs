@@ -36,7 +36,7 @@ mod file;
 mod param;
 mod running;
 
-pub use file::{DeployError, DeployErrors};
+pub use file::{DeployError, DeployErrors, Installation};
 pub use param::{duration_text, parse_duration, parse_param};
 pub use running::Running;
 
@@ -55,7 +55,7 @@ use std::time::Duration;
 /// A deployment of one protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Deployment {
-    /// Its name, which the folders of its nodes bear: as given, or that of its file, or the protocol's.
+    /// Its name, which the folders of its nodes bear: as given, or that of its installation or file, or the protocol's.
     pub name: String,
     /// The protocol's name.
     pub protocol: String,

@@ -578,8 +578,8 @@ pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<
         op: "open",
         name: name.to_owned(),
         kind: DiskErrorKind::Other(
-            "this program cannot use the log service as `storage`: call `anabranch_log::disk::provide()` \
-             first in `main`"
+            "this program cannot use the log service as `storage`: enable the feature `log-storage` of \
+             `anabranch-cli`, or call `anabranch_log::disk::provide()` first in `main`"
                 .into(),
         ),
     })?;

@@ -57,6 +57,10 @@ impl DeploymentFile {
         if text(&table, "protocol").as_ref() != Some(&scaled.name) {
             let data = text(&table, "data_dir").unwrap_or("data".into());
             table.insert("data_dir".into(), format!("{}-{}", data.trim_end_matches('/'), scaled.name).into());
+            if let Some(name) = text(&table, "installation") {
+                let name = anabranch::deploy::Installation::name_from(&format!("{name}-scaled"));
+                table.insert("installation".into(), name.into());
+            }
             if let Some(name) = text(&table, "name").filter(|_| table.contains_key("storage")) {
                 table.insert("name".into(), format!("{name}-scaled").into());
             }

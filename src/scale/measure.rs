@@ -80,7 +80,7 @@ impl Bench<'_> {
             name: format!("{}-{purpose}", package.name),
             main: Main::Worker,
             scaled,
-            tls: false,
+            features: Vec::new(),
         }
     }
 

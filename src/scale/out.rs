@@ -74,9 +74,20 @@ impl Out {
         let (name, plan) = (&chosen.derivation.protocol.name, &chosen.found.plan);
         let text = self.deployment(bench, chosen);
         let rules = header::rust(original, &chosen.derivation, &chosen.checked, out);
-        let tls = text.parse::<Table>().is_ok_and(|table| table.contains_key("tls"));
-        Program { original, package, name: name.clone(), main: Main::Cli, scaled: Some((name, &rules)), tls }
-            .write(out)?;
+        let settings: Table = text.parse().unwrap_or_default();
+        let needed = [("tls", "tls"), ("storage", "log-storage")]
+            .into_iter()
+            .filter(|(key, _)| settings.contains_key(*key));
+        let features = needed.map(|(_, feature)| feature).collect();
+        Program {
+            original,
+            package,
+            name: name.clone(),
+            main: Main::Cli,
+            scaled: Some((name, &rules)),
+            features,
+        }
+        .write(out)?;
         let plan_file = out.join(format!("{name}{PLAN}"));
         if !is_kept {
             // Data may still be stored under the previous plan.

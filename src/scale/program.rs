@@ -24,8 +24,8 @@ pub struct Program<'a> {
     pub main: Main,
     /// The scaled protocol's name and the text of its file. Without one, the original gets probes.
     pub scaled: Option<(&'a str, &'a str)>,
-    /// Whether the command line needs the feature `tls`.
-    pub tls: bool,
+    /// The features of the command line that the deployment needs.
+    pub features: Vec<&'static str>,
 }
 
 /// Where a file calls `main!`: the macro's path, and its arguments.
@@ -97,9 +97,13 @@ impl Program<'_> {
             files.insert(binary.clone(), main.into_bytes());
         }
         let mut manifest = package.manifest(&self.name, to, &binary, self.main, needs_cli)?;
-        if self.tls {
+        if !self.features.is_empty() {
             let cli = subtable(subtable(&mut manifest, "dependencies"), Main::Cli.package());
-            cli.entry("features").or_insert(vec!["tls"].into());
+            let mut features =
+                cli.get("features").and_then(toml::Value::as_array).cloned().unwrap_or_default();
+            features.retain(|own| !self.features.contains(&own.as_str().unwrap_or_default()));
+            features.extend(self.features.iter().map(|&feature| feature.into()));
+            cli.insert("features".into(), features.into());
         }
         files.insert(to.join("Cargo.toml"), format!("# {WRITTEN}\n{manifest}").into_bytes());
         files.extend(scaled_file.zip(self.scaled).map(|(file, (_, text))| (file, text.into())));

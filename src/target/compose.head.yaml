@@ -1,5 +1,5 @@
-# docker compose up --build -d
-name: {name}
+# Install or update with: sh update.sh
+name: "{name}"
 networks:
   nodes:
     ipam:

@@ -1,15 +1,20 @@
   {node}:
     image: {image}
-    build: .
+    {source}
+    labels:
+      anabranch.revision: "{revision}"
+      anabranch.stamp: "{stamp}"
+    env_file:
+      - path: ./environment
+        required: false
     command: [node, /etc/anabranch/deployment.toml, {node}]
     restart: always
     stop_grace_period: 20s
     healthcheck:
-      test: [CMD, /usr/local/bin/node, inspect, /etc/anabranch/deployment.toml, {node}]
+      test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/9100 && printf "GET /ready HTTP/1.0\r\n\r\n" >&3 && head -n 1 <&3 | grep -q " 200 "']
       interval: 10s
     networks:
       nodes:
         ipv4_address: {host}
     volumes:
       - {node}:/data
-      - ./deployment.toml:/etc/anabranch/deployment.toml:ro

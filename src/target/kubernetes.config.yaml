@@ -1,8 +1,8 @@
-# kubectl apply -f kubernetes.yaml
+# Install or update with: sh update.sh
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {name}
+  name: "{name}"
+  labels:
+    app.kubernetes.io/part-of: "{name}"
 data:
-  deployment.toml: |
-{deployment}

@@ -5,7 +5,7 @@ kind: Service
 metadata:
   name: {host}
   labels:
-    app.kubernetes.io/part-of: {name}
+    app.kubernetes.io/part-of: "{name}"
 spec:
   publishNotReadyAddresses: true
   selector:

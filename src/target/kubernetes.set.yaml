@@ -4,7 +4,7 @@ kind: Service
 metadata:
   name: {set}
   labels:
-    app.kubernetes.io/part-of: {name}
+    app.kubernetes.io/part-of: "{name}"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -16,27 +16,17 @@ spec:
     - name: http
       port: 9100
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: {set}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: {set}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {set}
   labels:
-    app.kubernetes.io/part-of: {name}
+    app.kubernetes.io/part-of: "{name}"
 spec:
   serviceName: {set}
   replicas: {size}
   # A node is not ready until it has connected to all others, so the pods must start in parallel.
-  podManagementPolicy: Parallel
+  podManagementPolicy: Parallel{strategy}
   selector:
     matchLabels:
       app.kubernetes.io/name: {set}
@@ -44,8 +34,10 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: {set}
-        app.kubernetes.io/part-of: {name}
+        app.kubernetes.io/part-of: "{name}"
       annotations:
+        anabranch/revision: "{revision}"
+        anabranch/stamp: "{stamp}"
         prometheus.io/scrape: "true"
         prometheus.io/port: "9100"
     spec:
@@ -60,8 +52,10 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: {set}
+            matchExpressions:
+              - key: app.kubernetes.io/name
+                operator: In
+                values: [{family}]
       containers:
         - name: node
           image: {image}
@@ -71,6 +65,10 @@ spec:
             - {prefix}.$(NUMBER)
             - --listen=0.0.0.0:7000
             - --log=json
+          envFrom:
+            - secretRef:
+                name: {name}-environment
+                optional: true
           env:
             - name: NUMBER
               valueFrom:
@@ -94,12 +92,14 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-            - name: deployment
-              mountPath: /etc/anabranch{tls_mount}
+            - name: files
+              mountPath: /etc/anabranch{mounts}
       volumes:
-        - name: deployment
-          configMap:
-            name: {name}{tls_volume}
+        - name: files
+          projected:
+            sources:
+              - configMap:
+                  name: "{name}"{volumes}
   volumeClaimTemplates:
     - metadata:
         name: data

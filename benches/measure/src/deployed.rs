@@ -8,6 +8,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::sessions::REMEMBERED;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions};
+use anabranch::members::Survey;
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub struct Deployed {
     nodes: Vec<(NodeProcess, Control)>,
     /// Stops the nodes when it goes.
     cluster: Option<Cluster>,
+    /// Whether the nodes may be on other hosts, where their process ids mean nothing here.
+    is_remote: bool,
 }
 
 impl Deployed {
@@ -53,7 +56,49 @@ impl Deployed {
             let stats = control.stats().map_err(Error::other)?;
             nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
         }
-        Ok(Deployed { name: name.to_owned(), protocol, deployment, workload, nodes, cluster: None })
+        Ok(Deployed {
+            name: name.to_owned(),
+            protocol,
+            deployment,
+            workload,
+            nodes,
+            cluster: None,
+            is_remote: false,
+        })
+    }
+
+    /// Connects to a deployment that runs on any hosts. All nodes that have joined it must be ready.
+    pub fn attach(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: &Deployment,
+        workload: Workload,
+    ) -> Result<Deployed> {
+        let deployment = Survey::take(protocol.as_ref(), deployment).deployment().clone();
+        let ask = |node| {
+            let mut control = Control::connect(protocol.as_ref(), &deployment, node)?;
+            control.stats().map(|stats| (stats, control))
+        };
+        let answers: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(ask).collect();
+        let members = answers.iter().flatten().filter(|(stats, _)| stats.ready);
+        let absent: Vec<String> = members.flat_map(|(stats, _)| stats.absent.clone()).collect();
+        let mut nodes = Vec::new();
+        for (node, answer) in (0..).map(|node| deployment.node_name(NodeIndex(node))).zip(answers) {
+            if !absent.contains(&node) {
+                let (stats, control) = answer.map_err(Error::other)?;
+                stats.serves().map_err(|why| Error::other(format!("{node} is not ready: {why}")))?;
+                nodes.push((NodeProcess { name: node, pid: stats.pid }, control));
+            }
+        }
+        Ok(Deployed {
+            name: name.to_owned(),
+            protocol,
+            deployment,
+            workload,
+            nodes,
+            cluster: None,
+            is_remote: true,
+        })
     }
 
     /// Starts a process per node and loads it with the protocol's first request. The nodes are this program
@@ -89,7 +134,7 @@ impl Deployed {
         let until = Instant::now() + PATIENCE;
         loop {
             match LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default()) {
-                Err(ConnectError::Unreachable { .. }) if Instant::now() < until => {
+                Err(ConnectError::Unreachable { .. }) if !self.is_remote && Instant::now() < until => {
                     if let Some((node, _)) = self.nodes.iter().find(|(node, _)| Usage::of(node.pid).is_none())
                     {
                         return Err(Error::other(format!("{} exited during the measurement", node.name)));
@@ -157,6 +202,27 @@ impl Target for Deployed {
             }
         }
         Ok(())
+    }
+
+    fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
+        let report = |(node, control): &mut (NodeProcess, Control)| {
+            let lost = |error| {
+                Error::other(format!(
+                    "{} restarted or became unreachable during the measurement: {error}",
+                    node.name
+                ))
+            };
+            let stats = control.stats().map_err(lost)?;
+            Ok(Usage {
+                cpu_ns: 1000 * (stats.cpu_user_us + stats.cpu_system_us),
+                user_ticks: stats.cpu_user_us,
+                system_ticks: stats.cpu_system_us,
+                wakeups: stats.counters.rounds,
+                preemptions: 0,
+                rss_kib: stats.rss_bytes / 1024,
+            })
+        };
+        self.is_remote.then(|| self.nodes.iter_mut().map(report).collect()).transpose()
     }
 
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {

@@ -63,7 +63,11 @@ pub fn measure(target: &mut dyn Target, clients: usize, plan: &Plan) -> std::io:
     let mut recorder = Recorder::new(clients, plan.warm_up, plan.duration, target.nodes());
     recorder.at_most = plan.at_most;
     recorder.progress = plan.progress;
+    let reported = target.reported_usage()?;
     target.drive(&mut recorder)?;
+    if let Some((before, after)) = reported.zip(target.reported_usage()?) {
+        recorder.use_reported(&before, &after);
+    }
     let after = target.counters();
     Ok(Measurement::of(target.name(), &recorder, &before, &after))
 }

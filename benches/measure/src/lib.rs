@@ -54,4 +54,8 @@ pub trait Target {
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
         BTreeMap::new()
     }
+    /// What each node reports to have used so far, if its process may be on another host.
+    fn reported_usage(&mut self) -> std::io::Result<Option<Vec<Usage>>> {
+        Ok(None)
+    }
 }

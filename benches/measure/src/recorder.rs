@@ -126,6 +126,17 @@ impl Recorder {
         self.latency.saturating_record(now.saturating_duration_since(issued).as_nanos() as u64);
     }
 
+    /// Takes the nodes' usage from reports before and after the whole run, in proportion to the measured operations.
+    /// Asking the nodes at the ends of the measured interval would stall the load.
+    pub(super) fn use_reported(&mut self, before: &[Usage], after: &[Usage]) {
+        let share = self.operations() as f64 / self.total.max(1) as f64;
+        let part = |all: u64| (all as f64 * share) as u64;
+        let used = before.iter().zip(after).map(|(before, after)| *after - *before);
+        self.usage = used
+            .map(|all| Some(Usage { cpu_ns: part(all.cpu_ns), wakeups: part(all.wakeups), ..all }))
+            .collect();
+    }
+
     pub(super) fn nodes(&self) -> &[NodeProcess] {
         &self.nodes
     }

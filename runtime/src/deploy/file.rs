@@ -2,7 +2,8 @@
 //!
 //! ```toml
 //! protocol = "two_pc"
-//! name = "orders"                      # the deployment's, which its data folder bears; this file's name if left out
+//! name = "orders"                      # the deployment's, which its data folder bears; else `installation`, or this file's
+//! installation = "orders"              # names units, containers and Kubernetes objects
 //! durability = "group-commit"          # or "speculative", or "off"
 //! data_dir = "data"                    # relative to this file
 //! storage = "log://logs.toml"          # nodes keep their folders in logs of that deployment; `data_dir` has copies
@@ -40,6 +41,10 @@
 //! [monitor]                            # metrics and health over HTTP; none if left out
 //! listen = "127.0.0.1:9100"            # the first node of a host; the others of that host take the next ports
 //! ```
+
+mod installation;
+
+pub use installation::Installation;
 
 use super::param::{self, kind};
 use super::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
@@ -164,6 +169,9 @@ const KEYS: &[&str] = &[
     "monitor",
     "compatible",
     "traces",
+    "installation",
+    "environment",
+    "compose",
 ];
 
 type Table<'a, 't> = &'a DeTable<'t>;
@@ -191,7 +199,9 @@ impl Parser<'_> {
             ("off", Durability::Off),
         ];
         let durability = self.durability(top, &all).unwrap_or(Durability::GroupCommit);
-        let name = top.get("name").and_then(|found| self.string(found));
+        let installation = self.installation(top);
+        // Two installations must not share their streams in log storage, which go by this name.
+        let name = top.get("name").and_then(|found| self.string(found)).or(installation.name.as_deref());
         let name = name.or(path.file_stem().and_then(|stem| stem.to_str())).unwrap_or(protocol.name());
         let data_dir = top.get("data_dir").and_then(|found| self.string(found)).unwrap_or("data");
         let storage = top.get("storage").and_then(|found| self.storage(found, protocol, durability));

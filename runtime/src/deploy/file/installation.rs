@@ -1,0 +1,107 @@
+//! The keys of a deployment file that concern how nodes are installed and started, and not the nodes themselves.
+
+use super::{DeployErrors, Parser, Table};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use toml::de::DeTable;
+
+/// The longest name of an installation. Kubernetes limits the names that are derived from it.
+const MAX_NAME: usize = 40;
+
+/// How the nodes of a deployment are installed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Installation {
+    /// `installation`: names units, containers, Kubernetes objects and directories.
+    pub name: Option<String>,
+    /// `[environment]`: variables for node processes that do not have them already.
+    pub environment: BTreeMap<String, String>,
+    /// `subnet` of `[compose]`: the first address, and the length of the prefix.
+    pub subnet: Option<(Ipv4Addr, u32)>,
+}
+
+impl Installation {
+    /// Reads these keys from the text of a deployment file; `path` is for messages.
+    pub fn parse(path: &Path, text: &str) -> Result<Installation, DeployErrors> {
+        let text = &anabranch_core::saved::normalize(text);
+        let mut parser = Parser { text, errors: Vec::new() };
+        let installation = parser.installation(DeTable::parse_recoverable(text).0.get_ref());
+        match parser.errors.is_empty() {
+            true => Ok(installation),
+            false => Err(DeployErrors { path: path.to_path_buf(), errors: parser.errors }),
+        }
+    }
+
+    /// A valid name that resembles the text. A valid name is returned unchanged.
+    pub fn name_from(text: &str) -> String {
+        let name = text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let prefix = if name.starts_with(|c: char| c.is_ascii_alphabetic()) { "" } else { "n" };
+        let name = format!("{prefix}{}", name.trim_end_matches('-'));
+        if name.len() <= MAX_NAME {
+            return name;
+        }
+        // Long names often differ only at their ends.
+        format!(
+            "{}-{:08x}",
+            &name[..MAX_NAME - 9],
+            anabranch_core::data::StableHasher::of_text(0, &name) as u32
+        )
+    }
+}
+
+impl Parser<'_> {
+    pub(super) fn installation(&mut self, top: Table<'_, '_>) -> Installation {
+        Installation {
+            name: self.installation_name(top),
+            environment: self.environment(top),
+            subnet: self.subnet(top),
+        }
+    }
+
+    fn installation_name(&mut self, top: Table<'_, '_>) -> Option<String> {
+        let found = top.get("installation")?;
+        let name = self.string(found)?;
+        let valid = Installation::name_from(name);
+        if valid != name {
+            let help = format!(
+                "use up to {MAX_NAME} lowercase letters, digits and inner hyphens, a letter first, as in {valid:?}"
+            );
+            self.error(found.span(), format!("{name:?} cannot name an installation"), Some(help));
+        }
+        Some(valid)
+    }
+
+    fn environment(&mut self, top: Table<'_, '_>) -> BTreeMap<String, String> {
+        let mut variables = BTreeMap::new();
+        for (key, found) in top.get("environment").and_then(|found| self.table(found)).into_iter().flatten() {
+            let (name, value) = (key.get_ref(), self.string(found).unwrap_or_default());
+            if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
+                let help = "give it a name without `=`, and use no NUL character";
+                self.error(
+                    key.span(),
+                    format!("{name:?} cannot be an environment variable"),
+                    Some(help.into()),
+                );
+            }
+            variables.insert(name.to_string(), value.to_string());
+        }
+        variables
+    }
+
+    fn subnet(&mut self, top: Table<'_, '_>) -> Option<(Ipv4Addr, u32)> {
+        let table = top.get("compose").and_then(|found| self.table(found))?;
+        self.known(table, "[compose]", &["subnet"]);
+        let found = table.get("subnet")?;
+        let text = self.string(found)?;
+        let parsed = text.split_once('/').and_then(|(first, bits)| first.parse().ok().zip(bits.parse().ok()));
+        let subnet = parsed.filter(|(first, bits): &(Ipv4Addr, u32)| {
+            (8..=28).contains(bits) && first.to_bits() << bits == 0
+        });
+        if subnet.is_none() {
+            let help = "write its first IPv4 address and a prefix of 8 to 28 bits, as in \"10.90.0.0/24\"";
+            self.error(found.span(), format!("{text:?} is not a subnet"), Some(help.into()));
+        }
+        subnet
+    }
+}

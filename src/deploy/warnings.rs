@@ -1,0 +1,74 @@
+//! Placements that run, but that tolerate fewer failures than their operator may expect.
+
+use crate::args::Target;
+use crate::target::{Instance, instances};
+use anabranch::core::node::{Protocol, fate_groups, votes};
+use anabranch::deploy::Deployment;
+use anabranch::replace::has_disk;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The warnings for a deployment, each with its remedy.
+pub(super) fn of(protocol: &dyn Protocol, deployment: &Deployment, target: Option<Target>) -> Vec<String> {
+    let mut present = instances(protocol, deployment);
+    present.retain(|instance| !deployment.is_spare(instance.nodes[0]));
+    let mut warnings = Vec::new();
+    for role in present.chunk_by(|one, other| one.role == other.role) {
+        warnings.extend(unreplicated_group(protocol, deployment, role));
+        warnings.extend(shared_hosts(protocol, deployment, role, target));
+    }
+    warnings
+}
+
+fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {
+    let (layout, first) = (deployment.layout(), &role[0]);
+    let group = fate_groups(&protocol.role_infos(), &layout)
+        .into_iter()
+        .find(|group| first.nodes.contains(&group[0]))?;
+    let is_durable = group
+        .iter()
+        .filter_map(|&node| layout.seat(node))
+        .any(|seat| has_disk(protocol, deployment, seat).is_ok());
+    // Several instances may also be shards, which cannot restore each other.
+    let is_replicated =
+        role.len() > 1 && (votes(protocol, first.role) || protocol.text().contains("replaced()"));
+    (is_durable && !is_replicated).then(|| {
+        format!(
+            "{} nodes of {} share fate and have no replica: one lost disk discards the state of all of them\n  \
+             help: keep their data in the replicated log, with `storage = \"log://FILE\"`",
+            group.len(),
+            first.name
+        )
+    })
+}
+
+fn shared_hosts(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    role: &[Instance],
+    target: Option<Target>,
+) -> Vec<String> {
+    let Some(addresses) = deployment.addresses().filter(|_| votes(protocol, role[0].role)) else {
+        return Vec::new();
+    };
+    let names_hosts = match target {
+        Some(target) => matches!(target, Target::Ssh | Target::Systemd),
+        None => {
+            addresses.iter().any(|address| address.ip() != addresses[0].ip() || !address.ip().is_loopback())
+        }
+    };
+    let mut hosts: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    for instance in role.iter().filter(|_| names_hosts) {
+        for node in &instance.nodes {
+            hosts.entry(addresses[node.0 as usize].ip()).or_default().insert(&instance.name);
+        }
+    }
+    hosts.retain(|_, instances| instances.len() > 1);
+    let warning = |(host, instances)| {
+        format!(
+            "{host} holds nodes of {}: if that host fails, their role loses several votes at once\n  \
+             help: give each instance hosts of its own in `addresses`",
+            Vec::from_iter::<BTreeSet<&str>>(instances).join(" and ")
+        )
+    };
+    hosts.into_iter().map(warning).collect()
+}

@@ -1,0 +1,207 @@
+//! The deployment file for a target, and the files that it refers to.
+
+use super::{PORT, Site};
+use crate::deployment::read;
+use crate::exit::{CommandError, Result};
+use anabranch::core::node::NodeIndex;
+use anabranch::deploy::Deployment;
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+/// The deployment file of the log service, and the directory with the certificates for it.
+const STORAGE: &str = "storage.toml";
+pub(super) const STORAGE_TLS: &str = "storage-tls";
+
+/// The files of an installation, by their paths relative to its deployment file.
+pub(super) struct Bundle {
+    /// The configuration of every node.
+    pub texts: Vec<(&'static str, String)>,
+    /// The deployment file for clients and operators.
+    pub client: String,
+    /// Where the certificates of the deployment and of its log service are on this machine.
+    pub tls: Option<PathBuf>,
+    pub storage_tls: Option<PathBuf>,
+}
+
+impl Bundle {
+    /// For nodes at the file's own addresses, with their data in a directory.
+    pub fn for_hosts(site: &Site<'_>, data: &str) -> Result<Bundle> {
+        let is_local =
+            site.deployment.addresses().into_iter().flatten().all(|address| address.ip().is_loopback());
+        Bundle::new(site, site.source.clone(), data, "tls", is_local || site.hosts()?.len() == 1)
+    }
+
+    /// For nodes in containers, each with a host name or IP address of its own.
+    pub fn for_containers(site: &Site<'_>, hosts: &[String]) -> Result<Bundle> {
+        let placed = |hosts: &[String]| {
+            let (mut table, mut rest) = (site.source.clone(), hosts.iter());
+            for role in &site.deployment.roles {
+                let own = rest.by_ref().take((role.instances * role.partitions) as usize);
+                let own: Vec<String> = own.map(|host| format!("{host}:{PORT}")).collect();
+                // A part of another role may have been left out.
+                inner(inner(&mut table, "roles"), &role.name).insert("addresses".into(), own.into());
+            }
+            inner(&mut table, "monitor").insert("listen".into(), "0.0.0.0:9100".into());
+            table
+        };
+        // Names of services do not resolve on this machine.
+        let numeric = (0..)
+            .zip(hosts)
+            .map(|(i, host)| host.parse().unwrap_or(Ipv4Addr::from_bits(0x0a53_000a + i)).to_string());
+        let checked = placed(&numeric.collect::<Vec<_>>()).to_string();
+        Deployment::parse(&site.args.deployment, &checked, site.protocol).map_err(|mut all| {
+            // The lines are those of a text that the user has not seen.
+            all.errors.iter_mut().for_each(|error| error.line = 0);
+            CommandError::usage(format!("{all}\n  note: the nodes get their addresses from the target"))
+        })?;
+        Bundle::new(site, placed(hosts), "/data", "/tls", false)
+    }
+
+    fn new(
+        site: &Site<'_>,
+        mut table: Table,
+        data: &str,
+        tls: &str,
+        reaches_loopback: bool,
+    ) -> Result<Bundle> {
+        // The default is the name of the file, which changes here.
+        table.insert("name".into(), site.deployment.name.as_str().into());
+        change(&mut table, "storage", &format!("log://{STORAGE}"));
+        change(&mut table, "tls", "tls");
+        let client = for_clients(table.clone()).to_string();
+        table.insert("data_dir".into(), data.into());
+        change(&mut table, "events_dir", &format!("{data}/events"));
+        change(&mut table, "tls", tls);
+        if let Some(traces) = table.get_mut("traces").and_then(Value::as_table_mut) {
+            traces.insert("dir".into(), format!("{data}/traces").into());
+        }
+        let texts = vec![("deployment.toml", table.to_string())];
+        let mut bundle = Bundle { texts, client, tls: site.deployment.tls.clone(), storage_tls: None };
+        if let Some(file) = &site.deployment.storage {
+            bundle.add_storage(file, reaches_loopback)?;
+        }
+        Ok(bundle)
+    }
+
+    /// Nodes are clients of the log service. Its file is read as plain TOML: its host names may resolve only at the target.
+    fn add_storage(&mut self, file: &Path, reaches_loopback: bool) -> Result<()> {
+        let mut table = for_clients(read_table(file)?);
+        let is_loopback =
+            |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        for (name, role) in table.get("roles").and_then(Value::as_table).into_iter().flatten() {
+            if hosts_of(role).next().is_none() || !reaches_loopback && hosts_of(role).any(is_loopback) {
+                return Err(CommandError::usage(format!(
+                    "{}: the role `{name}` of the log service has no `addresses` that the nodes can reach\n  \
+                     help: deploy the log service first, and name the `client.toml` of that installation in `storage`",
+                    file.display()
+                )));
+            }
+        }
+        let stem = || Value::from(&*file.file_stem().unwrap_or_default().to_string_lossy());
+        let name = table.get("installation").cloned().unwrap_or_else(stem);
+        table.entry("name").or_insert(name);
+        // A client looks there for nodes that have moved, and must not find the files of this deployment's nodes.
+        table.insert("data_dir".into(), "storage-data".into());
+        self.storage_tls =
+            table.get("tls").and_then(Value::as_str).map(|tls| file.with_file_name("").join(tls));
+        change(&mut table, "tls", STORAGE_TLS);
+        self.texts.push((STORAGE, table.to_string()));
+        Ok(())
+    }
+
+    /// The certificates that some nodes need: their paths in the bundle, and on this machine.
+    pub fn certificates(&self, site: &Site<'_>, nodes: &[NodeIndex]) -> Vec<(String, PathBuf)> {
+        self.certificates_of(site.node_names(nodes))
+    }
+
+    fn certificates_of(&self, holders: Vec<String>) -> Vec<(String, PathBuf)> {
+        let mut files = Vec::new();
+        for (to, from, holders) in
+            [("tls", &self.tls, holders), (STORAGE_TLS, &self.storage_tls, vec!["client".into()])]
+        {
+            for holder in ["authority".to_string()].into_iter().chain(holders) {
+                files.extend(
+                    from.as_ref()
+                        .map(|from| (format!("{to}/{holder}.pem"), from.join(format!("{holder}.pem")))),
+                );
+            }
+        }
+        files
+    }
+
+    /// Writes all files to the output directory.
+    pub fn write(&self, site: &Site<'_>) -> Result<()> {
+        self.texts.iter().try_for_each(|(name, text)| site.put(name, text))?;
+        site.put("client.toml", &self.client)?;
+        let (found, missing): (Vec<_>, Vec<_>) =
+            self.certificates_of(site.deployment.holders()).into_iter().partition(|(_, from)| from.exists());
+        for (name, from) in found {
+            copy(&from, &site.out().join(&name), if is_private(&name) { 0o600 } else { 0o644 })?;
+        }
+        if let Some((_, first)) = missing.first() {
+            let help = "run `anabranch certify`, and then this command again";
+            eprintln!("warning: certificates are missing, such as {}\n  help: {help}", first.display());
+        }
+        Ok(())
+    }
+}
+
+/// Whether a certificate file holds a private key.
+pub(super) fn is_private(name: &str) -> bool {
+    !name.ends_with("/authority.pem")
+}
+
+/// A deployment file without what concerns only its nodes.
+pub(super) fn for_clients(mut table: Table) -> Table {
+    table.retain(|key, _| !["environment", "data_dir", "events_dir", "compose"].contains(&key));
+    table
+}
+
+/// The hosts in the `addresses` of a role's table, as they are written.
+pub(super) fn hosts_of(role: &Value) -> impl Iterator<Item = &str> {
+    let addresses = role.get("addresses").and_then(Value::as_array).into_iter().flatten();
+    addresses.filter_map(|address| Some(address.as_str()?.rsplit_once(':')?.0.trim_matches(['[', ']'])))
+}
+
+pub(super) fn read_table(path: &Path) -> Result<Table> {
+    let table = anabranch::core::saved::normalize(&read(path)?).parse();
+    table.map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))
+}
+
+/// Sets a key that is present.
+fn change(table: &mut Table, key: &str, text: &str) {
+    table.get_mut(key).into_iter().for_each(|value| *value = text.into());
+}
+
+/// A table in a table, made if there is none.
+fn inner<'t>(table: &'t mut Table, name: &str) -> &'t mut Table {
+    let value = table.entry(name).or_insert_with(|| Table::new().into());
+    value.as_table_mut().expect("the file was checked")
+}
+
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
+}
+
+/// Copies a file, and returns its contents.
+pub(super) fn copy(from: &Path, to: &Path, mode: u32) -> Result<Vec<u8>> {
+    let bytes = std::fs::read(from)
+        .map_err(|e| CommandError::failure(format!("{} cannot be read: {e}", from.display())))?;
+    if !is_same_file(from, to) {
+        replace(to, &bytes, mode)?;
+    }
+    Ok(bytes)
+}
+
+/// Writes a new file in place of the old one, which a running container may have mounted or another user may own.
+pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+    let write = || {
+        std::fs::create_dir_all(path.with_file_name(""))?;
+        let _ = std::fs::remove_file(path);
+        std::fs::File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(bytes)
+    };
+    write().map_err(|error| CommandError::failure(format!("{} cannot be written: {error}", path.display())))
+}

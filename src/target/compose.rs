@@ -1,0 +1,76 @@
+//! `anabranch deploy --target compose`: a container, an address and a volume for each node.
+
+use super::bundle::{Bundle, is_private};
+use super::{Instance, Site, shell_word, update, yaml_string};
+use crate::exit::{CommandError, Result};
+use anabranch::core::data::StableHasher;
+use std::net::Ipv4Addr;
+
+/// Of each 256 addresses, nodes take so many, from this one on. The lower ones are left to the engine.
+const PER_BLOCK: u32 = 200;
+const FIRST: u32 = 10;
+
+pub(super) fn write(site: &Site<'_>) -> Result<()> {
+    // Addresses, because a container's name does not resolve while it is down.
+    let (subnet, hosts) = network(site)?;
+    let bundle = Bundle::for_containers(site, &hosts)?;
+    bundle.write(site)?;
+    let (image, revision) = site.put_image(&bundle)?;
+    let (image, stamp, names) = (yaml_string(&image), update::stamp(site), site.node_names(&site.nodes()));
+    let mut text = site.fill(include_str!("compose.head.yaml"), &[("subnet", &subnet)]);
+    for ((node, name), host) in site.nodes().into_iter().zip(&names).zip(&hosts) {
+        // Parallel builds of one tag fail.
+        let source = if node.0 == 0 { "build: ." } else { "pull_policy: never" };
+        let values = [
+            ("node", &**name),
+            ("host", host),
+            ("image", &image),
+            ("source", source),
+            ("revision", &revision),
+            ("stamp", &stamp),
+        ];
+        text += &site.fill(include_str!("compose.node.yaml"), &values);
+        let certificates = bundle.certificates(site, &[node]).into_iter().map(|(file, _)| file);
+        for file in bundle.texts.iter().map(|(file, _)| file.to_string()).chain(certificates) {
+            let directory = if file.starts_with("tls/") { "" } else { "/etc/anabranch" };
+            text += &format!("      - ./{file}:{directory}/{file}:ro\n");
+        }
+    }
+    text += "volumes:\n";
+    text.extend(names.iter().map(|node| format!("  {node}:\n")));
+    site.put("compose.yaml", &text)?;
+
+    let keys = bundle
+        .certificates(site, &site.nodes())
+        .into_iter()
+        .map(|(file, _)| file)
+        .filter(|file| is_private(file));
+    let keys = keys.collect::<Vec<_>>().join(" ");
+    let values = [("program", &*shell_word(&site.program_name())), ("keys", &keys)];
+    let step = |instance: &Instance| {
+        let nodes = site.node_names(&instance.nodes).join(" ");
+        let commands = ["stop", "up -d --no-build"].map(|verb| format!("docker compose {verb} {nodes}"));
+        (instance.name.clone(), commands.into())
+    };
+    let steps: Vec<_> = site.instances.iter().map(step).collect();
+    update::put_script(site, &site.fill(include_str!("compose.sh.in"), &values), &steps)
+}
+
+/// The subnet, and the address of each node in it.
+fn network(site: &Site<'_>) -> Result<(String, Vec<String>)> {
+    let (first, bits) = site.installation.subnet.unwrap_or_else(|| match &site.installation.name {
+        Some(name) => (Ipv4Addr::new(10, 84, StableHasher::of_text(0, name) as u8, 0), 24),
+        None => (Ipv4Addr::new(10, 83, 0, 0), 16),
+    });
+    let offsets =
+        Vec::from_iter(site.nodes().iter().map(|node| node.0 / PER_BLOCK * 256 + node.0 % PER_BLOCK + FIRST));
+    if offsets.last().is_some_and(|last| *last >= u32::MAX >> bits) {
+        return Err(CommandError::usage(format!(
+            "the subnet {first}/{bits} is too small for {} nodes\n  \
+             help: set a larger `subnet` under `[compose]` in the deployment file",
+            offsets.len()
+        )));
+    }
+    let hosts = offsets.iter().map(|offset| Ipv4Addr::from_bits(first.to_bits() + offset).to_string());
+    Ok((format!("{first}/{bits}"), hosts.collect()))
+}

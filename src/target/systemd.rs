@@ -1,0 +1,70 @@
+//! `anabranch deploy --target systemd`: a template unit, and a script that installs it on the hosts over SSH.
+
+use super::bundle::Bundle;
+use super::{Host, Instance, Site, shell_word, update};
+use crate::exit::Result;
+use anabranch::core::node::NodeIndex;
+
+pub(super) fn write(site: &Site<'_>) -> Result<()> {
+    let (hosts, name, program) = (site.hosts()?, site.name(), site.program_name());
+    let bundle = Bundle::for_hosts(site, &format!("/var/lib/anabranch/{name}"))?;
+    bundle.write(site)?;
+    site.put_program()?;
+    // Two installations may run different versions of one program.
+    let path = match site.installation.name {
+        Some(_) => format!("/usr/local/lib/anabranch/{name}/{program}"),
+        None => format!("/usr/local/bin/{program}"),
+    };
+    let (path, program, unit) = (shell_word(&path), shell_word(&program), format!("{name}@.service"));
+    let node = site.deployment.node_name(NodeIndex(0));
+    site.put(&unit, &site.fill(include_str!("systemd.service"), &[("node", &node), ("path", &path)]))?;
+    site.put("stamp", &update::stamp(site))?;
+
+    let units = |nodes: &[NodeIndex]| {
+        Vec::from_iter(site.node_names(nodes).iter().map(|node| format!("{name}@{node}"))).join(" ")
+    };
+    let files = |host: &Host| {
+        let certificates = bundle.certificates(site, &host.nodes).into_iter().map(|(name, _)| name);
+        Vec::from_iter(bundle.texts.iter().map(|(name, _)| name.to_string()).chain(certificates)).join(" ")
+    };
+    let install = site.fill(include_str!("systemd.install.sh.in"), &[("program", &program), ("path", &path)]);
+    site.put("install.sh", &install)?;
+    println!("by hand: as root, from a copy of {},", site.out().display());
+    for host in &hosts {
+        println!(
+            "on {}:\n  sh install.sh {}\n  systemctl enable --now {}",
+            host.name,
+            files(host),
+            units(&host.nodes)
+        );
+    }
+    println!("or from here, over SSH as root (set SSH to change the command):");
+
+    let each = |line: &dyn Fn(&Host, String) -> String, between: &str| {
+        Vec::from_iter(hosts.iter().map(|host| line(host, shell_word(&host.name)))).join(between)
+    };
+    let values = [
+        ("program", &*program),
+        ("hosts", &each(&|_, name| name, " ")),
+        ("install", &each(&|host, name| format!("install_on {name} {}", files(host)), "\n    ")),
+        (
+            "enable",
+            &each(&|host, name| format!("on {name} systemctl enable --now {}", units(&host.nodes)), "\n    "),
+        ),
+    ];
+    let step = |instance: &Instance| {
+        let mut commands = Vec::new();
+        for verb in ["stop", "enable --now"] {
+            for host in hosts.iter().filter(|host| !host.share(instance).is_empty()) {
+                commands.push(format!(
+                    "on {} systemctl {verb} {}",
+                    shell_word(&host.name),
+                    units(&host.share(instance))
+                ));
+            }
+        }
+        (instance.name.clone(), commands)
+    };
+    let steps: Vec<_> = site.instances.iter().map(step).collect();
+    update::put_script(site, &site.fill(include_str!("systemd.sh.in"), &values), &steps)
+}

@@ -1,0 +1,76 @@
+//! Whether running nodes can be updated one instance at a time, and the script that does it.
+//!
+//! Every installed node carries a *stamp*: a hash of all that nodes must agree on, its version, and the versions that
+//! its deployment file calls compatible. Comparing stamps needs no connection to the nodes.
+
+use super::{Site, shell_word};
+use crate::exit::Result;
+use anabranch::core::data::StableHasher;
+use anabranch::core::session::hello::{Who, layout_hash};
+use anabranch::core::session::version::Version;
+use anabranch::deploy::Durability;
+
+/// The stamp of the nodes that are being installed, as hexadecimal words.
+pub(super) fn stamp(site: &Site<'_>) -> String {
+    let Site { protocol, deployment, .. } = *site;
+    let mut agreed = StableHasher::new(StableHasher::of_text(0, &deployment.name));
+    agreed.word(layout_hash(&deployment.layout()));
+    Version::new(protocol, Who::Node(0)).messages.iter().for_each(|message| agreed.word(message.hash));
+    let settings = [
+        deployment.tls.is_some(),
+        deployment.durability == Durability::Off,
+        deployment.syncs.cut_off.is_some(),
+    ];
+    settings.into_iter().chain(deployment.speculates(protocol)).for_each(|set| agreed.word(set.into()));
+    site.installation
+        .subnet
+        .iter()
+        .for_each(|(first, bits)| agreed.word(u64::from(first.to_bits()) << 8 | u64::from(*bits)));
+    let words =
+        [agreed.finish(), protocol.fingerprint()].into_iter().chain(deployment.compatible.iter().copied());
+    words.map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Whether nodes with these stamps talk to each other. `update.sh` has the same function.
+pub(super) fn are_compatible(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|stamp| stamp.split(' ').collect::<Vec<_>>());
+    let names = |one: &[&str], other: &[&str]| other.get(1).is_some_and(|version| one[1..].contains(version));
+    one[0] == other[0] && (names(&one, &other) || names(&other, &one))
+}
+
+/// Writes `update.sh`, and prints how to run it. `functions` are the target's; `steps` say what to update, and how.
+pub(super) fn put_script(site: &Site<'_>, functions: &str, steps: &[(String, Vec<String>)]) -> Result<()> {
+    let step = |(what, commands): &(String, Vec<String>)| {
+        format!("\necho {}\n{}\nwait_ready\n", shell_word(&format!("updating {what}")), commands.join("\n"))
+    };
+    let commands: String = steps.iter().map(step).collect();
+    let values = [("stamp", &*stamp(site)), ("functions", functions), ("steps", commands.trim_end())];
+    site.put("update.sh", &site.fill(include_str!("update.sh.in"), &values))?;
+    println!("sh {}", shell_word(&site.out().join("update.sh").to_string_lossy()));
+    println!(
+        "# That installs the nodes. If nodes of an incompatible version run, it stops all of them first."
+    );
+    println!(
+        "# If compatible ones run, it updates one instance at a time, and waits until all nodes are ready:"
+    );
+    for (what, commands) in steps {
+        println!("#   {what}: {}", commands.join("; "));
+    }
+    println!("# Clients, `status` and `bench --running` use {}.", site.out().join("client.toml").display());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::are_compatible;
+
+    #[test]
+    fn versions_are_compatible_if_they_agree_and_either_names_the_other() {
+        for other in ["a 1", "a 2", "a 3 1"] {
+            assert!(are_compatible("a 1 2", other), "{other}");
+        }
+        for other in ["b 1", "a 3", "a 3 2", "a", ""] {
+            assert!(!are_compatible("a 1 2", other), "{other}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The files and scripts that `deploy --target` writes for a scaled protocol.
+
+use crate::workdir::Workdir;
+
+pub const PAXOS: &str = "protocol = 'multi_paxos_scaled'
+tls = 'keys'
+storage = 'log://logs/main.toml'
+environment.TOKEN = 'a \"{name}\" $HOME'
+roles.proposer = { instances = 2, addresses = ['localhost:7000', '127.0.0.2:7000'] }
+roles.proxy.addresses = ['127.0.0.3:7000', '127.0.0.4:7000']
+roles.acceptor = { instances = 3, partitions = 2, addresses = [
+    'localhost:7001', '127.0.0.2:7001', '127.0.0.3:7001', '127.0.0.4:7001', '127.0.0.5:7001', '127.0.0.6:7001'] }
+roles.arbiter.addresses = ['localhost:7002', '127.0.0.3:7002', '127.0.0.3:7003']
+roles.replica = { instances = 3, addresses = ['localhost:7004', '127.0.0.3:7004', '127.0.0.5:7004'] }
+";
+
+/// A directory with [`PAXOS`] as the installation `shop`, and the files that it refers to.
+pub fn shop() -> Workdir {
+    let dir = Workdir::new();
+    dir.write("shop.toml", &format!("installation = 'shop'\n{PAXOS}"));
+    dir.write(
+        "logs/main.toml",
+        "protocol = 'log'\ntls = 'tls'\nroles.store = { instances = 1, addresses = ['log.invalid:7000'] }",
+    );
+    dir.run("anabranch certify shop.toml; cp -r keys logs/tls");
+    dir
+}
+
+#[test]
+fn referenced_files_travel_and_host_names_stay() {
+    let dir = shop();
+    let said = dir.run("anabranch deploy shop.toml --target systemd --out out");
+    assert!(
+        said.contains("127.0.0.3 holds nodes of acceptor.1 and acceptor.2") && said.contains("on localhost:"),
+        "{said}"
+    );
+    let table = |file| dir.read(file).parse::<toml::Table>().unwrap();
+    let [nodes, client, storage] = ["out/deployment.toml", "out/client.toml", "out/storage.toml"].map(table);
+    for file in [&nodes, &client] {
+        assert_eq!(file["roles"]["proposer"]["addresses"][0].as_str(), Some("localhost:7000"));
+        assert_eq!(
+            [file["name"].as_str(), file["storage"].as_str()],
+            [Some("shop"), Some("log://storage.toml")]
+        );
+    }
+    assert_eq!(nodes["data_dir"].as_str(), Some("/var/lib/anabranch/shop"));
+    assert!(nodes.contains_key("environment") && !client.contains_key("environment"));
+    assert_eq!([storage["name"].as_str(), storage["tls"].as_str()], [Some("main"), Some("storage-tls")]);
+    assert_eq!(dir.run("ls out/storage-tls; find out -name '*.key'"), "authority.pem\nclient.pem\n");
+
+    dir.write("plain.toml", PAXOS);
+    assert!(dir.run("anabranch deploy plain.toml --target systemd --out out").contains("installation = "));
+    assert!(
+        dir.read("out/multi-paxos-scaled@.service").contains("StateDirectory=anabranch/multi-paxos-scaled\n")
+    );
+    dir.fails("anabranch deploy out/deployment.toml --target systemd --out out", "would be overwritten");
+}
+
+#[test]
+fn bad_settings_are_refused_with_a_remedy() {
+    let dir = shop();
+    for (line, target, words) in [
+        ("installation = 'My Shop'", "systemd", "d.toml:1:16: \"My Shop\" cannot name an installation"),
+        ("compose.subnet = '10.1.2.3/16'", "compose", "is not a subnet"),
+        ("compose.subnet = '10.1.2.0/28'", "compose", "too small for 16 nodes"),
+        ("environment.PORT = 1", "compose", "expected a string"),
+    ] {
+        dir.write("d.toml", &format!("{line}\n{PAXOS}"));
+        dir.fails(&format!("anabranch deploy d.toml --target {target} --out out"), words);
+    }
+    dir.write("logs/main.toml", "protocol = 'log'\nroles.store.instances = 3");
+    dir.fails("anabranch deploy shop.toml --target compose --out out", "deploy the log service first");
+}
+
+#[test]
+fn compose_builds_once_and_updates_one_instance_at_a_time() {
+    let dir = shop();
+    dir.run("echo \"compose.subnet = '172.30.4.0/24'\" >>shop.toml; anabranch deploy shop.toml --target compose --out out");
+    let compose = dir.read("out/compose.yaml");
+    assert_eq!([compose.matches("build:").count(), compose.matches("./tls/arbiter.1.pem").count()], [1, 1]);
+    assert!(
+        compose.contains("subnet: 172.30.4.0/24") && compose.contains("ipv4_address: 172.30.4.25"),
+        "{compose}"
+    );
+
+    // Stand-ins show the order of the script's commands.
+    dir.write("bin/docker", "#!/bin/sh\nif [ $1 = ps ]; then cat ../installed; else echo \"$@\"; fi\n");
+    dir.write("bin/chown", "#!/bin/sh\n");
+    dir.write("out/anabranch", "#!/bin/sh\necho $1\n");
+    dir.run("chmod +x bin/*");
+    let update = |installed: &str| {
+        dir.write("installed", installed);
+        dir.attempt("sh out/update.sh").1
+    };
+    let stamp = compose
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("anabranch.stamp: "))
+        .unwrap()
+        .trim_matches('"');
+    let (agreed, version) = stamp.split_once(' ').unwrap();
+    let group = "acceptor.1.0 acceptor.1.1 arbiter.1";
+    let step = format!(
+        "status\nupdating acceptor.1\ncompose stop {group}\ncompose up -d --no-build {group}\nstatus\n"
+    );
+    for compatible in [format!("={stamp}\n"), format!("={agreed} 0123 {version}\n")] {
+        let said = update(&compatible);
+        assert!(said.contains(&step) && !said.contains("down"), "{said}");
+    }
+    for incompatible in
+        [String::new(), format!("={stamp}\n={agreed} 0123\n"), format!("=0123 {version}\n={stamp}\n")]
+    {
+        let said = update(&incompatible);
+        assert!(
+            said.ends_with(
+                "compose build\ncompose down --remove-orphans\ncompose up -d --no-build\nstatus\n"
+            ),
+            "{said}"
+        );
+    }
+    assert!(update("=\n").trim_end().ends_with("`sh update.sh restart` otherwise."));
+}
