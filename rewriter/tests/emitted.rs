@@ -1,4 +1,4 @@
-//! What is checked in is what the plans give: every `*.plan.toml` under `protocols` is carried out on the
+//! What is checked in is what the plans give: every `*.plan.toml` under `protocols` and `benches/paper` is applied to the
 //! protocol of that name in its folder and compared with the `.rs` and `.toml` beside it. `ANABRANCH_UPDATE=1` writes them.
 
 use anabranch_rewriter::plan;
@@ -40,6 +40,7 @@ fn plans_give_what_is_checked_in() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../protocols");
     let mut all = Vec::new();
     files(&root, &mut all);
+    files(&root.join("../benches/paper/src"), &mut all);
     let plans: Vec<&PathBuf> = all.iter().filter(|p| p.to_string_lossy().ends_with(".plan.toml")).collect();
     assert!(!plans.is_empty());
     let mut stale = Vec::new();

@@ -1,5 +1,5 @@
 //! Clients that put one value of 256 bytes after the other, into 100,000 keys at random. Prints puts a second, and the median and the 99th
-//! percentile of their latency in milliseconds. `benches/etcd.sh` runs it.
+//! percentile of their latency in milliseconds. `cargo bench -- etcd` runs it.
 //!
 //! `etcd-puts CLIENTS CONNECTIONS SECONDS ENDPOINT…`; an endpoint is `http://…` for etcd, or `redis://…`.
 

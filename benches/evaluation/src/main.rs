@@ -1,0 +1,143 @@
+//! The evaluation that `cargo bench` runs. `docs/internals/benchmarks.md` describes its methods.
+
+mod catalog;
+mod curves;
+mod findings;
+mod machine;
+mod options;
+mod output;
+mod peers;
+mod progress;
+mod rewrites;
+mod setup;
+
+use findings::{Findings, Status};
+use options::{Options, USAGE};
+use output::Output;
+use progress::Progress;
+use std::io::Result;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::ExitCode;
+use std::time::Instant;
+
+/// What a part of the evaluation works with.
+struct Context<'a> {
+    options: &'a Options,
+    progress: Progress,
+    findings: Findings,
+}
+
+/// A part of the evaluation, which succeeds or fails by itself.
+struct Part {
+    name: String,
+    measure: Box<dyn Fn(&mut Context<'_>) -> Result<()>>,
+}
+
+impl Part {
+    fn new(group: &str, name: &str, measure: impl Fn(&mut Context<'_>) -> Result<()> + 'static) -> Part {
+        Part { name: format!("{group}/{name}"), measure: Box::new(measure) }
+    }
+
+    /// A part that fails keeps what it has measured until then.
+    fn run(&self, options: &Options, progress: Progress) -> Findings {
+        let mut context = Context { options, progress, findings: Findings::new(&self.name) };
+        context.findings.status = Status::Measured;
+        let started = Instant::now();
+        match catch_unwind(AssertUnwindSafe(|| (self.measure)(&mut context))) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => context.findings.status = Status::Failed(error.to_string()),
+            Err(_) => context.findings.status = Status::Failed("the benchmark panicked".into()),
+        }
+        context.findings.seconds = started.elapsed().as_secs();
+        context.findings.notes.iter().for_each(|note| context.progress.line(note));
+        context.progress.line(&context.findings.status.to_string());
+        context.findings
+    }
+}
+
+fn parts() -> Vec<Part> {
+    let mut parts = Vec::new();
+    for program in catalog::paper() {
+        parts.push(Part::new("paper", program.pair.name, move |context| rewrites::paper(context, &program)));
+    }
+    for pair in catalog::paper().map(|program| program.pair) {
+        parts.push(Part::new("curves", pair.name, move |context| curves::run(context, &pair)));
+    }
+    for pair in catalog::micro() {
+        parts.push(Part::new("micro", pair.name, move |context| rewrites::micro(context, &pair)));
+    }
+    for pair in catalog::complete() {
+        parts.push(Part::new("complete", pair.name, move |context| rewrites::complete(context, &pair)));
+    }
+    parts.extend([
+        Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
+        Part::new("peers", "hydro", peers::two_pc::against_hydro),
+        Part::new("peers", "redis", peers::redis::run),
+        Part::new("peers", "etcd", peers::etcd::run),
+    ]);
+    parts
+}
+
+fn main() -> ExitCode {
+    anabranch_benches::baseline::cluster::maybe_node();
+    anabranch_measure::deployed::maybe_node(anabranch_benches::protocols::find);
+    if std::env::args().nth(1).is_some_and(|arg| arg == setup::NODE) {
+        std::process::exit(anabranch::launch::child(catalog::find));
+    }
+    let options = match Options::parse(std::env::args().skip(1)) {
+        Ok(options) => options,
+        Err(error) => return usage_error(&error),
+    };
+    let mut parts = parts();
+    if let Err(error) = options.select(&mut parts, |part| &part.name) {
+        return usage_error(&error);
+    }
+    if options.help {
+        println!("{USAGE}");
+    } else if options.list {
+        parts.iter().for_each(|part| println!("{}", part.name));
+    } else {
+        return evaluate(&options, &parts).unwrap_or_else(|error| {
+            eprintln!("error: cannot write to {}: {error}", options.out.display());
+            ExitCode::FAILURE
+        });
+    }
+    ExitCode::SUCCESS
+}
+
+fn usage_error(message: &str) -> ExitCode {
+    eprintln!("error: {message}\n\n{USAGE}");
+    ExitCode::from(2)
+}
+
+fn evaluate(options: &Options, parts: &[Part]) -> Result<ExitCode> {
+    let started = Instant::now();
+    let mut output = Output::new(options, parts.iter().map(|part| Findings::new(&part.name)).collect());
+    output.write(&options.out)?;
+    for (i, part) in parts.iter().enumerate() {
+        let progress = Progress { started, label: format!("{}/{} {}", i + 1, parts.len(), part.name) };
+        output.parts[i] = part.run(options, progress);
+        output.write(&options.out)?;
+    }
+    println!("\n{}\nThe report is {}", output.markdown(), options.out.join(output::REPORT).display());
+    let has_failed = output.parts.iter().any(|part| matches!(part.status, Status::Failed(_)));
+    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_that_panics_fails_and_keeps_its_rows() {
+        let part = Part::new("test", "panic", |context| {
+            context.findings.row("Table", [("Column", "cell".into())]);
+            panic!("injected");
+        });
+        let options = Options::parse(std::iter::empty()).unwrap();
+        let findings = part.run(&options, Progress { started: Instant::now(), label: String::new() });
+        let markdown = Output::new(&options, vec![findings]).markdown();
+        assert!(markdown.contains("| Column |\n|---|\n| cell |\n"), "{markdown}");
+        assert!(markdown.contains("| `test/panic` | failed: the benchmark panicked |"), "{markdown}");
+    }
+}

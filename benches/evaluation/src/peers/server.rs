@@ -1,0 +1,89 @@
+//! Server processes that cannot outlive the evaluation.
+
+use std::fs::{self, File};
+use std::io::{Error, Result};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a server until standard input closes, which also happens if the evaluation is killed. The pause lets the server's
+/// own children exit before their directory is removed.
+const GUARD: &str =
+    r#"directory=$1; shift; "$@" & read -r line; kill $!; wait; sleep 0.5; rm -rf "$directory""#;
+
+/// A server in a temporary working directory.
+pub struct Server {
+    guard: Child,
+    log: PathBuf,
+    pub port: u16,
+}
+
+impl Server {
+    /// Starts a program that will listen at `port`. Spaces separate the arguments.
+    pub fn start(out: &Path, port: u16, program: &Path, args: &str) -> Result<Server> {
+        let directory = std::path::absolute(out.join(format!("server-{}-{port}", std::process::id())))?;
+        fs::create_dir(&directory)?;
+        let log = directory.join("output.log");
+        let file = File::create(&log)?;
+        let guard = Command::new("sh")
+            .args(["-c", GUARD, "sh"])
+            .args([directory.as_path(), program])
+            .args(args.split_whitespace())
+            .current_dir(&directory)
+            .stdin(Stdio::piped())
+            .stdout(file.try_clone()?)
+            .stderr(file)
+            // Ctrl-C must not reach the guard.
+            .process_group(0)
+            .spawn()?;
+        Ok(Server { guard, log, port })
+    }
+
+    /// Starts `kv-server`.
+    pub fn kv(out: &Path, program: &Path, is_durable: bool) -> Result<Server> {
+        let [port] = free_ports()?;
+        Server::start(out, port, program, &format!("{port} {}", if is_durable { "./data" } else { "" }))
+    }
+
+    pub fn wait_until_listening(&self) -> Result<()> {
+        self.wait_until(|| TcpStream::connect(("127.0.0.1", self.port)).map(drop))
+    }
+
+    /// Repeats a probe until it succeeds.
+    pub fn wait_until(&self, probe: impl Fn() -> Result<()>) -> Result<()> {
+        let started = Instant::now();
+        while let Err(error) = probe() {
+            if started.elapsed() > START_TIMEOUT {
+                let log = fs::read_to_string(&self.log)?;
+                let last = log.lines().next_back().unwrap_or("none");
+                return Err(Error::other(format!(
+                    "a server does not start: {error}; its last output: {last}"
+                )));
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // Waiting closes standard input first.
+        let _ = self.guard.wait();
+    }
+}
+
+/// Distinct loopback ports that are free at the moment.
+pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
+    let (mut ports, mut held) = ([0; N], Vec::new());
+    for port in &mut ports {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *port = listener.local_addr()?.port();
+        held.push(listener);
+    }
+    Ok(ports)
+}
