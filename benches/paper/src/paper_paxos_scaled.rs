@@ -11,11 +11,15 @@
 //!    - head: each such rule derives an event, a message or a response
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
-//! 2. independent: split collector off proposer
+//! 2. asymmetric: split collector off proposer
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
-//!    - nothing-crosses: neither part reads what the other derives
-//!    - own-inputs: no input is read by both parts
+//!    - independent: facts cross the split in one direction only
+//!    - level: no state crosses the split
+//!    - first-tick: facts cross the split only in the first tick of a macro-step
+//!    - kept: the upstream part has no durable state
+//!    - ordered: the upstream part sends no other ordered messages
+//!    - general: as requested, the upstream part may delete, replace or negate
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
 //! 3. partial with sealing: partition acceptor, phase2a by cell_of(slot)
@@ -59,6 +63,9 @@
 //! Assumptions (not checked from the rules):
 //!
 //! - `cell_of` is pure, and does not panic
+//! - nothing depends on how soon `silence` fires: the parts learn of its start or its end at different times
+//! - the upstream part need not be monotone, because its units are processed in order and its outputs wait for
+//!   them (requested by `general`)
 
 anabranch::protocol! {
     /// A benchmark, not for deployment. Replicas execute writes to one register, in the leader's order.
@@ -70,7 +77,7 @@ anabranch::protocol! {
     role acceptor, partitioned, shares fate;
     role replica;
     role broadcaster of proposer, partitioned, shares fate;
-    role collector of proposer, partitioned, shares fate;
+    role collector of proposer, partitioned, shares fate, held;
     /// Holds what all partitions of `acceptor` share, and takes what changes it in order.
     role sequencer of acceptor, shares fate;
 
@@ -85,10 +92,11 @@ anabranch::protocol! {
     message phase1b(ballot: Ballot, by: acceptor, votes: u64) to proposer;
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor routed by cell_of(slot);
-    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor) to collector routed by slot;
-    message preempted(ballot: Ballot) to proposer;
+    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor,
+            top: Ballot) to collector routed by slot;
     message chosen(slot: u64, value: Value) to replica;
     message propose_to_broadcaster(ballot: Ballot, slot: u64, value: Value) to broadcaster routed by slot;
+    message preempted_to_proposer(p: Ballot) to proposer, ordered;
     /// A step is to be decided: keep what comes.
     message sequencer_freeze(number: u64) to acceptor routed to all, once;
     message sequencer_frozen(number: u64, part: u64) to sequencer, once;
@@ -108,7 +116,7 @@ anabranch::protocol! {
         heartbeat(b, beat.1 + 1) @ p <~ pulse(b), heard(beat), proposer(p);
         heard((b, n)) <= heartbeat(b, n);
         top(b) <= heartbeat(b, _);
-        top(b) <= preempted(b);
+        top(b) <= preempted_to_proposer(b);
 
         timer silence(beat: (Ballot, u64)) every 5s jitter 1s while heard(beat);
         event campaign(ballot: Ballot);
@@ -156,10 +164,10 @@ anabranch::protocol! {
         event phase2a_now(ballot: Ballot, slot: u64, value: Value);
         on phase2a_now(b, slot, v), promised(p), if b >= p {
             ring(cell_of(slot), (slot, b, v)) <=;
-            phase2b(b, slot, v, me) @ b.1 <~;
+            phase2b(b, slot, v, me, p) @ b.1 <~;
         }
 
-        preempted(p) @ b.1 <~ phase2a_now(b, ..), promised(p), if b < p;
+        phase2b(b, slot, v, me, p) @ b.1 <~ phase2a_now(b, slot, v), promised(p), if b < p;
 
         var frozen_at(number: Max<u64>);
         frozen_at(n) <= sequencer_freeze(n);
@@ -219,14 +227,18 @@ anabranch::protocol! {
     }
 
     at collector {
+        event preempted(p) <= phase2b(b, _, _, _, p), if b < p;
+
         table accepts(ballot: Ballot, slot: u64, value: Value, by: acceptor);
-        accepts(b, slot, v, a) <= phase2b(b, slot, v, a);
+        accepts(b, slot, v, a) <= phase2b(b, slot, v, a, p), if b >= p;
         view tally(b, slot, v => count(a)) <= accepts(b, slot, v, a);
         view accepted(b, slot, v) <= tally(b, slot, v, n), if n == acceptor.len();
         on new accepted(b, slot, v) {
             chosen(slot, v) @ r <~ replica(r);
             accepts(b, slot, v, _) <-;
         }
+
+        preempted_to_proposer(p) @ me <~ preempted(p);
     }
 
     at sequencer {

@@ -2,11 +2,12 @@
 //!
 //! Steps, each with the preconditions that were checked:
 //!
-//! 1. independent: split proposer_phase2b off proposer
+//! 1. functional: split proposer_chosen off proposer
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
-//!    - nothing-crosses: neither part reads what the other derives
-//!    - own-inputs: no input is read by both parts
+//!    - independent: facts cross the split in one direction only
+//!    - one-atom: each rule that depends on a crossing fact reads only that fact
+//!    - head: each such rule derives an event, a message or a response
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
 //! 2. functional: split proposer_phase2a off proposer
@@ -27,7 +28,7 @@ anabranch::protocol! {
     role proposer, shares fate;
     role acceptor;
     role replica;
-    role proposer_phase2b of proposer, shares fate;
+    role proposer_chosen of proposer, shares fate;
     role proposer_phase2a of proposer, shares fate;
 
     type Ballot = (u64, proposer);
@@ -41,9 +42,9 @@ anabranch::protocol! {
     message phase1b(ballot: Ballot, by: acceptor, votes: u64) to proposer;
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor;
-    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor) to proposer_phase2b;
-    message preempted(ballot: Ballot) to proposer;
+    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor, top: Ballot) to proposer;
     message chosen(slot: u64, value: Value) to replica;
+    message new_accepted_to_proposer_chosen(b: Ballot, slot: u64, v: Value) to proposer_chosen;
     message propose_to_proposer_phase2a(ballot: Ballot, slot: u64, value: Value) to proposer_phase2a;
 
     at proposer {
@@ -53,6 +54,7 @@ anabranch::protocol! {
         heartbeat(b, beat.1 + 1) @ p <~ pulse(b), heard(beat), proposer(p);
         heard((b, n)) <= heartbeat(b, n);
         top(b) <= heartbeat(b, _);
+        event preempted(p) <= phase2b(b, _, _, _, p), if b < p;
         top(b) <= preempted(b);
 
         timer silence(beat: (Ballot, u64)) every 5s jitter 1s while heard(beat);
@@ -86,6 +88,16 @@ anabranch::protocol! {
         propose(b, n + i, Some((req, payload))) <= write(req, payload), numbered(i, req), top(b), next(b, n);
         next(b, n + i + 1) <+ batch(i), top(b), next(b, n);
         redirect write(req, b.1) <~ write(req, _), top(b), !next(b, _);
+
+        table accepts(ballot: Ballot, slot: u64, value: Value, by: acceptor);
+        accepts(b, slot, v, a) <= phase2b(b, slot, v, a, p), if b >= p;
+        view tally(b, slot, v => count(a)) <= accepts(b, slot, v, a);
+        view accepted(b, slot, v) <= tally(b, slot, v, n), if n == acceptor.len();
+        on new accepted(b, slot, v) {
+            accepts(b, slot, v, _) <-;
+        }
+
+        new_accepted_to_proposer_chosen(b, slot, v) @ me <~ new accepted(b, slot, v);
         propose_to_proposer_phase2a(ballot, slot, value) @ me <~ propose(ballot, slot, value);
     }
 
@@ -101,10 +113,10 @@ anabranch::protocol! {
         phase1b(b, me, reports[b].unwrap_or(0)) @ b.1 <~ raised(b);
         on phase2a(b, slot, v), promised(p), if b >= p {
             ring(cell_of(slot), (slot, b, v)) <=;
-            phase2b(b, slot, v, me) @ b.1 <~;
+            phase2b(b, slot, v, me, p) @ b.1 <~;
         }
 
-        preempted(p) @ b.1 <~ phase2a(b, ..), promised(p), if b < p;
+        phase2b(b, slot, v, me, p) @ b.1 <~ phase2a(b, slot, v), promised(p), if b < p;
     }
 
     at replica {
@@ -116,14 +128,9 @@ anabranch::protocol! {
         learned(slot, v) <= chosen(slot, v);
     }
 
-    at proposer_phase2b {
-        table accepts(ballot: Ballot, slot: u64, value: Value, by: acceptor);
-        accepts(b, slot, v, a) <= phase2b(b, slot, v, a);
-        view tally(b, slot, v => count(a)) <= accepts(b, slot, v, a);
-        view accepted(b, slot, v) <= tally(b, slot, v, n), if n == acceptor.len();
-        on new accepted(b, slot, v) {
+    at proposer_chosen {
+        on new_accepted_to_proposer_chosen(b, slot, v) {
             chosen(slot, v) @ r <~ replica(r);
-            accepts(b, slot, v, _) <-;
         }
     }
 

@@ -32,8 +32,7 @@ anabranch::protocol! {
     message phase1b(ballot: Ballot, by: acceptor, votes: u64) to proposer;
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor;
-    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor) to proposer;
-    message preempted(ballot: Ballot) to proposer;
+    message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor, top: Ballot) to proposer;
     message chosen(slot: u64, value: Value) to replica;
 
     at proposer {
@@ -45,6 +44,7 @@ anabranch::protocol! {
         heartbeat(b, beat.1 + 1) @ p <~ pulse(b), heard(beat), proposer(p);
         heard((b, n)) <= heartbeat(b, n);
         top(b) <= heartbeat(b, _);
+        event preempted(p) <= phase2b(b, _, _, _, p), if b < p;
         top(b) <= preempted(b);
         event campaign(ballot: Ballot);
         campaign((1, me)) <= start(_), if me.index() == 0;
@@ -80,7 +80,7 @@ anabranch::protocol! {
         phase2a(b, slot, v) @ a <~ propose(b, slot, v), acceptor(a);
 
         table accepts(ballot: Ballot, slot: u64, value: Value, by: acceptor);
-        accepts(b, slot, v, a) <= phase2b(b, slot, v, a);
+        accepts(b, slot, v, a) <= phase2b(b, slot, v, a, p), if b >= p;
         view tally(b, slot, v => count(a)) <= accepts(b, slot, v, a);
         view accepted(b, slot, v) <= tally(b, slot, v, n), if n == acceptor.len();
         on new accepted(b, slot, v) {
@@ -102,9 +102,9 @@ anabranch::protocol! {
 
         on phase2a(b, slot, v), promised(p), if b >= p {
             ring(cell_of(slot), (slot, b, v)) <=;
-            phase2b(b, slot, v, me) @ b.1 <~;
+            phase2b(b, slot, v, me, p) @ b.1 <~;
         }
-        preempted(p) @ b.1 <~ phase2a(b, ..), promised(p), if b < p;
+        phase2b(b, slot, v, me, p) @ b.1 <~ phase2a(b, slot, v), promised(p), if b < p;
     }
 
     at replica {
