@@ -15,31 +15,37 @@
 //! - a node ends although nothing was done to its machine,
 //! - not all nodes are ready again after the last fault.
 //!
+//! [`groups`] does the same for scaled protocols, with a machine for each node.
+//!
 //! It takes root, `nft`, `mkfs.ext4` and `fsfreeze`; without them there is no test. All that it starts or makes ends with it.
 
+#[path = "machines/commits.rs"]
+mod commits;
+#[path = "machines/groups.rs"]
+mod groups;
+#[path = "machines/kv.rs"]
+mod kv;
+#[path = "machines/network.rs"]
+mod network;
 #[path = "../runtime/tests/support/soak.rs"]
 mod soak;
+/// What `cargo demo` writes.
+#[path = "machines/written.rs"]
+mod written;
 
-use anabranch::client::{CallError, Client};
 use anabranch::control::Control;
-use anabranch::core::data::Bytes;
 use anabranch::core::node::NodeIndex;
-use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_protocols::multi_paxos::multi_paxos;
-use anabranch_verifier::check::{Verdict, linear};
-use anabranch_verifier::history::{Kind, Recorder};
+use anabranch_protocols::two_pc::acceptable;
 use anabranch_verifier::random::Dice;
-use anabranch_verifier::sim::kv::{Store, commands_and_reads};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::rc::Rc;
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep, spawn};
@@ -48,21 +54,36 @@ use std::time::{Duration, Instant};
 const MACHINES: usize = 3;
 const ROLES: [&str; 3] = ["proposer", "acceptor", "replica"];
 const CLIENTS: usize = 16;
-/// For so long clients use the same keys. A call ends sooner, so each key's history is complete soon after.
-const ROUND: Duration = Duration::from_secs(20);
 /// For so long nobody may be answered while at most one machine is sick.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// For so long after a fault its machine counts as sick.
 const RECOVERY: Duration = Duration::from_secs(10);
 
-fn main() {
-    soak::run("machines", &["--program", "--minutes", "--seed"], true, test);
+fn main() -> ExitCode {
+    // This binary is also the program of the protocol that `scale` wrote.
+    if std::env::args().nth(1).is_some_and(|word| ["node", "certify"].contains(&word.as_str())) {
+        return anabranch_cli::run(&[written::two_pc_scaled::protocol()]);
+    }
+    soak::run("machines", &["--program", "--minutes", "--seed", "--faults"], true, || {
+        if option("--faults").is_none() {
+            test();
+        }
+        if option("--minutes").is_none() {
+            groups::test();
+        }
+    });
+    ExitCode::SUCCESS
+}
+
+fn option(name: &str) -> Option<String> {
+    std::env::args().skip_while(|arg| arg != name).nth(1)
+}
+
+fn program() -> PathBuf {
+    option("--program").unwrap_or(env!("CARGO_BIN_EXE_anabranch").into()).into()
 }
 
 fn test() {
-    let args: Vec<String> = std::env::args().collect();
-    let option = |name: &str| args.get(args.iter().position(|arg| arg == name)? + 1);
-    let program = option("--program").map_or(env!("CARGO_BIN_EXE_anabranch"), String::as_str);
     let minutes =
         option("--minutes").map_or(0.2, |text| text.parse::<f64>().expect("--minutes wants a number"));
     let seed = option("--seed").map_or(1, |text| text.parse().expect("--seed wants a number"));
@@ -73,7 +94,7 @@ fn test() {
         assert!(option("--minutes").is_none(), "this machine cannot do it");
         return;
     }
-    let world = World::new(Path::new(program));
+    let world = World::new(&program());
     let wrong = world.run(Duration::from_secs_f64(minutes * 60.0), seed);
     if !wrong.is_empty() {
         // Logs and folders are kept for whoever looks into it.
@@ -113,6 +134,16 @@ struct Shared {
 }
 
 impl Shared {
+    fn new() -> Arc<Shared> {
+        Arc::new(Shared {
+            began: Instant::now(),
+            over: AtomicBool::new(false),
+            until: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
+            excused: AtomicU64::new(0),
+            wrong: Mutex::new(Vec::new()),
+        })
+    }
     fn now(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
@@ -163,25 +194,15 @@ impl World {
         }
         std::fs::write(&file, text).expect("a deployment file");
         must(&format!("{} certify {}", program.display(), file.display()));
-        let shared = Shared {
-            began: Instant::now(),
-            over: AtomicBool::new(false),
-            until: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
-            excused: AtomicU64::new(0),
-            wrong: Mutex::new(Vec::new()),
-        };
         // From here on `drop` clears away whatever there is.
         let world = World {
             program: program.into(),
             dir: dir.clone(),
             bridge: bridge.clone(),
             machines: Mutex::new(Vec::new()),
-            shared: Arc::new(shared),
+            shared: Shared::new(),
         };
-        must(&format!(
-            "ip link add {bridge} type bridge && ip addr add {subnet}.254/24 dev {bridge} && ip link set {bridge} up"
-        ));
+        network::add_bridge(&bridge, &subnet);
         for i in 0..MACHINES {
             let (net, disk) = (format!("{bridge}-{i}"), dir.join(format!("m{i}")));
             let (address, at) = (format!("{subnet}.{}", i + 1), disk.display());
@@ -194,11 +215,9 @@ impl World {
                 nodes: Arc::default(),
                 sick: Arc::default(),
             });
+            network::add_machine(&net, &bridge, &address);
             must(&format!(
-                "set -e; ip netns add {net}; ip link add {net} type veth peer name eth0 netns {net}
-                 ip link set {net} master {bridge} up; ip -n {net} addr add {address}/24 dev eth0
-                 ip -n {net} link set eth0 up; ip -n {net} link set lo up
-                 mkdir {at}; truncate -s 400M {at}.img; mkfs.ext4 -q -m 0 {at}.img; mount -o loop {at}.img {at}
+                "set -e; mkdir {at}; truncate -s 400M {at}.img; mkfs.ext4 -q -m 0 {at}.img; mount -o loop {at}.img {at}
                  cp -r {} {} {at}/",
                 file.display(),
                 dir.join("tls").display(),
@@ -272,7 +291,7 @@ impl World {
         let deployment = Deployment::load(&file, multi_paxos::protocol()).expect("as written");
         let clients = {
             let (deployment, shared) = (deployment.clone(), shared.clone());
-            spawn(move || load(&deployment, &shared, seed))
+            spawn(move || kv::load(multi_paxos::protocol(), &deployment, &shared, seed))
         };
         shared.until.store(shared.now() + length.as_millis() as u64, Relaxed);
         let interrupted = shared.clone();
@@ -346,11 +365,8 @@ impl World {
                 )
             };
             let from = &self.machines.lock().unwrap()[dice.below(MACHINES)].address.clone();
-            let nft = |rule: &str| {
-                let table = "table inet f { chain i { type filter hook input priority 0; RULE; }; chain o { type filter hook output priority 0; RULE; }; }";
-                format!("echo '{}' | nsenter --net=/run/netns/{net} nft -f -", table.replace("RULE", rule))
-            };
-            let whole = format!("nsenter --net=/run/netns/{net} nft flush ruleset");
+            let nft = |rule: &str| network::filter(&net, rule);
+            let whole = network::heal(&net);
             let (what, command, cure) = match dice.below(13) {
                 0 | 1 if !pid.is_empty() => {
                     (format!("{role}.{i} is killed"), format!("kill -9 {pid}"), String::new())
@@ -360,10 +376,7 @@ impl World {
                     format!("kill -STOP {pid}"),
                     format!("kill -CONT {pid}"),
                 ),
-                4 => {
-                    let others = format!("ip saddr != {address} drop; ip daddr != {address} drop");
-                    ("is cut off".into(), nft(&others), whole)
-                }
+                4 => ("is cut off".into(), network::isolate(&net, &address), whole),
                 5 if *from != address => {
                     (format!("hears nothing of {from}"), nft(&format!("ip saddr {from} drop")), whole)
                 }
@@ -520,170 +533,4 @@ fn stranger(address: &str, dice: &mut Dice) {
         let _ = socket.read(&mut [0; 100]);
         kept.push(socket);
     }
-}
-
-/// What the clients were told.
-struct Told {
-    /// The history of each round.
-    rounds: BTreeMap<u64, Recorder>,
-    asked: u32,
-    unknown: u64,
-    refused: u64,
-}
-
-/// Clients that ask for one thing after the other until it is over. Gives a report.
-fn load(deployment: &Deployment, shared: &Arc<Shared>, seed: u64) -> String {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let told = Rc::new(RefCell::new(Told { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
-    // By key: what it may hold at the end.
-    let (mut held, mut longest, mut checked) = (BTreeMap::new(), 0, 0);
-    tokio::task::LocalSet::new().block_on(&runtime, async {
-        let client = Client::connect(multi_paxos::protocol(), deployment).await.expect("all are ready");
-        let mut clients = Vec::new();
-        for number in 0..CLIENTS {
-            let (client, shared, told) = (client.clone(), shared.clone(), told.clone());
-            clients.push(tokio::task::spawn_local(
-                async move { ask(client, &shared, &told, number, seed).await },
-            ));
-        }
-        let (mut silent, mut last, mut done) = (0, 0, 0);
-        // Time that this process does not get is nobody's fault: its own ticks count.
-        while !clients.iter().all(|client| client.is_finished()) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            let answered = shared.answered.load(Relaxed);
-            let now = shared.now();
-            if answered != last || shared.excused.load(Relaxed) > now || shared.over.load(Relaxed) {
-                (silent, last) = (0, answered);
-            } else {
-                silent += 100;
-                longest = longest.max(silent);
-                if silent == PATIENCE.as_millis() as u64 {
-                    shared.wrong(format!("nobody was answered for {silent} ms, with one machine sick"));
-                }
-            }
-            if now / ROUND.as_millis() as u64 >= done + 2 {
-                checked += check(&client, shared, &told, done, &mut held).await;
-                done += 1;
-            }
-        }
-        let left: Vec<u64> = told.borrow().rounds.keys().copied().collect();
-        for round in left {
-            checked += check(&client, shared, &told, round, &mut held).await;
-        }
-        for (key, may) in &held {
-            let value = insist(&client, key).await;
-            if !may.contains(&value) {
-                shared.wrong(format!("{key:?} holds {value:?} at the end, and not one of {may:?}"));
-            }
-        }
-    });
-    let told = told.borrow();
-    format!(
-        "{} requests, {checked} answers checked, {} with unknown outcome, {} not done; {} keys as they were left; longest silence with one machine sick: {longest} ms",
-        told.asked,
-        told.unknown,
-        told.refused,
-        held.len()
-    )
-}
-
-async fn ask(client: Client, shared: &Shared, told: &RefCell<Told>, number: usize, seed: u64) {
-    let (mut dice, generate) = (Dice::part(seed, 1 + number as u64), commands_and_reads());
-    while !shared.over.load(Relaxed) {
-        tokio::time::sleep(Duration::from_millis(dice.below(20) as u64)).await;
-        let round = shared.now() / ROUND.as_millis() as u64;
-        let (name, mut args) = {
-            let mut told = told.borrow_mut();
-            told.asked += 1;
-            generate(&mut dice, told.asked)
-        };
-        let Value::Variant(_, _, fields) = &mut args[0] else { unreachable!("a command") };
-        let mut own = fields.to_vec();
-        if let Value::Bytes(key) = &own[0] {
-            own[0] = Value::Bytes(Bytes::from(format!("{round} {}", String::from_utf8_lossy(key))));
-        }
-        *fields = own.into();
-        let at = |told: &RefCell<Told>, note: &dyn Fn(&mut Recorder, u64)| {
-            let now = shared.began.elapsed().as_micros() as u64;
-            note(told.borrow_mut().rounds.entry(round).or_insert_with(|| Recorder::new(CLIENTS + 1)), now);
-        };
-        at(told, &|history, now| history.invoke(number, now, "submit", args[0].clone()));
-        match client.call(&name, &args).await {
-            Ok(Value::Tuple(reply)) => {
-                shared.answered.fetch_add(1, Relaxed);
-                at(told, &|history, now| history.ok(number, now, reply[0].clone()));
-            }
-            Err(CallError::NotSent(why)) => {
-                told.borrow_mut().refused += 1;
-                at(told, &|history, now| history.fail(number, now, &why));
-            }
-            other => {
-                told.borrow_mut().unknown += 1;
-                at(told, &|history, now| history.info(number, now, &format!("{other:?}")));
-            }
-        }
-    }
-}
-
-/// Reads a key, however long that takes.
-async fn insist(client: &Client, key: &Value) -> Value {
-    let get = Value::Variant(0, "Get".into(), [key.clone()].into());
-    loop {
-        if let Ok(Value::Tuple(reply)) = client.call("submit", std::slice::from_ref(&get)).await {
-            return reply[0].clone();
-        }
-    }
-}
-
-/// Checks the history of a round that is complete, and notes what its keys may hold from now on: what they hold, or what somebody wrote
-/// who does not know whether he did. Gives the number of answers.
-async fn check(
-    client: &Client,
-    shared: &Shared,
-    told: &RefCell<Told>,
-    round: u64,
-    held: &mut BTreeMap<Value, BTreeSet<Value>>,
-) -> usize {
-    let Some(mut history) = told.borrow_mut().rounds.remove(&round) else { return 0 };
-    let mut open: BTreeMap<_, &Value> = BTreeMap::new();
-    let past = history.history().clone();
-    let mut own: BTreeMap<Value, BTreeSet<Value>> = BTreeMap::new();
-    for event in &past.events {
-        match event.kind {
-            Kind::Invoke => {
-                open.insert(event.process, &event.value);
-                let Value::Variant(_, _, fields) = &event.value else { unreachable!("a command") };
-                own.entry(fields[0].clone()).or_default();
-            }
-            Kind::Ok | Kind::Fail => _ = open.remove(&event.process),
-            Kind::Info => {}
-        }
-    }
-    for command in open.values() {
-        let Value::Variant(_, name, fields) = command else { unreachable!("a command") };
-        let written = match &**name {
-            "Get" => continue,
-            "Delete" => Value::Option(None),
-            _ => Value::Option(Some(Box::new(fields[fields.len() - 1].clone()))),
-        };
-        own.get_mut(&fields[0]).expect("seen above").insert(Value::Variant(
-            0,
-            "Value".into(),
-            [written].into(),
-        ));
-    }
-    for (key, may) in &mut own {
-        let now = shared.began.elapsed().as_micros() as u64;
-        history.invoke(CLIENTS, now, "submit", Value::Variant(0, "Get".into(), [key.clone()].into()));
-        let value = insist(client, key).await;
-        history.ok(CLIENTS, shared.began.elapsed().as_micros() as u64, value.clone());
-        may.insert(value);
-    }
-    held.append(&mut own);
-    let history = history.finish();
-    match linear::check(&Store, &history) {
-        Verdict::Ok => {}
-        verdict => shared.wrong(format!("what clients were told in round {round}: {verdict}")),
-    }
-    history.events.iter().filter(|event| event.kind == Kind::Ok).count()
 }

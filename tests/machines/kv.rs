@@ -1,0 +1,187 @@
+//! Clients of MultiPaxos, whose history must be linearizable.
+
+use crate::{CLIENTS, PATIENCE, Shared};
+use anabranch::client::{CallError, Client};
+use anabranch::core::data::Bytes;
+use anabranch::core::node::Protocol;
+use anabranch::core::value::Value;
+use anabranch::deploy::Deployment;
+use anabranch_verifier::check::{Verdict, linear};
+use anabranch_verifier::history::{Kind, Recorder};
+use anabranch_verifier::random::Dice;
+use anabranch_verifier::sim::kv::{Store, commands_and_reads};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// For so long clients use the same keys. A call ends sooner, so each key's history is complete soon after.
+const ROUND: Duration = Duration::from_secs(20);
+
+/// What the clients were told.
+struct Told {
+    /// The history of each round.
+    rounds: BTreeMap<u64, Recorder>,
+    asked: u32,
+    unknown: u64,
+    refused: u64,
+}
+
+/// Clients that ask for one thing after the other until it is over. Gives a report.
+pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Shared>, seed: u64) -> String {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let told = Rc::new(RefCell::new(Told { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
+    // By key: what it may hold at the end.
+    let (mut held, mut longest, mut checked) = (BTreeMap::new(), 0, 0);
+    tokio::task::LocalSet::new().block_on(&runtime, async {
+        let client = Client::connect(protocol, deployment).await.expect("all are ready");
+        let mut clients = Vec::new();
+        for number in 0..CLIENTS {
+            let (client, shared, told) = (client.clone(), shared.clone(), told.clone());
+            clients.push(tokio::task::spawn_local(
+                async move { ask(client, &shared, &told, number, seed).await },
+            ));
+        }
+        let (mut silent, mut last, mut done) = (0, 0, 0);
+        // Time that this process does not get is nobody's fault: its own ticks count.
+        while !clients.iter().all(|client| client.is_finished()) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let answered = shared.answered.load(Relaxed);
+            let now = shared.now();
+            if answered != last || shared.excused.load(Relaxed) > now || shared.over.load(Relaxed) {
+                (silent, last) = (0, answered);
+            } else {
+                silent += 100;
+                longest = longest.max(silent);
+                if silent == PATIENCE.as_millis() as u64 {
+                    shared.wrong(format!("nobody was answered for {silent} ms, with one machine sick"));
+                }
+            }
+            if now / ROUND.as_millis() as u64 >= done + 2 {
+                checked += check(&client, shared, &told, done, &mut held).await;
+                done += 1;
+            }
+        }
+        let left: Vec<u64> = told.borrow().rounds.keys().copied().collect();
+        for round in left {
+            checked += check(&client, shared, &told, round, &mut held).await;
+        }
+        for (key, may) in &held {
+            let value = insist(&client, key).await;
+            if !may.contains(&value) {
+                shared.wrong(format!("{key:?} holds {value:?} at the end, and not one of {may:?}"));
+            }
+        }
+    });
+    let told = told.borrow();
+    format!(
+        "{} requests, {checked} answers checked, {} with unknown outcome, {} not done; {} keys as they were left; longest silence with one machine sick: {longest} ms",
+        told.asked,
+        told.unknown,
+        told.refused,
+        held.len()
+    )
+}
+
+async fn ask(client: Client, shared: &Shared, told: &RefCell<Told>, number: usize, seed: u64) {
+    let (mut dice, generate) = (Dice::part(seed, 1 + number as u64), commands_and_reads());
+    while !shared.over.load(Relaxed) {
+        tokio::time::sleep(Duration::from_millis(dice.below(20) as u64)).await;
+        let round = shared.now() / ROUND.as_millis() as u64;
+        let (name, mut args) = {
+            let mut told = told.borrow_mut();
+            told.asked += 1;
+            generate(&mut dice, told.asked)
+        };
+        let Value::Variant(_, _, fields) = &mut args[0] else { unreachable!("a command") };
+        let mut own = fields.to_vec();
+        if let Value::Bytes(key) = &own[0] {
+            own[0] = Value::Bytes(Bytes::from(format!("{round} {}", String::from_utf8_lossy(key))));
+        }
+        *fields = own.into();
+        let at = |told: &RefCell<Told>, note: &dyn Fn(&mut Recorder, u64)| {
+            let now = shared.began.elapsed().as_micros() as u64;
+            note(told.borrow_mut().rounds.entry(round).or_insert_with(|| Recorder::new(CLIENTS + 1)), now);
+        };
+        at(told, &|history, now| history.invoke(number, now, "submit", args[0].clone()));
+        match client.call(&name, &args).await {
+            Ok(Value::Tuple(reply)) => {
+                shared.answered.fetch_add(1, Relaxed);
+                at(told, &|history, now| history.ok(number, now, reply[0].clone()));
+            }
+            Err(CallError::NotSent(why)) => {
+                told.borrow_mut().refused += 1;
+                at(told, &|history, now| history.fail(number, now, &why));
+            }
+            other => {
+                told.borrow_mut().unknown += 1;
+                at(told, &|history, now| history.info(number, now, &format!("{other:?}")));
+            }
+        }
+    }
+}
+
+/// Reads a key, however long that takes.
+async fn insist(client: &Client, key: &Value) -> Value {
+    let get = Value::Variant(0, "Get".into(), [key.clone()].into());
+    loop {
+        if let Ok(Value::Tuple(reply)) = client.call("submit", std::slice::from_ref(&get)).await {
+            return reply[0].clone();
+        }
+    }
+}
+
+/// Checks the history of a round that is complete, and notes what its keys may hold from now on: what they hold, or what somebody wrote
+/// who does not know whether he did. Gives the number of answers.
+async fn check(
+    client: &Client,
+    shared: &Shared,
+    told: &RefCell<Told>,
+    round: u64,
+    held: &mut BTreeMap<Value, BTreeSet<Value>>,
+) -> usize {
+    let Some(mut history) = told.borrow_mut().rounds.remove(&round) else { return 0 };
+    let mut open: BTreeMap<_, &Value> = BTreeMap::new();
+    let past = history.history().clone();
+    let mut own: BTreeMap<Value, BTreeSet<Value>> = BTreeMap::new();
+    for event in &past.events {
+        match event.kind {
+            Kind::Invoke => {
+                open.insert(event.process, &event.value);
+                let Value::Variant(_, _, fields) = &event.value else { unreachable!("a command") };
+                own.entry(fields[0].clone()).or_default();
+            }
+            Kind::Ok | Kind::Fail => _ = open.remove(&event.process),
+            Kind::Info => {}
+        }
+    }
+    for command in open.values() {
+        let Value::Variant(_, name, fields) = command else { unreachable!("a command") };
+        let written = match &**name {
+            "Get" => continue,
+            "Delete" => Value::Option(None),
+            _ => Value::Option(Some(Box::new(fields[fields.len() - 1].clone()))),
+        };
+        own.get_mut(&fields[0]).expect("seen above").insert(Value::Variant(
+            0,
+            "Value".into(),
+            [written].into(),
+        ));
+    }
+    for (key, may) in &mut own {
+        let now = shared.began.elapsed().as_micros() as u64;
+        history.invoke(CLIENTS, now, "submit", Value::Variant(0, "Get".into(), [key.clone()].into()));
+        let value = insist(client, key).await;
+        history.ok(CLIENTS, shared.began.elapsed().as_micros() as u64, value.clone());
+        may.insert(value);
+    }
+    held.append(&mut own);
+    let history = history.finish();
+    match linear::check(&Store, &history) {
+        Verdict::Ok => {}
+        verdict => shared.wrong(format!("what clients were told in round {round}: {verdict}")),
+    }
+    history.events.iter().filter(|event| event.kind == Kind::Ok).count()
+}

@@ -1,0 +1,38 @@
+//! Network namespaces on a bridge, and the commands that partition them.
+
+use crate::must;
+
+/// This process gets the address 254 of the subnet, which is given by its first three bytes.
+pub fn add_bridge(bridge: &str, subnet: &str) {
+    must(&format!(
+        "ip link add {bridge} type bridge && ip addr add {subnet}.254/24 dev {bridge} && ip link set {bridge} up"
+    ));
+}
+
+pub fn add_machine(net: &str, bridge: &str, address: &str) {
+    must(&format!(
+        "set -e; ip netns add {net}; ip link add {net} type veth peer name eth0 netns {net}
+         ip link set {net} master {bridge} up; ip -n {net} addr add {address}/24 dev eth0
+         ip -n {net} link set eth0 up; ip -n {net} link set lo up"
+    ));
+}
+
+/// The command that applies a rule of `nft` to a machine's packets in both directions.
+pub fn filter(net: &str, rule: &str) -> String {
+    let chain = |hook: &str| format!("chain {hook}s {{ type filter hook {hook} priority 0; {rule}; }};");
+    format!(
+        "echo 'table inet f {{ {} {} }}' | nsenter --net=/run/netns/{net} nft -f -",
+        chain("input"),
+        chain("output")
+    )
+}
+
+/// The command that drops all packets between a machine and the others.
+pub fn isolate(net: &str, address: &str) -> String {
+    filter(net, &format!("ip saddr != {address} drop; ip daddr != {address} drop"))
+}
+
+/// The command that removes a machine's filters.
+pub fn heal(net: &str) -> String {
+    format!("nsenter --net=/run/netns/{net} nft flush ruleset")
+}
