@@ -167,6 +167,11 @@ impl Site<'_> {
         let mut hasher = DefaultHasher::new();
         hasher.write_u64(program);
         bundle.texts.iter().for_each(|(_, text)| hasher.write(text.as_bytes()));
+        for (_, path) in bundle.certificates(self, &self.nodes()) {
+            // Only the public part, which comes first.
+            let text = std::fs::read_to_string(path).unwrap_or_default();
+            hasher.write(text.split("PRIVATE KEY").next().unwrap_or_default().as_bytes());
+        }
         let image = self.args.image.clone().unwrap_or_else(|| format!("{}:{program:016x}", self.name()));
         Ok((image, format!("{:016x}", hasher.finish())))
     }

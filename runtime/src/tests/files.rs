@@ -176,7 +176,7 @@ fn mistakes_with_their_places() {
     check(
         "data_dir = \"data\"",
         "datadir = \"data\"",
-        "dir/two.toml:3:1: unknown key `datadir`\n  help: this file may hold `protocol`, `name`, `durability`, `data_dir`, `storage`, `events_dir`, `tls`, `insecure`, `roles`, `params`, `limits`, `syncs`, `monitor`, `compatible`, `traces`",
+        "dir/two.toml:3:1: unknown key `datadir`\n  help: this file may hold `protocol`, `name`, `durability`, `data_dir`, `storage`, `events_dir`, `tls`, `insecure`, `roles`, `params`, `limits`, `syncs`, `monitor`, `compatible`, `traces`, `installation`, `environment`, `compose`",
     );
 }
 

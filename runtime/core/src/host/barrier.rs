@@ -22,8 +22,9 @@ const CONFIRMATION: &[u8] = b"fate";
 /// The state of a node that waits at the barrier.
 #[derive(Default)]
 pub(super) struct Waiting {
-    /// By member: its boot id, and the last view that it confirmed under that id.
-    confirmed: BTreeMap<u32, (u64, u64)>,
+    /// By member: the last view that it has confirmed since its last handshake. The delayed handshake of a dead
+    /// process therefore cannot revive an abandoned view.
+    pub confirmed: BTreeMap<u32, u64>,
     /// The last view that this node confirmed.
     announced: Option<u64>,
     /// Peers whose messages were skipped without an acknowledgement. They resend those on the next connection.
@@ -75,10 +76,9 @@ impl<O: Outside> Host<O> {
     fn unconfirmed(&self) -> impl Iterator<Item = u32> {
         let view = self.view();
         self.other_members().filter(move |member| {
-            let expected = self.peers[*member as usize].boot.zip(view);
-            self.waiting.as_ref().is_some_and(|waiting| {
-                expected.is_none() || waiting.confirmed.get(member) != expected.as_ref()
-            })
+            self.waiting
+                .as_ref()
+                .is_some_and(|waiting| view.is_none() || waiting.confirmed.get(member) != view.as_ref())
         })
     }
 
@@ -92,9 +92,8 @@ impl<O: Outside> Host<O> {
     pub(super) fn hear_confirmation(&mut self, peer: u32, payload: &[u8]) {
         if let Some(waiting) = &mut self.waiting
             && let Some(Ok(view)) = payload.strip_prefix(CONFIRMATION).map(<[u8; 8]>::try_from)
-            && let Some(boot) = self.peers[peer as usize].boot
         {
-            waiting.confirmed.insert(peer, (boot, u64::from_le_bytes(view)));
+            waiting.confirmed.insert(peer, u64::from_le_bytes(view));
         }
     }
 

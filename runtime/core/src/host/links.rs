@@ -406,6 +406,9 @@ impl<O: Outside> Host<O> {
     /// given up, so that it starts anew, instead of being refused for ever.
     fn attach(&mut self, peer: u32, boot: u64, knows_us: bool, received: u64) -> Result<u64, Refusal> {
         let name = self.name().to_string();
+        if let Some(waiting) = &mut self.waiting {
+            waiting.confirmed.remove(&peer);
+        }
         let state = &mut self.peers[peer as usize];
         if state.boot != Some(boot) {
             state.acked = 0;
