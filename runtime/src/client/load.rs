@@ -37,6 +37,8 @@ pub struct LoadClient {
     poll: Poll,
     events: Events,
     options: LoadOptions,
+    /// When the first request since the last poll was submitted. Reading the clock costs as much as a request.
+    batch_at: Option<Duration>,
 }
 
 impl LoadClient {
@@ -47,7 +49,13 @@ impl LoadClient {
         options: LoadOptions,
     ) -> Result<LoadClient, ConnectError> {
         let core = Core::new(protocol, deployment)?;
-        let mut client = LoadClient { core, poll: Poll::new()?, events: Events::with_capacity(64), options };
+        let mut client = LoadClient {
+            core,
+            poll: Poll::new()?,
+            events: Events::with_capacity(64),
+            options,
+            batch_at: None,
+        };
         loop {
             if let Some(connected) = client.core.connected(options.connect_timeout) {
                 return connected.map(|()| client);
@@ -73,13 +81,13 @@ impl LoadClient {
     }
 
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named
-    /// by `by`, for requests that have one.
+    /// by `by`, for requests that have one. The timeouts of all requests between two polls start with the first of them.
     ///
     /// Unlike a [`Client`](super::Client) it holds nothing back: where machines remember sessions
     /// ([`Sessions`](anabranch_core::sessions::Sessions)), no more than [`REMEMBERED`](anabranch_core::sessions::REMEMBERED)
     /// requests should be open at once.
     pub fn submit(&mut self, tag: u16, args: &[u8], route: Option<u64>, token: u64) {
-        let now = self.core.now();
+        let now = *self.batch_at.get_or_insert_with(|| self.core.now());
         self.core.client.submit(tag, args, route, token, self.options.timeout, now);
     }
 
@@ -106,6 +114,7 @@ impl LoadClient {
     }
 
     fn turn(&mut self, wait: Duration) -> io::Result<()> {
+        self.batch_at = None;
         let registry = self.poll.registry();
         self.core.dial(|node, address| {
             let mut socket = TcpStream::connect(address)?;

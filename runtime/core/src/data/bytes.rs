@@ -107,6 +107,20 @@ impl Bytes {
         if let Repr::Short(Short(place)) = &self.0 { Some(place) } else { None }
     }
 
+    /// Appends the string to a buffer.
+    #[inline(always)]
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+        match &self.0 {
+            // A copy of a constant length needs no call.
+            Repr::Short(Short(place)) => {
+                let end = out.len() + usize::from(place[Bytes::IN_PLACE]);
+                out.extend_from_slice(place);
+                out.truncate(end);
+            }
+            Repr::Long(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+
     /// Whether one is a copy of the other. Rows are compared whenever they are written over, and a column may hold a gigabyte.
     #[inline]
     fn shares(&self, other: &Bytes) -> bool {

@@ -168,15 +168,7 @@ impl Data for Bytes {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.len() as u64, out);
-        let end = out.len() + self.len();
-        match self.in_place() {
-            // A copy of a known length is no call.
-            Some(place) => {
-                out.extend_from_slice(place);
-                out.truncate(end);
-            }
-            None => out.extend_from_slice(self),
-        }
+        self.append_to(out);
     }
     #[inline]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {

@@ -24,6 +24,7 @@ use crate::sessions::{REMEMBERED, REMEMBERED_FOR};
 use crate::wire::Reader;
 use alarms::{Alarm, Alarms};
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -139,8 +140,8 @@ struct Pending {
     tries: u32,
     /// How often it got no answer in time.
     repeats: u32,
-    /// If it is traced.
-    cause: Option<Cause>,
+    /// If it is traced: the number that it had first.
+    traced: Option<NonZeroU64>,
     since: Duration,
     deadline: Duration,
     /// When it is repeated, if it is.
@@ -174,7 +175,7 @@ pub struct Client<S> {
     lags: bool,
     open: usize,
     /// How long answers take, on average of late.
-    usual: Duration,
+    usual_ns: u64,
     alarms: Alarms,
     /// By role: the instance that last seemed to be in charge.
     preferred: Vec<u32>,
@@ -192,6 +193,11 @@ pub struct Client<S> {
 
 /// Longer than anybody waits, and short enough to be added to any clock.
 const FOR_EVER: Duration = Duration::from_hours(100 * 365 * 24);
+
+/// Enough for [`FOR_EVER`].
+fn nanos(time: Duration) -> u64 {
+    time.as_nanos() as u64
+}
 
 /// Which instance is asked first. It may redirect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -307,7 +313,7 @@ impl<S: Sock> Client<S> {
                 && protocol.requests().iter().any(|request| request.resend),
             lags: false,
             open: 0,
-            usual: Duration::ZERO,
+            usual_ns: 0,
             alarms: Alarms::default(),
             // So that instance 0 is next.
             turn: u32::MAX,
@@ -343,7 +349,7 @@ impl<S: Sock> Client<S> {
             numbers_tell_time: self.numbers_tell_time,
             lags: false,
             open: 0,
-            usual: Duration::ZERO,
+            usual_ns: 0,
             alarms: Alarms::default(),
             preferred: self.preferred.clone(),
             turn: self.turn,
@@ -593,19 +599,25 @@ impl<S: Sock> Client<S> {
         let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
         let deadline = now + patience;
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
-        let trace = u128::from(self.session) << 64 | u128::from(number);
+        // The usual case of `send`, before the request is stored.
+        let remote = self.remote(node);
+        let sent = remote.takes() && remote.waiting.is_empty() && !traced && self.thread.is_none();
+        if sent {
+            self.remote(node).stream.headed(&[], false);
+            self.write(number, tag, node, &args);
+        }
         let fresh = Pending {
             token,
             tag,
             node,
             named: if let To::Instance(instance) = to { Some(instance) } else { None },
-            sent: false,
+            sent,
             resend,
             watched,
             args,
             tries: 0,
             repeats: 0,
-            cause: traced.then_some(Cause { trace, span: 0 }),
+            traced: NonZeroU64::new(number).filter(|_| traced),
             since: now,
             deadline,
             retry_at: None,
@@ -614,16 +626,20 @@ impl<S: Sock> Client<S> {
         if resend {
             self.repeat_later(number, now);
         }
-        self.send(number);
+        if !sent {
+            self.send(number);
+        }
     }
 
     /// Has a request repeated if its answer is late. A long one may take longer, and costs more to repeat.
     fn repeat_later(&mut self, number: u64, now: Duration) {
-        let usual = self.usual;
+        let usual_ns = self.usual_ns;
         let Some(pending) = self.pending_mut(number) else { return };
-        let travel = (PER_BYTE * pending.args.len() as u32).min(pending.deadline.saturating_sub(now) / 2);
-        let patience = RETRY_AFTER.max(4 * usual) * (1 << pending.repeats.min(4));
-        self.retry_at(number, now + patience.max(travel));
+        // Multiplying a `Duration` costs a division.
+        let travel = (nanos(PER_BYTE) * pending.args.len() as u64)
+            .min(nanos(pending.deadline.saturating_sub(now)) / 2);
+        let patience = nanos(RETRY_AFTER).max(4 * usual_ns) << pending.repeats.min(4);
+        self.retry_at(number, now + Duration::from_nanos(patience.max(travel)));
     }
 
     /// The number of the next request.
@@ -632,6 +648,7 @@ impl<S: Sock> Client<S> {
     }
 
     /// Gives a request the next number.
+    #[inline(always)]
     fn queue(&mut self, pending: Pending) {
         self.alarms.push((pending.deadline, self.next_number(), Alarm::Deadline));
         self.pending.push_back(Some(pending));
@@ -685,12 +702,14 @@ impl<S: Sock> Client<S> {
     /// Sends a request that keeps its arguments, or lets it wait for its node.
     fn send(&mut self, number: u64) {
         let Some(pending) = self.pending_mut(number) else { return };
-        let (node, tag, cause, tries) = (pending.node, pending.tag, pending.cause, pending.tries);
+        let (node, tag, traced, tries) = (pending.node, pending.tag, pending.traced, pending.tries);
         let args = pending.args.clone();
         let remote = self.remote(node);
         if !remote.takes() || !remote.waiting.is_empty() {
             return remote.waiting.push(number);
         }
+        let cause = traced
+            .map(|first| Cause { trace: u128::from(self.session) << 64 | u128::from(first.get()), span: 0 });
         let Some(head) = self.head(node, cause) else {
             let name = &self.remote(node).name;
             let why = format!(
@@ -717,6 +736,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
+    #[inline]
     fn write(&mut self, number: u64, tag: u16, node: u32, args: &Bytes) {
         let (low, soft) = (self.first, FRAME.min(self.frame_bytes));
         let remote = self.remote(node);
@@ -729,11 +749,10 @@ impl<S: Sock> Client<S> {
         if fresh {
             payload.extend_from_slice(&low.to_le_bytes());
         }
-        payload.extend_from_slice(&number.to_le_bytes());
-        payload.extend_from_slice(&tag.to_le_bytes());
-        payload.extend_from_slice(&(args.len() as u32).to_le_bytes());
+        let head = u128::from(number) | u128::from(tag) << 64 | u128::from(args.len() as u32) << 80;
+        payload.extend_from_slice(&head.to_le_bytes()[..14]);
         if args.len() < Tail::LEAST {
-            payload.extend_from_slice(args);
+            args.append_to(payload);
         } else {
             stream.put_shared(Kind::Requests, &[Tail::new(args.clone())], usize::MAX, false);
             stream.close(false);
@@ -741,11 +760,19 @@ impl<S: Sock> Client<S> {
         remote.dirty = true;
     }
 
+    #[inline(always)]
     fn complete(&mut self, number: u64, outcome: Result<Bytes, CallError<Bytes>>) {
-        self.tell(number, if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) { HEARD } else { LEFT });
-        let Some(pending) = self.take_out(number) else { return };
+        let Some(&mut Pending { token, watched, .. }) = self.pending_mut(number) else { return };
+        if watched {
+            self.tell(
+                number,
+                if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) { HEARD } else { LEFT },
+            );
+        }
+        self.pending[(number - self.first) as usize] = None;
+        self.advance_window();
         self.open -= 1;
-        self.done.push(Completion { token: pending.token, outcome });
+        self.done.push(Completion { token, outcome });
     }
 
     /// Tells the node that watches a request what became of it. The word follows the request, also over another connection.
@@ -786,11 +813,16 @@ impl<S: Sock> Client<S> {
     fn take_out(&mut self, number: u64) -> Option<Pending> {
         let at = number.checked_sub(self.first)?;
         let pending = self.pending.get_mut(at as usize)?.take()?;
+        self.advance_window();
+        Some(pending)
+    }
+
+    #[inline]
+    fn advance_window(&mut self) {
         while let Some(None) = self.pending.front() {
             self.pending.pop_front();
             self.first += 1;
         }
-        Some(pending)
     }
 
     /// Closes frames and writes.

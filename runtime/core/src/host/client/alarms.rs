@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -18,38 +19,47 @@ type Due = (Duration, u64, Alarm);
 
 #[derive(Default)]
 pub(super) struct Alarms {
-    /// By kind.
-    in_order: [VecDeque<Due>; 2],
+    /// By kind: a time, and the requests that are due then. Requests that are submitted together share an entry.
+    in_order: [VecDeque<(Duration, Range<u64>)>; 2],
     others: BinaryHeap<Reverse<Due>>,
 }
 
 impl Alarms {
-    #[inline]
-    pub fn push(&mut self, due: Due) {
-        let queue = &mut self.in_order[due.2 as usize];
-        match queue.back().is_none_or(|last| *last <= due) {
-            true => queue.push_back(due),
-            false => self.others.push(Reverse(due)),
+    #[inline(always)]
+    pub fn push(&mut self, due @ (at, number, alarm): Due) {
+        let queue = &mut self.in_order[alarm as usize];
+        match queue.back_mut() {
+            Some((last, numbers)) if *last == at && numbers.end == number => numbers.end += 1,
+            Some((last, numbers)) if (*last, numbers.end) > (at, number) => self.others.push(Reverse(due)),
+            _ => queue.push_back((at, number..number + 1)),
         }
     }
 
     /// The earliest.
     #[inline]
     pub fn first(&self) -> Option<Due> {
-        let [retries, deadlines] = &self.in_order;
-        let earlier = |a: Option<&Due>, b: Option<Due>| match (a, b) {
-            (Some(&a), Some(b)) => Some(a.min(b)),
-            (a, b) => b.or(a.copied()),
-        };
-        earlier(retries.front(), earlier(deadlines.front(), self.others.peek().map(|due| due.0)))
+        let earlier = |a: Option<Due>, b: Option<Due>| a.zip(b).map_or(a.or(b), |(a, b)| Some(a.min(b)));
+        earlier(
+            self.front(Alarm::Retry),
+            earlier(self.front(Alarm::Deadline), self.others.peek().map(|due| due.0)),
+        )
     }
 
-    /// Removes what [`Alarms::first`] gave.
+    fn front(&self, alarm: Alarm) -> Option<Due> {
+        self.in_order[alarm as usize].front().map(|(at, numbers)| (*at, numbers.start, alarm))
+    }
+
+    /// Removes what [`Alarms::first`] gave. It may also remove alarms of requests before `oldest`, which have completed.
     #[inline]
-    pub fn remove(&mut self, first: Due) {
-        if self.in_order[first.2 as usize].pop_front_if(|front| *front == first).is_none() {
+    pub fn remove(&mut self, first @ (.., alarm): Due, oldest: u64) {
+        if self.front(alarm) != Some(first) {
             self.others.pop();
+            return;
         }
+        self.in_order[alarm as usize].pop_front_if(|(_, numbers)| {
+            numbers.start = oldest.max(numbers.start + 1);
+            numbers.start >= numbers.end
+        });
     }
 }
 
@@ -70,7 +80,17 @@ mod tests {
             }
             let first = alarms.first();
             assert_eq!(first, heap.pop().map(|due| due.0));
-            first.into_iter().for_each(|first| alarms.remove(first));
+            first.into_iter().for_each(|first| alarms.remove(first, 0));
         }
+    }
+
+    #[test]
+    fn only_completed_requests_of_a_batch_are_skipped() {
+        let (mut alarms, due) = (Alarms::default(), |number| (Duration::ZERO, number, Alarm::Deadline));
+        (0..10).for_each(|number| alarms.push(due(number)));
+        alarms.remove(due(0), 7);
+        assert_eq!(alarms.first(), Some(due(7)));
+        alarms.remove(due(7), 12);
+        assert_eq!(alarms.first(), None);
     }
 }

@@ -61,7 +61,7 @@ impl<S: Sock> Client<S> {
             if !stale && at > now {
                 break;
             }
-            self.alarms.remove(first);
+            self.alarms.remove(first, self.first);
             if stale {
                 continue;
             }

@@ -1,7 +1,6 @@
 //! What nodes say to a client: handshakes, answers, redirects.
 
-use super::{ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote};
-use crate::data::Bytes;
+use super::{ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, nanos};
 use crate::host::conn::{Fill, Sock};
 use crate::node::NodeIndex;
 use crate::session::attach;
@@ -189,24 +188,25 @@ impl<S: Sock> Client<S> {
             let _tag = input.take(2)?;
             let kind = input.take(1)?[0];
             let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
-            let content = input.take(len as usize)?;
+            let content = input.take_bytes(len as usize)?;
             match kind {
                 0 => {
                     if let Some(pending) = self.pending_mut(number) {
                         let (tag, node, tries) = (pending.tag, pending.node, pending.tries);
-                        let took = now.saturating_sub(pending.since);
-                        self.usual = (7 * self.usual + took) / 8;
+                        let took = nanos(now).saturating_sub(nanos(pending.since));
+                        self.usual_ns = (7 * self.usual_ns + took) / 8;
                         if tries > 0 {
                             // Whoever it went to last seems to be in charge.
                             self.prefer(tag, node);
                         }
                     }
-                    self.complete(number, Ok(Bytes::copy_from_slice(content)));
+                    self.complete(number, Ok(content));
                 }
-                1 => self.complete(number, Err(CallError::Refused(Bytes::copy_from_slice(content)))),
+                1 => self.complete(number, Err(CallError::Refused(content))),
                 2 => {
-                    let instance =
-                        u32::from_le_bytes(content.try_into().map_err(|_| WireError::Invalid("redirect"))?);
+                    let instance = u32::from_le_bytes(
+                        content[..].try_into().map_err(|_| WireError::Invalid("redirect"))?,
+                    );
                     self.redirected(number, instance, now);
                 }
                 _ => return Err(WireError::Invalid("answer")),
