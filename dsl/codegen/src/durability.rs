@@ -136,6 +136,7 @@ impl Cx<'_> {
                             __core::code::log(&mut self.__log, #tag, __core::code::PUT);
                             #(__core::data::Data::encode(&__r.#fields, &mut self.__log);)*
                         }
+                        if __out.discards_events { continue; }
                     },
                 ),
             };

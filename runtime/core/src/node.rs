@@ -197,6 +197,8 @@ pub struct Outbox {
     pub calls: Batch,
     /// Matches of rules that were given up since their arithmetic had no value ([`crate::arith`]).
     pub lost: crate::arith::Lost,
+    /// Whether nobody reads `events`, so that a node may leave it empty.
+    pub discards_events: bool,
     /// Of compiled code, within a tick: what is still to be copied.
     pub(crate) late: crate::code::Late,
     /// Long runs of messages to several nodes, which stand in none of their batches. `None` unless a host takes them so.

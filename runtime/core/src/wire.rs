@@ -55,6 +55,10 @@ impl<'a> Reader<'a> {
             self.rest = &self.rest[n..];
             return Ok(Bytes::beginning_of(place, n));
         }
+        self.take_long_or_last(n)
+    }
+    #[inline(never)]
+    fn take_long_or_last(&mut self, n: usize) -> Result<Bytes, WireError> {
         let part = self.take(n)?;
         Ok(match self.shared {
             Some((whole, short)) if n > short => whole.slice_ref(part),

@@ -170,7 +170,7 @@ impl Data for Bytes {
         put_varint(self.len() as u64, out);
         self.append_to(out);
     }
-    #[inline]
+    #[inline(always)]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
         let len = input.length()?;
         input.take_bytes(len)

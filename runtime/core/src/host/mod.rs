@@ -935,6 +935,7 @@ impl<O: Outside> Host<O> {
     /// Runs a macro-step on what is in the inbox, and further ones on what the node sends to itself.
     fn steps<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
         self.out.shared = (!L::READS_BATCHES).then(Vec::new);
+        self.out.discards_events = !L::READS_BATCHES && !self.outside.listens();
         self.head.clear();
         if let Some(cause) = self.cause {
             self.head.extend(cause.bytes());

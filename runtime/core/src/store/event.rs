@@ -74,7 +74,7 @@ impl<R: Hash + Ord> EventSet<R> {
         EventSet { rows: Vec::with_capacity(rows), ..Self::default() }
     }
     /// Adds an event; false if it was there.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, row: R) -> bool {
         self.only = None;
         if self.ascending == self.rows.len() && self.rows.last().is_none_or(|last| ascend(last, &row)) {
@@ -82,6 +82,10 @@ impl<R: Hash + Ord> EventSet<R> {
             self.ascending += 1;
             return true;
         }
+        self.insert_unordered(row)
+    }
+    #[inline(never)]
+    fn insert_unordered(&mut self, row: R) -> bool {
         if self.rows.len() <= FEW {
             if self.rows.contains(&row) {
                 return false;
@@ -101,6 +105,10 @@ impl<R: Hash + Ord> EventSet<R> {
     /// Moves all rows of a list here.
     #[inline(never)]
     pub fn take(&mut self, rows: &mut Vec<R>) {
+        if self.rows.is_empty() && rows.is_sorted_by(|first, second| ascend(first, second)) {
+            (self.only, self.ascending) = (None, rows.len());
+            return std::mem::swap(&mut self.rows, rows);
+        }
         rows.drain(..).for_each(|row| _ = self.insert(row));
     }
     /// Whether a row is there.

@@ -40,6 +40,9 @@ pub struct Line<R> {
 
 /// So many gaps are left alone.
 const GAPS: usize = 256;
+/// Places for each row that are tolerated besides. While a broadcast waits for its last acknowledgements, only one
+/// row for each message is left, and moving those apart would be wasted.
+const SPARSE: usize = 8;
 
 impl<R> Default for Line<R> {
     fn default() -> Self {
@@ -181,7 +184,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
         if self.places.is_empty() {
             self.latest = 0;
         }
-        if self.places.len() - self.head > 2 * self.held + GAPS {
+        if self.places.len() - self.head > SPARSE * self.held + GAPS {
             self.thin_out();
         }
         self.apart.rest(most);
@@ -203,7 +206,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
     /// The gaps are behind rows that wait much longer: those stand apart.
     #[cold]
     fn thin_out(&mut self) {
-        while self.places.len() - self.head > 2 * self.held + GAPS / 2 {
+        while self.places.len() - self.head > SPARSE * self.held + GAPS / 2 {
             let place = &mut self.places[self.head];
             if let Some(row) = place.row.take() {
                 self.held -= 1;
