@@ -75,6 +75,8 @@ fn count(protocol: &str, clients: &str) -> Result<u64> {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--collect-atstart=no", "--toggle-collect=anabranch_budgets::counted*"])
         .arg(format!("--callgrind-out-file={}", profile.display()))
+        // Callgrind counts `rep movsb` once for each byte.
+        .env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=1000000000")
         .arg(program)
         .args(["--run", protocol, clients])
         .output()

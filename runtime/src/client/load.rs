@@ -104,7 +104,10 @@ impl LoadClient {
             };
             self.turn(wait)?;
             if !self.core.client.done.is_empty() {
-                done.append(&mut self.core.client.done);
+                match done.is_empty() {
+                    true => std::mem::swap(done, &mut self.core.client.done),
+                    false => done.append(&mut self.core.client.done),
+                }
                 return Ok(());
             }
             if Instant::now() >= until {

@@ -545,6 +545,7 @@ impl<S: Sock> Client<S> {
     }
 
     /// The same without a copy of the arguments.
+    #[inline]
     pub fn submit_shared(
         &mut self,
         tag: u16,

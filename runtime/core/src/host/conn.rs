@@ -268,12 +268,18 @@ impl<S: Sock> Conn<S> {
             // A frame under way is finished first: with its stream's other bytes, to keep it simple.
             let side = Some(&self.side[..]).filter(|side| !side.is_empty());
             let (before, behind) = if self.within { (None, side) } else { (side, None) };
-            let body = stream.as_deref().map(Stream::pieces).into_iter().flatten();
             let (mut slices, mut count, mut offered) = ([IoSlice::new(&[]); SLICES], 0, 0);
-            for piece in before.into_iter().chain(body).chain(behind).take(SLICES) {
-                slices[count] = IoSlice::new(piece);
-                (count, offered) = (count + 1, offered + piece.len());
+            let mut offer = |piece| {
+                if let Some(slice) = slices.get_mut(count) {
+                    *slice = IoSlice::new(piece);
+                    (count, offered) = (count + 1, offered + slice.len());
+                }
+            };
+            before.into_iter().for_each(&mut offer);
+            if let Some(stream) = stream.as_deref() {
+                stream.pieces().take(SLICES).for_each(&mut offer);
             }
+            behind.into_iter().for_each(&mut offer);
             let n = match self.sock.write(&slices[..count]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(n) => n,

@@ -136,18 +136,22 @@ impl<O: Outside> Host<O> {
         }
         for reply in replies {
             let (kind, bytes) = match &reply.answer {
-                Answer::Reply(bytes) => (0u8, &bytes[..]),
-                Answer::Refuse(bytes) => (1, &bytes[..]),
-                Answer::Redirect(instance) => (2, &instance.to_le_bytes()[..]),
+                Answer::Reply(bytes) => (0u8, bytes),
+                Answer::Refuse(bytes) => (1, bytes),
+                Answer::Redirect(instance) => (2, &Bytes::copy_from_slice(&instance.to_le_bytes())),
             };
-            let mut head = [0; 15];
-            head[..8].copy_from_slice(&reply.req.number.to_le_bytes());
-            head[8..10].copy_from_slice(&reply.request.to_le_bytes());
-            head[10] = kind;
-            head[11..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
+            let rest = u64::from(reply.request) | u64::from(kind) << 16 | u64::from(bytes.len() as u32) << 24;
+            let words = (u128::from(reply.req.number) | u128::from(rest) << 64).to_le_bytes();
+            let head = &words[..15];
             let tag = usize::from(reply.request);
             client.waits |= kind == 2 || !self.config.early_answers.get(tag).is_some_and(|early| *early);
-            self.counters.frames_out += stream.put(Kind::Replies, &head, soft, self.pressed);
+            if stream.has_room(head.len() + bytes.len(), soft) {
+                let payload = stream.payload(Kind::Replies);
+                payload.extend_from_slice(head);
+                bytes.append_to(payload);
+                continue;
+            }
+            self.counters.frames_out += stream.put(Kind::Replies, head, soft, self.pressed);
             self.counters.frames_out += stream.go_on(Kind::Replies, bytes, soft, self.pressed);
         }
         self.counters.replies_out += replies.len() as u64;

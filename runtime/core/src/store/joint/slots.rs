@@ -1,13 +1,14 @@
 //! Where the entries of a [`Joint`](super::Joint) map are.
 //!
-//! Entries stand in slots, which are taken again as soon as they are free: those of keys that come and go stay
-//! near. While there are few, a key's slot is said by a cell, chosen by some bits of the key; only keys whose cell
+//! Entries stand in slots, which are reused in the order in which they were freed: keys that come and go in order then
+//! walk through memory in order. While there are few, a key's slot is said by a cell, chosen by some bits of the key; only keys whose cell
 //! is another's are in a map. So keys that count up, as ids do, are found, made and closed by one load and
 //! one comparison. Beyond that all keys are in the map, and the cells remember those that were found last.
 
 use super::super::map::{Map, hash_of};
 use super::super::words::{Words, hash_by};
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::hash::Hash;
 
 /// A key with its entry, or a free place.
@@ -23,7 +24,7 @@ pub struct Slots<K, E> {
     /// Slots of keys that no cell owns; of all keys if `many`.
     index: Index<K>,
     slots: Vec<Slot<K, E>>,
-    free: Vec<u32>,
+    free: VecDeque<u32>,
     /// By some bits of a key: the slot of the one that owns the cell or, if `many`, of the latest that was found.
     /// Never a free slot that had just that key.
     cells: Vec<Cell<u32>>,
@@ -85,7 +86,7 @@ impl<K, E> Default for Slots<K, E> {
         Slots {
             index: Index { by_key: Map::default(), by_hash: Map::default() },
             slots: Vec::new(),
-            free: Vec::new(),
+            free: VecDeque::new(),
             cells: vec![Cell::new(NONE); LEAST],
             many: false,
         }
@@ -172,7 +173,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     /// A slot for a key.
     #[inline(always)]
     fn take(&mut self, key: K) -> u32 {
-        match self.free.pop() {
+        match self.free.pop_front() {
             Some(at) => {
                 self.slots[at as usize].key = key;
                 at
@@ -216,7 +217,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         if self.many || !owned {
             self.index.remove(key);
         }
-        self.free.push(at as u32);
+        self.free.push_back(at as u32);
         if self.slots.len() > FEW && self.index.is_empty() {
             *self = Slots::default();
         }

@@ -85,7 +85,8 @@ impl<R: Hash + Eq + Clone> Line<R> {
             self.places.push(Place { row: Some(row), due: self.due });
             self.held += 1;
         } else {
-            self.stand_apart(number, row);
+            // With a clone, the usual path keeps the row in registers.
+            self.stand_apart(number, row.clone());
         }
         Handle(number)
     }
