@@ -120,7 +120,7 @@ pub enum Tool {
     Verify(Box<Verify>),
     /// Replay a saved counterexample step by step
     Replay(Replay),
-    /// Measure throughput, latency and CPU time on loopback with closed-loop clients
+    /// Measure throughput, latency and CPU time with closed-loop clients
     ///
     /// With several protocols, the first is the original and the others are scaled versions of it. They are measured in
     /// turn, and compared by measured throughput and by the CPU time of the busiest node.

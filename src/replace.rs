@@ -70,7 +70,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         Format::Text => {
             println!("{name} will start with empty state the next time it is started");
             if !with.is_empty() {
-                println!("so will the nodes that share fate with it: {}", with.join(", "));
+                println!("so must the nodes that share fate with it: {}", with.join(", "));
             }
             if !elsewhere.is_empty() {
                 println!(

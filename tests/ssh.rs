@@ -166,4 +166,15 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     assert!(scaled("speculative").starts_with("the running version is not compatible"));
     let client = file.replace(".toml", ".client.toml");
     assert_eq!(said(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");
+
+    // This is how an earlier release stops a host, before a rollback.
+    let stop = r#"pid=$(cat pid); kill $pid; while [ -e /proc/$pid/cwd ]; do sleep 0.1; done"#;
+    said(
+        &Command::new("sh")
+            .args(["-c", stop])
+            .current_dir(dir.join(other).join("anabranch/orders"))
+            .output()
+            .expect("sh starts"),
+    );
+    assert!(TcpStream::connect((other, 7000)).is_err(), "its node still runs");
 }

@@ -118,4 +118,7 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
         );
     }
     assert!(update("=\n").trim_end().ends_with("`sh update.sh restart` otherwise."));
+    dir.run("rm out/tls/proxy.1.pem");
+    let said = update("");
+    assert!(said.starts_with("tls/proxy.1.pem is missing") && !said.contains("down"), "{said}");
 }

@@ -53,7 +53,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         (instance.name.clone(), commands.into())
     };
     let steps: Vec<_> = site.instances.iter().map(step).collect();
-    update::put_script(site, &site.fill(include_str!("compose.sh.in"), &values), &steps)
+    update::put_script(site, &bundle, &site.fill(include_str!("compose.sh.in"), &values), &steps)
 }
 
 /// The subnet, and the address of each node in it.

@@ -167,5 +167,5 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
             }
         }
     }
-    update::put_script(site, &site.fill(include_str!("kubernetes.sh.in"), &values), &steps)
+    update::put_script(site, bundle, &site.fill(include_str!("kubernetes.sh.in"), &values), &steps)
 }

@@ -40,6 +40,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
         |node: &NodeIndex| !site.deployment.is_spare(*node) || up.iter().any(|one| one.nodes.contains(node));
     for step in [&down[..]].into_iter().chain(up.chunks(1)) {
         let stopped: Vec<_> = hosts.iter_mut().map(|host| host.stop(step)).collect::<Result<_>>()?;
+        let started = Instant::now();
         for (host, instances) in hosts.iter().zip(&stopped) {
             host.start(instances)?;
         }
@@ -47,7 +48,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
             let nodes: Vec<NodeIndex> =
                 instances.iter().flat_map(|one| remote.host.share(one)).filter(is_awaited).collect();
             if !nodes.is_empty() {
-                wait(site, remote, &nodes)?;
+                wait(site, remote, &nodes, started)?;
                 println!("{}: {} ready", remote.host.name, site.node_names(&nodes).join(", "));
             }
         }
@@ -100,13 +101,17 @@ fn is_ready(site: &Site<'_>, node: NodeIndex) -> bool {
     stats(site, node).is_some_and(|stats| stats.ready)
 }
 
-fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex]) -> Result<()> {
+fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex], started: Instant) -> Result<()> {
+    // An older process at the node's address belongs to another installation.
+    let is_ours =
+        |stats: NodeStats| stats.ready && u128::from(stats.uptime_ms) <= started.elapsed().as_millis();
     let until = Instant::now() + READY_TIMEOUT;
-    while let Some(&node) = nodes.iter().find(|&&node| !is_ready(site, node)) {
+    while let Some(&node) = nodes.iter().find(|&&node| !stats(site, node).is_some_and(is_ours)) {
         if Instant::now() > until {
             return Err(CommandError::failure(format!(
                 "{} on {} is not ready after {} s, so no further instance was restarted\n  \
-                 help: its log output is in `{}/log` on that host\n{}",
+                 help: if you have changed an address, run `member move` first, or stop all nodes with `--stop`. \
+                 The log output is in `{}/log` on that host\n{}",
                 site.deployment.node_name(node),
                 remote.host.name,
                 READY_TIMEOUT.as_secs(),

@@ -66,5 +66,5 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         (instance.name.clone(), commands)
     };
     let steps: Vec<_> = site.instances.iter().map(step).collect();
-    update::put_script(site, &site.fill(include_str!("systemd.sh.in"), &values), &steps)
+    update::put_script(site, &bundle, &site.fill(include_str!("systemd.sh.in"), &values), &steps)
 }

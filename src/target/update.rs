@@ -3,6 +3,7 @@
 //! Every installed node carries a *stamp*: a hash of all that nodes must agree on, its version, and the versions that
 //! its deployment file calls compatible. Comparing stamps needs no connection to the nodes.
 
+use super::bundle::Bundle;
 use super::{Site, shell_word};
 use crate::exit::Result;
 use anabranch::core::data::StableHasher;
@@ -39,12 +40,24 @@ pub(super) fn are_compatible(one: &str, other: &str) -> bool {
 }
 
 /// Writes `update.sh`, and prints how to run it. `functions` are the target's; `steps` say what to update, and how.
-pub(super) fn put_script(site: &Site<'_>, functions: &str, steps: &[(String, Vec<String>)]) -> Result<()> {
+pub(super) fn put_script(
+    site: &Site<'_>,
+    bundle: &Bundle,
+    functions: &str,
+    steps: &[(String, Vec<String>)],
+) -> Result<()> {
     let step = |(what, commands): &(String, Vec<String>)| {
         format!("\necho {}\n{}\nwait_ready\n", shell_word(&format!("updating {what}")), commands.join("\n"))
     };
     let commands: String = steps.iter().map(step).collect();
-    let values = [("stamp", &*stamp(site)), ("functions", functions), ("steps", commands.trim_end())];
+    let certificates =
+        Vec::from_iter(bundle.certificates(site, &site.nodes()).into_iter().map(|(file, _)| file)).join(" ");
+    let values = [
+        ("certificates", &*certificates),
+        ("stamp", &*stamp(site)),
+        ("functions", functions),
+        ("steps", commands.trim_end()),
+    ];
     site.put("update.sh", &site.fill(include_str!("update.sh.in"), &values))?;
     println!("sh {}", shell_word(&site.out().join("update.sh").to_string_lossy()));
     println!(

@@ -1,7 +1,7 @@
 //! The critical path of PBFT (Castro and Liskov, OSDI 1999), with four replicas. A benchmark, not for deployment: it has
 //! no view change or checkpoints, and its MACs only consume time.
 //!
-//! **Only crash faults are verified.** Neither the verifier nor the rewriter models Byzantine faults, and messages
+//! **Only crash faults are verified,** by comparing each scaled protocol with this one. Neither the verifier nor the rewriter models Byzantine faults, and messages
 //! between the parts of a replica carry no MAC. The log is never trimmed; the MACs limit how fast it grows.
 
 /// Stands in for a MAC under the key of `from` and `to`: about 2 microseconds.

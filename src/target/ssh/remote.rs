@@ -2,7 +2,7 @@
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. A plain file `pid`
-//! belongs to the single supervisor of an earlier release. A host needs only a shell with the usual tools.
+//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. A host needs only a shell with the usual tools.
 
 use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, STORAGE_TLS};
@@ -23,6 +23,11 @@ stop() {
         rm -f "$file"
     done
 }
+"#;
+
+/// An earlier release stops only the process in `pid`, so a rollback needs one there that stops the supervisors.
+const GUARD: &str = r#"trap 'stop pid.*; exit' TERM
+while sleep 1 && [ "$(cat pid)" = $$ ]; do :; done
 "#;
 
 pub(super) struct Remote<'a> {
@@ -55,6 +60,7 @@ impl<'a> Remote<'a> {
             self.run(&format!("cd; umask 077; cat > {directory}/{name}.new"), content)
         };
         put("program", Input::File(&self.site.program))?;
+        put("guard.sh", Input::Text(&format!("{FUNCTIONS}{GUARD}")))?;
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
         }
@@ -63,7 +69,11 @@ impl<'a> Remote<'a> {
         }
         let said = self.script(
             r#"chmod 700 program.new
-            for file in pid pid.*; do if running "$file"; then echo "stamp=$(cat "stamp${file#pid}" 2>/dev/null)"; fi; done"#,
+            for file in pid pid.*; do
+                if running "$file" && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
+                    echo "stamp=$(cat "stamp${file#pid}" 2>/dev/null)"
+                fi
+            done"#,
         )?;
         let stamps = said.lines().filter_map(|line| line.strip_prefix("stamp="));
         self.stamps = stamps.map(|stamp| (!stamp.is_empty()).then(|| stamp.into())).collect();
@@ -105,6 +115,7 @@ impl<'a> Remote<'a> {
                 update::stamp(self.site)
             );
         }
+        script += "\nif ! running pid; then\nnohup sh guard.sh </dev/null >/dev/null 2>&1 &\necho $! | tee guard >pid\nfi";
         if instances.is_empty() { Ok(()) } else { self.script(&script).map(drop) }
     }
 
