@@ -16,7 +16,7 @@ const LEGEND: [&str; 4] = [
      Parentheses give the range over the rounds.",
     "Derived op/s is the inverse of that CPU time. It ignores the network. As run, all nodes shared this machine.",
     "Published figures were measured on a cluster, by Chu et al. (SIGMOD 2024; PBFT: PaPoC 2024).",
-    "A searched plan comes from the search of `anabranch scale`, with costs estimated from the rules, for as many nodes as \
+    "The plan of `scale` is what `anabranch scale` has found for as many nodes as \
      five partitions take. Unlike the published plans, it may partition the node that clients call.",
 ];
 

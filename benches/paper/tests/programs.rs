@@ -59,8 +59,7 @@ responds! {
 
 responds! {
     paxos::paper_paxos,
-    paper_paxos_scaled::paper_paxos_scaled,
-    paper_paxos_searched::paper_paxos_searched;
+    paper_paxos_scaled::paper_paxos_scaled;
     [2, 3, 3]; n => write(payload(n)) == payload(n - 1)
 }
 
