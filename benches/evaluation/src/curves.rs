@@ -49,8 +49,8 @@ pub fn run(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
             [
                 ("Program", format!("`{}`, {}", pair.name, setup.label)),
                 ("Each node", describe(slice)),
-                ("Peak op/s", thousands(peak.x)),
-                ("Median latency at the peak", format!("{:.1} ms", peak.y)),
+                ("Highest op/s measured", thousands(peak.x)),
+                ("Its median latency", format!("{:.1} ms", peak.y)),
             ],
         );
         curves.push(Line { name: setup.label.clone(), points, is_joined: true });

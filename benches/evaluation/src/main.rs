@@ -96,6 +96,8 @@ fn main() -> ExitCode {
         println!("{USAGE}");
     } else if options.list {
         parts.iter().for_each(|part| println!("{}", part.name));
+    } else if parts.is_empty() {
+        return usage_error("`--skip` leaves no part to run");
     } else {
         return evaluate(&options, &parts).unwrap_or_else(|error| {
             eprintln!("error: cannot write to {}: {error}", options.out.display());

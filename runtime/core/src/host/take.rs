@@ -541,10 +541,9 @@ impl<O: Outside> Host<O> {
                     self.note_refusal(peer, format!("it is told: {refusal}"));
                 }
                 // Whoever waits to join asks again and again.
-                if !matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
-                    && !(refusal == Refusal::Forgotten && self.is_waiting())
-                    && self.may_complain(now)
-                {
+                let is_routine = matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
+                    || refusal == Refusal::Forgotten && self.is_waiting();
+                if !is_routine && self.may_complain(now) {
                     let from = peer
                         .and_then(|peer| self.config.names.get(peer as usize))
                         .map(tracing::field::display);
