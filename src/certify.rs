@@ -73,7 +73,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
             return Err(CommandError::usage(message));
         }
         (false, false) => {
-            let key = KeyPair::generate().map_err(|e| failed(&secret, &e))?;
+            let key = generate_key().map_err(|e| failed(&secret, &e))?;
             write(&secret, &key.serialize_pem())?;
             key
         }
@@ -123,7 +123,7 @@ fn certificate(
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     valid_for(&mut params, days);
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok(params.signed_by(&key, authority)?.pem() + &key.serialize_pem())
 }
 
@@ -154,4 +154,10 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 fn failed(path: &Path, error: &dyn std::fmt::Display) -> CommandError {
     CommandError::failure(format!("{}: {error}", path.display()))
+}
+
+/// P-256 is as strong as the key exchange, and far cheaper than the library's default, P-384. A group that restarts
+/// makes hundreds of handshakes before it serves.
+fn generate_key() -> std::result::Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

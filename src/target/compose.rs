@@ -6,7 +6,7 @@ use crate::exit::{CommandError, Result};
 use anabranch::core::data::StableHasher;
 use std::net::Ipv4Addr;
 
-/// Of each 256 addresses, nodes take so many, from this one on. The lower ones are left to the engine.
+/// Nodes take `PER_BLOCK` of each 256 addresses, starting at `FIRST`. The lower ones are left to the engine.
 const PER_BLOCK: u32 = 200;
 const FIRST: u32 = 10;
 
