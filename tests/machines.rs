@@ -64,6 +64,7 @@ fn main() -> ExitCode {
     if std::env::args().nth(1).is_some_and(|word| ["node", "certify"].contains(&word.as_str())) {
         return anabranch_cli::run(&[written::two_pc_scaled::protocol()]);
     }
+    network::unshare();
     soak::run("machines", &["--program", "--minutes", "--seed", "--faults"], true, || {
         if option("--faults").is_none() {
             test();

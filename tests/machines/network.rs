@@ -1,6 +1,25 @@
 //! Network namespaces on a bridge, and the commands that partition them.
 
-use crate::must;
+use crate::{must, sh};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// Set in the environment of a process that has a network namespace of its own.
+const UNSHARED: &str = "ANABRANCH_TEST_UNSHARED";
+
+/// Restarts this program in a new network namespace, if it may create one. Bridges are then beyond the reach of the host's
+/// firewall: Docker's drops all traffic across the bridges of the root namespace.
+pub fn unshare() {
+    if std::env::var_os(UNSHARED).is_some() {
+        must("ip link set lo up");
+    } else if sh("which ip && unshare --net true").is_ok() {
+        let program = std::env::current_exe().expect("this program");
+        let mut command = Command::new("unshare");
+        let error =
+            command.arg("--net").arg(program).args(std::env::args().skip(1)).env(UNSHARED, "1").exec();
+        panic!("`unshare` does not start: {error}");
+    }
+}
 
 /// This process gets the address 254 of the subnet, which is given by its first three bytes.
 pub fn add_bridge(bridge: &str, subnet: &str) {
