@@ -48,8 +48,13 @@ impl Sample {
         Sample::unpack(&format!("9982fdd5/{name}.tar.xz"), &[FILE, "data"], "")
     }
 
-    fn format3(wanted: &[&str]) -> Sample {
-        Sample::unpack("6cdbc3ae/data.tar.xz", wanted, "data")
+    fn format3(release: &str, wanted: &[&str]) -> Sample {
+        Sample::unpack(&format!("{release}/data.tar.xz"), wanted, "data")
+    }
+
+    /// Lets the supervisor choose free ports.
+    fn remove_addresses(&self, file: &str) {
+        self.edit(file, |text| text.split_inclusive('\n').filter(|l| !l.starts_with("addresses")).collect());
     }
 
     fn output(&self, args: &[&str]) -> Output {
@@ -482,6 +487,24 @@ mod crash {
 mod format3 {
     use super::*;
 
+    /// Runs each check on the samples of each release.
+    macro_rules! for_each_release {
+        ($($check:ident)*) => {$(
+            mod $check {
+                #[test]
+                fn of_6cdbc3ae() {
+                    super::$check("6cdbc3ae");
+                }
+
+                #[test]
+                fn of_e5e9d38b() {
+                    super::$check("e5e9d38b");
+                }
+            }
+        )*};
+    }
+    for_each_release!(kv scaled_kv kv_backup log read_atomic workflows);
+
     fn connect(port: u16) -> TcpStream {
         let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
@@ -510,8 +533,8 @@ mod format3 {
         assert_replies(port, commands, "$1\nv\n:1\n:4102444800\n$-1\n:1\n");
     }
 
-    fn check_kv(directory: &str, flags: &[&str]) {
-        let sample = Sample::format3(&[format!("data/{directory}").as_str()]);
+    fn check_kv(release: &str, directory: &str, flags: &[&str]) {
+        let sample = Sample::format3(release, &[format!("data/{directory}").as_str()]);
         // Without its deployment file, the store chooses free ports.
         fs::remove_file(sample.root.join(directory).join("kv.toml")).unwrap();
         let mut store = sample
@@ -519,32 +542,25 @@ mod format3 {
         check_kv_contents(store.kv_port());
     }
 
-    #[test]
-    fn kv() {
-        check_kv("kv", &[]);
+    fn kv(release: &str) {
+        check_kv(release, "kv", &[]);
     }
 
-    #[test]
-    fn scaled_kv() {
-        check_kv("kv-scaled", &["--scaled"]);
+    fn scaled_kv(release: &str) {
+        check_kv(release, "kv-scaled", &["--scaled"]);
     }
 
-    #[test]
-    fn kv_backup() {
-        let sample = Sample::format3(&["data/backup.kv"]);
+    fn kv_backup(release: &str) {
+        let sample = Sample::format3(release, &["data/backup.kv"]);
         let mut store = sample.start(&["kv", "--port", "0", "--format", "json"]);
         let port = store.kv_port();
         sample.run(&["kv", "restore", "backup.kv", "--port", port.to_string().as_str()]);
         check_kv_contents(port);
     }
 
-    #[test]
-    fn log() {
-        let sample = Sample::format3(&["data/log.toml", "data/log-data"]);
-        // Without addresses, the supervisor chooses free ports.
-        sample.edit("log.toml", |text| {
-            text.split_inclusive('\n').filter(|l| !l.starts_with("addresses")).collect()
-        });
+    fn log(release: &str) {
+        let sample = Sample::format3(release, &["data/log.toml", "data/log-data"]);
+        sample.remove_addresses("log.toml");
         let _supervisor = sample.deploy("log.toml");
         let expected: String = (0..5).map(|i| format!("{i}\trecord {i}\n")).collect();
         let read = || sample.output(&["log", "read", "log.toml", "orders"]);
@@ -564,9 +580,8 @@ mod format3 {
         response.split_once("\r\n\r\n").unwrap().1.to_string()
     }
 
-    #[test]
-    fn read_atomic() {
-        let sample = Sample::format3(&["data/atomic.redb"]);
+    fn read_atomic(release: &str) {
+        let sample = Sample::format3(release, &["data/atomic.redb"]);
         let mut service =
             sample.start(&["read-atomic", "--storage", "file:atomic.redb", "--http", "127.0.0.1:0"]);
         let port = service.http_port();
@@ -575,8 +590,8 @@ mod format3 {
         assert_eq!(http(port, "GET", &format!("/{transaction}/bob"), ""), "110");
     }
 
-    /// Answers one call of the workflow function: it charges, waits for `approved`, and returns the receipt.
-    fn answer_order(socket: &mut TcpStream) -> std::io::Result<()> {
+    /// Answers one call of a workflow function.
+    fn answer(socket: &mut TcpStream, function: fn(&[Value]) -> Value) -> std::io::Result<()> {
         let (mut request, mut length) = (BufReader::new(&*socket), 0usize);
         for header in (&mut request).lines() {
             let header = header?.to_ascii_lowercase();
@@ -590,12 +605,7 @@ mod format3 {
         let mut body = vec![0u8; length];
         request.read_exact(&mut body)?;
         let call: Value = serde_json::from_slice(&body)?;
-        let reply = match call["steps"].as_array().unwrap().as_slice() {
-            [] => json!({ "step": "charge", "value": "charged again" }),
-            [_] => json!({ "signal": "approved" }),
-            [charge, ..] => json!({ "result": charge["value"] }),
-        };
-        let reply = reply.to_string();
+        let reply = function(call["steps"].as_array().unwrap()).to_string();
         write!(
             socket,
             "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{reply}",
@@ -603,22 +613,107 @@ mod format3 {
         )
     }
 
-    #[test]
-    fn workflows() {
-        let sample = Sample::format3(&["data/workflows"]);
-        // Without its deployment file, the node chooses a free port.
-        fs::remove_file(sample.root.join("workflows/workflows.toml")).unwrap();
+    /// Serves a workflow function, which gets the steps so far. Returns the argument that registers it.
+    fn host(name: &str, function: fn(&[Value]) -> Value) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let function = format!("order=http://{}/", listener.local_addr().unwrap());
+        let argument = format!("{name}=http://{}/", listener.local_addr().unwrap());
         std::thread::spawn(move || {
             for mut socket in listener.incoming().map_while(Result::ok) {
                 // The service retries a call that fails.
-                let _ = answer_order(&mut socket);
+                let _ = answer(&mut socket, function);
             }
+        });
+        argument
+    }
+
+    fn workflows(release: &str) {
+        let sample = Sample::format3(release, &["data/workflows"]);
+        // Without its deployment file, the node chooses a free port.
+        fs::remove_file(sample.root.join("workflows/workflows.toml")).unwrap();
+        let function = host("order", |steps| match steps {
+            [] => json!({ "step": "charge", "value": "charged again" }),
+            [_] => json!({ "signal": "approved" }),
+            [charge, ..] => json!({ "result": charge["value"] }),
         });
         let mut service = sample.start(&["workflows", "serve", function.as_str(), "--http", "127.0.0.1:0"]);
         let port = service.http_port();
         http(port, "POST", "/runs/o1/signal/approved", "true");
         assert_eq!(http(port, "POST", "/call/order/o1", "[1]").trim(), "\"first receipt\"");
+    }
+
+    /// The next command of a script. After the last one, the function returns the values of all steps.
+    fn next_command(script: &[Value], steps: &[Value]) -> Value {
+        let result =
+            json!({ "do": "return", "value": Vec::from_iter(steps.iter().map(|step| &step["value"])) });
+        json!({ "version": 2, "commands": [script.get(steps.len()).unwrap_or(&result)] })
+    }
+
+    #[test]
+    fn workflow_tables_and_an_open_transaction() {
+        let sample = Sample::format3("e5e9d38b", &["data/shop"]);
+        fs::remove_file(sample.root.join("shop/workflows.toml")).unwrap();
+        let transfer = host("shop.move", |steps| {
+            let add = |key, amount| json!({ "do": "add", "table": "cash", "key": key, "amount": amount });
+            let script = [
+                json!({ "do": "transaction" }),
+                add("alice", -10),
+                add("bob", 10),
+                json!({ "do": "commit" }),
+            ];
+            next_command(&script, steps)
+        });
+        let report = host("shop.report", |steps| {
+            let get = |table, key: Value| json!({ "do": "get", "table": table, "key": key });
+            let rows = [
+                ("stock", json!("book")),
+                ("paid", json!(17)),
+                ("cash", json!("alice")),
+                ("cash", json!("bob")),
+            ];
+            next_command(&rows.map(|(table, key)| get(table, key)), steps)
+        });
+        let mut service = sample.start(&[
+            "workflows",
+            "serve",
+            &transfer,
+            &report,
+            "--dir",
+            "shop",
+            "--http",
+            "127.0.0.1:0",
+        ]);
+        let port = service.http_port();
+        eventually("the transaction commits", || http(port, "GET", "/runs/m1", "").contains("commit"));
+        let rows: Value = serde_json::from_str(&http(port, "POST", "/call/shop.report/r1", "null")).unwrap();
+        assert_eq!(rows, json!([4, { "by": "zoë", "cents": [1200, null] }, -10, 10]));
+    }
+
+    #[test]
+    fn two_pc_scaled() {
+        let file = "two_pc_scaled.toml";
+        let sample =
+            Sample::format3("e5e9d38b", &[&format!("data/{file}"), "data/two_pc_scaled-data", "data/events"]);
+        sample.remove_addresses(file);
+        let _supervisor = sample.deploy(file);
+        let events = |partition| {
+            fs::read_to_string(sample.root.join(format!("events/participant.0.{partition}.events")))
+        };
+        for payload in (0..8).map(|i| format!("pay-{i}")) {
+            let is_applied =
+                || (0..2).any(|partition| events(partition).is_ok_and(|text| text.contains(&payload)));
+            eventually(&format!("{payload} is applied"), is_applied);
+        }
+    }
+
+    #[test]
+    fn multi_paxos_scaled() {
+        let file = "multi_paxos_scaled.toml";
+        let sample = Sample::format3("e5e9d38b", &[&format!("data/{file}"), "data/multi_paxos_scaled-data"]);
+        sample.remove_addresses(file);
+        let _supervisor = sample.deploy(file);
+        for i in 0..20 {
+            let reply = sample.call(file, &["submit", &format!("Get(\"key {i}\")")]);
+            assert!(reply.contains(&format!("value {i}.")), "key {i}: {reply}");
+        }
     }
 }

@@ -27,8 +27,11 @@ INTERNAL = {
     "anabranch_benches",
     "anabranch_broken_paxos",
     "anabranch_campaigns",
+    "anabranch_compat",
     "anabranch_demo",
     "anabranch_docs",
+    "anabranch_mutants",
+    "anabranch_paper",
     "anabranch_soundness",
 }
 # The test does not enable these features.

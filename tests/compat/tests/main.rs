@@ -60,6 +60,19 @@ mod machine_6cdbc3ae;
 #[path = "frozen/6cdbc3ae/clients.rs"]
 mod clients_6cdbc3ae;
 
+#[rustfmt::skip]
+#[allow(unused, deprecated, missing_docs, clippy::all)]
+#[path = "frozen/e5e9d38b/template/lib.rs"]
+mod template_e5e9d38b;
+
+#[rustfmt::skip]
+#[allow(unused, deprecated, missing_docs, clippy::all)]
+#[path = "frozen/e5e9d38b/scaled.rs"]
+mod scaled_e5e9d38b;
+
+// The scaled protocol imports this function of its original.
+use anabranch_two_pc::acceptable;
+
 fn frozen(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen").join(path)
 }
@@ -123,4 +136,16 @@ fn state_machine_of_6cdbc3ae() {
     let (key, value) = (Bytes::from_static(b"colour"), Bytes::from_static(b"green"));
     let put = Command::Put(key.clone(), value.clone());
     assert_eq!(read_after_snapshot(Store::default(), put, Command::Get(key)), Outcome::Value(Some(value)));
+}
+
+#[test]
+fn template_of_e5e9d38b() {
+    check_program(template_e5e9d38b::kv::protocol(), "e5e9d38b/template", &["put_and_get"]);
+}
+
+#[test]
+fn scaled_protocol_of_e5e9d38b() {
+    let rules =
+        anabranch_lang::parse_str(scaled_e5e9d38b::two_pc_scaled::protocol().text()).protocol.unwrap();
+    assert!(rules.roles.iter().any(|role| role.partitioned));
 }
