@@ -6,6 +6,7 @@ pub(crate) mod deployment;
 pub(crate) mod header;
 mod keys;
 mod original;
+mod validate;
 
 pub(crate) use compare::Comparison;
 pub(crate) use header::has_written;

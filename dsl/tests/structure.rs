@@ -60,7 +60,7 @@ fn the_verifier_is_layered() {
     assert_layered(
         "verifier/src",
         "random draw routing durations history trace check diagram engine machines compiled eval interp exec \
-         property workload world sim explore equivalence",
+         property workload world sim explore validation equivalence",
     );
 }
 

@@ -6,7 +6,7 @@ use crate::exit::{CommandError, Exit};
 use crate::source;
 use anabranch_dsl::ir::{Constant, Protocol};
 use anabranch_rewriter::Assumption;
-use anabranch_rewriter::plan::Derivation;
+use anabranch_rewriter::plan::{self, Derivation, Plan, Step};
 use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, QUICK, Wanted, of_sources};
 
 pub const UNCHECKED: &str =
@@ -24,11 +24,17 @@ pub struct Rejected {
     pub error: CommandError,
     /// The assumption that a run contradicted, or that could not be tested.
     pub assumption: Option<Box<Assumption>>,
+    /// The index of the derivation's step that is at fault, if that is known.
+    pub step: Option<usize>,
 }
 
 impl Rejected {
     pub fn new(exit: Exit, message: String, assumption: Option<&Assumption>) -> Rejected {
-        Rejected { error: CommandError { exit, message }, assumption: assumption.cloned().map(Box::new) }
+        Rejected {
+            error: CommandError { exit, message },
+            assumption: assumption.cloned().map(Box::new),
+            step: None,
+        }
     }
 }
 
@@ -39,6 +45,7 @@ impl Comparison {
         let Some(wanted) = self.wanted(original, derivation, true) else {
             return Ok("Not compared with the original protocol (`--check none`).".into());
         };
+        let gaps = super::validate::local_steps(original, derivation, self.seed)?;
         let _comparing = crate::verify::after_a_while(format!(
             "still comparing the result with `{}`\n  this takes longer if one request causes much work, as with large params; `--check none` skips the comparison",
             base.name
@@ -61,10 +68,18 @@ impl Comparison {
         }
         let answers = assumptions(derivation).find(|assumed| matches!(assumed, Assumption::Answers { .. }));
         let (exit, message) = match (checked.judgement(), answers) {
-            (Judgement::Different, _) => (
-                Exit::Violation,
-                format!("`{}` behaves differently from `{}`, so nothing is written", derived.name, base.name),
-            ),
+            (Judgement::Different, _) => {
+                let mut message = format!(
+                    "`{}` behaves differently from `{}`, so nothing is written",
+                    derived.name, base.name
+                );
+                if assumptions(derivation).all(|assumed| cannot_explain(assumed, &checked)) {
+                    let history =
+                        checked.different.as_ref().map_or(String::new(), |found| found.talk.clone());
+                    message += &format!("\n{history}{}", bug_report(derivation));
+                }
+                (Exit::Violation, message)
+            }
             (Judgement::Vacuous, _) => (
                 Exit::Vacuous,
                 format!("nothing could be compared, so nothing is written\n  help: {UNCHECKED}"),
@@ -80,7 +95,7 @@ impl Comparison {
                 );
                 return Err(Rejected::new(Exit::Violation, message, Some(assumed)));
             }
-            _ => return Ok(summary(base, &checked)),
+            _ => return Ok(summary(base, &checked) + &gaps),
         };
         Err(Rejected::new(exit, message, None))
     }
@@ -123,6 +138,32 @@ impl Comparison {
 
 pub fn assumptions(derivation: &Derivation) -> impl Iterator<Item = &Assumption> {
     derivation.steps.iter().flat_map(|step| &step.justification.assumptions)
+}
+
+/// Whether a difference cannot result from an assumption. Interpreted and uninterpreted functions are pure, but may panic.
+fn cannot_explain(assumed: &Assumption, checked: &Checked) -> bool {
+    match assumed {
+        Assumption::Unchecked { .. } => true,
+        Assumption::Pure { .. } => checked.panics.is_empty() && checked.new_panics.is_empty(),
+        _ => false,
+    }
+}
+
+/// The end of the error for a refuted plan that the preconditions should have refused.
+pub fn bug_report(derivation: &Derivation) -> String {
+    let plan = plan::file::write(&plan_of(derivation, derivation.steps.len()));
+    format!(
+        "  This is a bug in Anabranch: no assumption of the plan permits this difference.\n  help: please report it with the protocol, the history above and this plan:\n\n{}",
+        plan.trim_end()
+    )
+}
+
+/// The first steps of a derivation as a plan, with the steps that were added to the written one.
+pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
+    let steps =
+        derivation.steps[..steps].iter().map(|step| Step { rewrite: step.rewrite.clone(), place: 0..0 });
+    let (protocol, name) = (Some(derivation.base.clone()), derivation.protocol.name.clone());
+    Plan { protocol, name, steps: steps.collect(), ..Plan::default() }
 }
 
 /// The original has no run in which only some keys crash, so crashes cannot be compared then.

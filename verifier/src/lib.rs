@@ -5,6 +5,7 @@
 //! | [`sim`] | deterministic simulation of compiled nodes, with injected faults |
 //! | [`explore`] | model checking: all orders of events in a small scope |
 //! | [`equivalence`] | comparison of a rewritten protocol with its original, in a bounded scope |
+//! | [`validation`] | exact comparison of one role's ticks, before and after a local rewrite |
 //! | [`check`] | checkers for client histories, such as linearizability and serializability |
 //!
 //! This example model-checks a protocol from its source text. A crash erases the table, which violates the invariant.
@@ -52,5 +53,6 @@ pub mod random;
 pub mod routing;
 pub mod sim;
 pub mod trace;
+pub mod validation;
 pub mod workload;
 pub mod world;

@@ -10,6 +10,9 @@ use anabranch_lang::ir::{Constant, Expr, Param, Protocol, RoleId};
 use anabranch_lang::resolve::types::INTEGERS;
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 
+/// The item that a step establishes if it fixes params.
+pub(crate) const ITEM: &str = "param";
+
 /// An integer param with its default as a typed literal.
 struct Fixed<'p> {
     param: &'p Param,
@@ -51,6 +54,11 @@ impl<'p> Fixed<'p> {
         replaced.collect()
     }
 
+    /// The condition of its `require`.
+    fn condition(&self) -> String {
+        format!("{} == {}", self.param.name, self.value)
+    }
+
     fn occurs_in(&self, tokens: &TokenStream) -> bool {
         self.replace(tokens).to_string() != tokens.to_string()
     }
@@ -79,6 +87,33 @@ pub(crate) fn may_help(p: &Protocol, role: RoleId) -> bool {
     operands(p, role).next().is_some()
 }
 
+/// A protocol in which the params of these names are fixed for a role.
+pub(crate) fn fix(p: &Protocol, role: RoleId, names: &[String]) -> Protocol {
+    let mut out = p.clone();
+    for mut fixed in p.params.iter().filter(|param| names.contains(&param.name)).filter_map(Fixed::of) {
+        out.rules.iter_mut().filter(|rule| rule.role == role).for_each(|rule| fixed.rule(rule));
+        out.requires.extend(crate::routing::closed(&fixed.condition()));
+    }
+    anabranch_lang::ir::number_leaves(&mut out);
+    out
+}
+
+/// The names of the params that a step has fixed, given the protocols before and after it.
+pub(crate) fn fixed_by(before: &Protocol, after: &Protocol) -> Vec<String> {
+    let added = after.requires.get(before.requires.len()..).unwrap_or_default();
+    let is_required = |fixed: &Fixed<'_>| {
+        crate::routing::closed(&fixed.condition())
+            .is_some_and(|own| added.iter().any(|e| e.tokens == own.tokens))
+    };
+    before
+        .params
+        .iter()
+        .filter_map(Fixed::of)
+        .filter(is_required)
+        .map(|fixed| fixed.param.name.clone())
+        .collect()
+}
+
 /// Partitions a role with the params of the key fixed, or else with any one that helps. `None` if there is no such param.
 pub(super) fn with_fixed(
     p: &Protocol,
@@ -88,18 +123,14 @@ pub(super) fn with_fixed(
 ) -> Option<Outcome> {
     let (relation, expression) = key.split_at(key.find(" by ").map_or(0, |at| at + " by ".len()));
     let expression: TokenStream = expression.parse().ok()?;
-    let attempt = |fixed: &mut [Fixed<'_>]| {
-        let (mut text, mut expression) = (p.clone(), expression.clone());
-        let mut conditions = Vec::new();
-        for fixed in fixed {
-            text.rules.iter_mut().filter(|rule| rule.role == role).for_each(|rule| fixed.rule(rule));
-            expression = fixed.replace(&expression);
-            conditions.push(format!("{} == {}", fixed.param.name, fixed.value));
-        }
-        text.requires.extend(conditions.iter().filter_map(|condition| crate::routing::closed(condition)));
-        let mut done = partition(&text, &format!("{relation}{}", crate::routing::spaced(&expression)))?;
+    let attempt = |fixed: &[Fixed<'_>]| {
+        let names = Vec::from_iter(fixed.iter().map(|fixed| fixed.param.name.clone()));
+        let conditions = Vec::from_iter(fixed.iter().map(Fixed::condition));
+        let expression = fixed.iter().fold(expression.clone(), |key, fixed| fixed.replace(&key));
+        let key = format!("{relation}{}", crate::routing::spaced(&expression));
+        let mut done = partition(&fix(p, role, &names), &key)?;
         done.justification.established.push(Evidence {
-            item: Item { rewrite: super::NAME, name: "param" },
+            item: Item { rewrite: super::NAME, name: ITEM },
             because: format!(
                 "the routing depends on a param, so deployments require {}",
                 conditions.join(", ")
@@ -108,10 +139,9 @@ pub(super) fn with_fixed(
         });
         Ok(done)
     };
-    let (mut named, others): (Vec<_>, Vec<_>) =
-        operands(p, role).partition(|fixed| fixed.occurs_in(&expression));
+    let (named, others): (Vec<_>, Vec<_>) = operands(p, role).partition(|fixed| fixed.occurs_in(&expression));
     if !named.is_empty() {
-        return Some(attempt(&mut named));
+        return Some(attempt(&named));
     }
-    others.into_iter().map(|fixed| attempt(&mut [fixed])).find(Result::is_ok)
+    others.into_iter().map(|fixed| attempt(&[fixed])).find(Result::is_ok)
 }

@@ -12,6 +12,7 @@ mod cost;
 pub mod diff;
 pub mod emit;
 pub mod file;
+mod local;
 mod moves;
 mod origin;
 pub mod profile;
@@ -20,6 +21,7 @@ pub(crate) mod traffic;
 
 pub use apply::{Applied, Derivation, Stuck, apply, carry_out};
 pub use file::{PlanError, parse};
+pub use local::LocalStep;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

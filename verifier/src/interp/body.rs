@@ -413,7 +413,7 @@ impl Program {
                         minter,
                         self.drawing(e.leaf),
                         i,
-                        &binding.tuple(),
+                        &self.identity(binding),
                         binding.key.as_ref(),
                     ))
                 }
@@ -421,7 +421,7 @@ impl Program {
                     moment.args.seed,
                     self.drawing(e.leaf),
                     i,
-                    &binding.tuple(),
+                    &self.identity(binding),
                 ))),
                 Hole::NowMs => Value::Int(i128::from(moment.args.now_ms)),
             });
@@ -431,7 +431,15 @@ impl Program {
 
     /// The number under which an expression draws.
     fn drawing(&self, leaf: LeafId) -> LeafId {
-        self.same_draw.get(&leaf).copied().unwrap_or(leaf)
+        if self.generating.is_some() { LeafId(0) } else { self.same_draw.get(&leaf).copied().unwrap_or(leaf) }
+    }
+
+    /// The values of a binding on which generated values depend.
+    pub fn identity(&self, binding: &Binding<'_>) -> Vec<Value> {
+        match &self.generating {
+            Some(names) => names.iter().filter_map(|name| binding.get(name).cloned()).collect(),
+            None => binding.tuple(),
+        }
     }
 
     /// `r[key]`: always of *now*.

@@ -80,7 +80,7 @@ impl Program {
                         // These number all of the tick's bindings, whatever the other columns say.
                         AggregateFn::Index => {
                             let order = |t: &Vec<Value>| (draw::hash(t, moment.args.seed), t.clone());
-                            Value::Int(place(b.tuple(), found.iter().map(Binding::tuple), order))
+                            Value::Int(place(self.identity(b), found.iter().map(|b| self.identity(b)), order))
                         }
                         AggregateFn::IndexBy => {
                             let all = found.iter().map(|b| arguments(a, b));

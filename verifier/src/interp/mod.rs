@@ -104,6 +104,8 @@ pub(crate) struct Program {
     pub bound: usize,
     /// Whether `forget` rules let events pass by: see [`anabranch_core::node::Node::lazy`].
     pub lazy: bool,
+    /// See [`Interp::generate_from`].
+    pub generating: Option<BTreeSet<String>>,
 }
 
 impl Interp {
@@ -137,6 +139,7 @@ impl Interp {
             counted,
             bound: usize::MAX,
             lazy: false,
+            generating: None,
         });
         let machines = program.fresh_machines();
         let mut interp = Interp {
@@ -164,6 +167,12 @@ impl Interp {
     /// before the first copy is made.
     pub fn lazy(&mut self, on: bool) {
         Arc::get_mut(&mut self.program).expect("no copy has been made").lazy = on;
+    }
+
+    /// Lets `unique()`, `random()` and `index()` depend only on the tick and on the variables of these names. Two versions of
+    /// a rule then generate the same values, wherever the expression stands. Call it before the first copy is made.
+    pub(crate) fn generate_from(&mut self, variables: BTreeSet<String>) {
+        Arc::get_mut(&mut self.program).expect("no copy has been made").generating = Some(variables);
     }
 
     /// The durable machines as they are now, for [`Interp::restart`].

@@ -1,0 +1,56 @@
+//! The *local* steps of a derivation: those which promise that every tick of a node stays the same.
+
+use super::{Applied, Derivation, Rewrite};
+use crate::cohash::params;
+use crate::hoist;
+use anabranch_lang::ir::{Protocol, RoleId};
+
+/// A role before and after `hoist`, `naming` or the fixing of params.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LocalStep {
+    /// Its index in [`Derivation::steps`].
+    pub step: usize,
+    /// What it does, such as: `hoist`.
+    pub name: String,
+    /// The role that it changes.
+    pub role: String,
+    /// The protocol before it.
+    pub before: Protocol,
+    /// The protocol after it.
+    pub after: Protocol,
+}
+
+impl Derivation {
+    /// The local steps, for `anabranch_verifier::validation`. A partitioning has one if it fixes params.
+    pub fn local_steps(&self) -> Vec<LocalStep> {
+        self.steps.iter().enumerate().filter_map(|(number, step)| local(number, step)).collect()
+    }
+
+    /// The params that the steps have fixed to their defaults.
+    pub fn fixed_params(&self) -> Vec<String> {
+        let steps = self.steps.iter().filter(|step| fixes_params(step)).filter_map(protocols);
+        steps.flat_map(|(before, after)| params::fixed_by(&before, &after)).collect()
+    }
+}
+
+fn fixes_params(step: &Applied) -> bool {
+    step.justification.established.iter().any(|evidence| evidence.item.name == params::ITEM)
+}
+
+/// [`apply`](super::apply) has parsed both texts already, so this fails only for a step that was made by hand.
+fn protocols(step: &Applied) -> Option<(Protocol, Protocol)> {
+    anabranch_lang::reparse(&step.before).ok().zip(anabranch_lang::reparse(&step.after).ok())
+}
+
+fn local(number: usize, step: &Applied) -> Option<LocalStep> {
+    let is_local = matches!(step.rewrite, Rewrite::Naming(_) | Rewrite::Split(hoist::NAME, _));
+    let (before, mut after) = (is_local || fixes_params(step)).then(|| protocols(step))??;
+    let (role, mut name) = (step.rewrite.role().to_owned(), format!("`{}`", step.rewrite.name()));
+    if !is_local {
+        let fixed = params::fixed_by(&before, &after);
+        let id = RoleId(before.roles.iter().position(|r| r.name == role)? as u32);
+        (name, after) = (format!("fixing `{}`", fixed.join("`, `")), params::fix(&before, id, &fixed));
+    }
+    Some(LocalStep { step: number, name, role, before, after })
+}

@@ -1,0 +1,169 @@
+//! Random states and inputs of a role.
+//!
+//! Each trial has very few values, so that rows join, and different rows collide under expressions such as `x % 2` or
+//! `qty * price`. Half of the trials also have constants of the program, so that guards pass.
+
+use crate::engine::{Facts, Row};
+use crate::eval::Items;
+use crate::eval::items::schema;
+use crate::eval::ty::{Ty, Width};
+use crate::random::Dice;
+use crate::workload::{Constants, made_up_id};
+use anabranch_core::data::{Bytes, Schema};
+use anabranch_core::id::Req;
+use anabranch_core::node::Layout;
+use anabranch_core::value::Value;
+use anabranch_lang::ir::summary::mentions;
+use anabranch_lang::ir::{Protocol, RelId, RelationKind, RoleId, Rule};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The most rows that a table or an input gets.
+const ROWS: usize = 4;
+
+pub(super) struct Sampler<'a> {
+    protocol: &'a Protocol,
+    layout: &'a Layout,
+    constants: Constants,
+    /// The column types of the role's tables and events.
+    relations: BTreeMap<RelId, Vec<Schema>>,
+    /// The relations that the changed rules read, directly or through views. These usually get rows.
+    focus: BTreeSet<RelId>,
+    /// How many ids, requests and durations this trial has.
+    range: usize,
+    ints: Vec<i128>,
+    texts: Vec<String>,
+}
+
+impl<'a> Sampler<'a> {
+    pub fn new(
+        protocol: &'a Protocol,
+        role: RoleId,
+        changed: &[&Rule],
+        items: &Items,
+        layout: &'a Layout,
+    ) -> Sampler<'a> {
+        let shapes = items.shapes(protocol);
+        let mut relations = BTreeMap::new();
+        for (rel, relation) in (0..).map(RelId).zip(&protocol.relations) {
+            // The interpreter raises `start` itself, and a state machine accepts only consistent inputs.
+            let is_free = relation.kind != RelationKind::Start && !relation.kind.is_machine_input();
+            if relation.role == Some(role) && (relation.is_table() || relation.is_event() && is_free) {
+                let columns = relation.columns.iter().map(|c| schema(&Ty::parse(&c.ty, protocol), &shapes));
+                relations.insert(rel, columns.collect());
+            }
+        }
+        let (mut focus, mut open) = (BTreeSet::new(), changed.to_vec());
+        while let Some(rule) = open.pop() {
+            for rel in mentions(rule).into_iter().map(|mention| mention.rel) {
+                if focus.insert(rel) && protocol.relation(rel).kind == RelationKind::View {
+                    open.extend(protocol.rules.iter().filter(|rule| rule.head.relation() == Some(rel)));
+                }
+            }
+        }
+        let mut constants = Constants::of(protocol);
+        items.used_by(protocol).into_iter().for_each(|body| constants.tokens(body));
+        Sampler {
+            protocol,
+            layout,
+            constants,
+            relations,
+            focus,
+            range: 1,
+            ints: Vec::new(),
+            texts: Vec::new(),
+        }
+    }
+
+    /// Chooses the values of the next trial.
+    pub fn choose_values(&mut self, dice: &mut Dice) {
+        self.range = dice.within(1, 4);
+        let least = i128::from(dice.percent(25));
+        self.ints = (least..).take(self.range).collect();
+        self.texts = ["a", "b", "", "ab"].into_iter().take(self.range).map(String::from).collect();
+        if dice.percent(50) {
+            let (ints, texts) = (Vec::from_iter(&self.constants.ints), Vec::from_iter(&self.constants.strs));
+            for _ in 0..dice.within(1, 3) {
+                let near = |dice: &mut Dice| dice.pick(&ints).saturating_add(*dice.pick(&[-1, 0, 0, 1]));
+                self.ints.extend((!ints.is_empty()).then(|| near(dice)));
+                self.texts.extend((!texts.is_empty()).then(|| dice.pick(&texts).to_string()));
+            }
+        }
+    }
+
+    /// Rows for the role's tables and variables.
+    pub fn state(&self, dice: &mut Dice) -> Facts {
+        let mut state = Facts::new();
+        for rel in self.relations.keys().filter(|rel| self.protocol.relation(**rel).is_table()) {
+            if dice.percent(if self.focus.contains(rel) { 75 } else { 30 }) {
+                state.insert(*rel, self.rows(*rel, &BTreeSet::new(), dice));
+            }
+        }
+        state
+    }
+
+    /// The inputs of a tick. They include derived events, and new rows of tables, as if other rules had derived them.
+    pub fn inputs(&self, state: &Facts, dice: &mut Dice) -> Facts {
+        let mut inputs = Facts::new();
+        for rel in self.relations.keys() {
+            let percent = match (self.focus.contains(rel), self.protocol.relation(*rel).is_table()) {
+                (true, false) => 65,
+                (true, true) => 25,
+                (false, false) => 8,
+                (false, true) => 0,
+            };
+            if dice.percent(percent) {
+                inputs.insert(*rel, self.rows(*rel, state.get(rel).unwrap_or(&BTreeSet::new()), dice));
+            }
+        }
+        inputs
+    }
+
+    /// Some rows whose keys differ from each other, and from those of the `stored` rows.
+    fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, dice: &mut Dice) -> BTreeSet<Row> {
+        let columns = &self.relations[&rel];
+        let key = self.protocol.relation(rel).key.unwrap_or(columns.len());
+        let mut rows = BTreeSet::<Row>::new();
+        for _ in 0..dice.within(1, ROWS) {
+            let row = Vec::from_iter(columns.iter().map(|column| self.value(column, dice)));
+            if rows.iter().chain(stored).all(|other| other[..key] != row[..key]) {
+                rows.insert(row);
+            }
+        }
+        rows
+    }
+
+    fn value(&self, schema: &Schema, dice: &mut Dice) -> Value {
+        let fields = |fields: &[(String, Schema)], dice: &mut Dice| {
+            Vec::from_iter(fields.iter().map(|(_, field)| self.value(field, dice)))
+        };
+        match schema {
+            Schema::Unit => Value::Unit,
+            Schema::Bool => Value::Bool(dice.percent(50)),
+            Schema::Int { signed, bits } => {
+                let n = *dice.pick(&self.ints);
+                let n = if *signed && dice.percent(20) { n.saturating_neg() } else { n };
+                Value::Int(if (Width { signed: *signed, bits: *bits }).holds(n) { n } else { 0 })
+            }
+            Schema::Duration => Value::Duration(Duration::from_millis(dice.below(self.range) as u64)),
+            Schema::Str => Value::str(dice.pick(&self.texts).as_str()),
+            Schema::Bytes => Value::Bytes(Bytes::from(dice.pick(&self.texts).clone())),
+            Schema::Addr(role) => Value::Addr(
+                *role,
+                dice.below(self.layout.roles[usize::from(*role)].instances as usize) as u32,
+            ),
+            Schema::Id => made_up_id(dice.below(self.range)),
+            Schema::Req => Value::Req(Req { session: 1, number: dice.within(1, self.range) as u64 }),
+            Schema::Tuple(items) => Value::tuple(items.iter().map(|item| self.value(item, dice))),
+            Schema::Struct(_, all) => Value::tuple(fields(all, dice)),
+            Schema::Option(item) => Value::Option(dice.percent(70).then(|| Box::new(self.value(item, dice)))),
+            Schema::List(item) => Value::List((0..dice.below(3)).map(|_| self.value(item, dice)).collect()),
+            Schema::Enum(_, variants) if variants.is_empty() => Value::Unit,
+            Schema::Enum(_, variants) => {
+                let index = dice.below(variants.len());
+                let (name, all) = &variants[index];
+                Value::Variant(index as u32, name.as_str().into(), fields(all, dice).into())
+            }
+        }
+    }
+}
