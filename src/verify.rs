@@ -549,9 +549,9 @@ fn against(
     rules: &Rules,
     base: &Rules,
     requests: &[Request],
-    compare: impl FnOnce(&check::Wanted) -> std::result::Result<Checked, String>,
+    compare: impl FnOnce(&check::Options) -> std::result::Result<Checked, String>,
 ) -> Result {
-    let wanted = check::Wanted {
+    let wanted = check::Options {
         budget: args.max_states.unwrap_or(check::USUAL),
         seed: args.first_seed,
         scripts: args.seeds.map(|n| n as usize),
@@ -569,9 +569,8 @@ fn against(
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
     };
-    let comparing = after_a_while("still comparing; use a smaller `--max-states` to finish sooner".into());
-    let checked = compare(&wanted).map_err(CommandError::usage)?;
-    drop(comparing);
+    let checked = with_progress("a smaller `--max-states` finishes sooner", || compare(&wanted));
+    let checked = checked.map_err(CommandError::usage)?;
     match args.json {
         true => println!("{}", checked.json()),
         false => print!("{checked}"),
@@ -582,6 +581,16 @@ fn against(
         Judgement::Vacuous => Exit::Vacuous,
         Judgement::Incomplete => Exit::Incomplete,
     })
+}
+
+/// Runs a comparison, and shows its progress every five seconds. The `help` follows the first report.
+pub(crate) fn with_progress<T>(help: &str, compare: impl FnOnce() -> T) -> T {
+    let first = std::sync::Once::new();
+    let report = |position: String| {
+        eprintln!("{position}");
+        first.call_once(|| eprintln!("  help: {help}"));
+    };
+    anabranch_verifier::equivalence::progress::watch(report, compare)
 }
 
 /// Says something after ten seconds, unless the result is dropped before.

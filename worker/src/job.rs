@@ -5,7 +5,8 @@ use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
 use anabranch_measure::{Deployed, Gain, WorkloadFile, gains};
-use anabranch_verifier::equivalence::check::{Judgement, Wanted, of_compiled};
+use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
+use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,8 +90,9 @@ impl Job {
                 let ((original, deployment), (scaled, _)) =
                     (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
                 let wanted =
-                    Wanted { budget: *budget, crashes: (!crashes).then_some(0), ..Wanted::default() };
-                let checked = of_compiled(original, scaled, &deployment.params, &wanted)?;
+                    Options { budget: *budget, crashes: (!crashes).then_some(0), ..Options::default() };
+                let compare = || of_compiled(original, scaled, &deployment.params, &wanted);
+                let checked = progress::watch(|text| crate::say(&Said::Progress(text)), compare)?;
                 let verdict = match checked.judgement() {
                     Judgement::Matched => Verdict::Matched,
                     Judgement::Different => Verdict::Different,

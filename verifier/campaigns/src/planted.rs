@@ -8,7 +8,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::driver::settle;
 use anabranch_lang::ir::*;
 use anabranch_lang::print::rule_text;
-use anabranch_verifier::equivalence::check::{Checked, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Options, of_sources};
 use anabranch_verifier::eval::Items;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
 use std::collections::BTreeMap;
@@ -295,7 +295,7 @@ impl Scaled {
     ///
     /// # Errors
     /// As [`of_sources`].
-    pub fn compare(&self, derived: &Protocol, wanted: &Wanted) -> Result<Checked, String> {
+    pub fn compare(&self, derived: &Protocol, wanted: &Options) -> Result<Checked, String> {
         of_sources(&self.base, derived, &self.items, wanted)
     }
 }

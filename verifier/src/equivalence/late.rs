@@ -1,8 +1,8 @@
-//! What `forget` rules may do: delete at any later tick, row by row, or never.
+//! Models the full semantics of `forget` rules: each row may be deleted at any later tick, or never.
 //!
-//! Engines carry them out at once, which is one way among many, and a rewrite may rest on another. So before a difference is told,
-//! the base is given all of them: what such a rule deletes travels as a message to the node itself, which may take any time, and which a
-//! crash may lose.
+//! Engines delete immediately. That is only one of the permitted behaviours, and a rewrite may depend on another.
+//! So before a difference is reported, it is checked against a variant of the original that has all of them: each
+//! deletion becomes a message from the node to itself, which can be delayed arbitrarily or lost in a crash.
 
 use anabranch_lang::driver::reread;
 use anabranch_lang::fresh::Names;
@@ -11,7 +11,8 @@ use anabranch_lang::ir::{
     Version,
 };
 
-/// A protocol whose `forget` rules take their time. None if it has none, or if this cannot be said of it.
+/// Returns `p` with delayed `forget` rules. Returns `None` if `p` has no such rules, or if the delay cannot be
+/// expressed, as in a partitioned role.
 pub fn late(p: &Protocol) -> Option<Protocol> {
     let (mut out, mut names) = (p.clone(), Names::of(p));
     for (i, rule) in p.rules.iter().enumerate() {

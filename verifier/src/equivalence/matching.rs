@@ -1,113 +1,100 @@
-//! Searches a system for a run that shows a given history.
+//! Searches a system for a run with a given history: first by random walks, then depth first.
 //!
-//! States whose history can no longer become the wanted one are not followed: a wrong answer, or an operation taken
-//! before one has ended that it must come after. First some random walks, then depth first with memory.
+//! Both skip states whose history can no longer become the goal, because a response is wrong or an operation began too early.
 
-use super::sample::{ROOM, SETTLING, runs_out};
-use super::shown::{Shown, holds_id};
-use crate::explore::canon::plain;
+use super::effects::Effects;
+use super::history::{ClientHistory, holds_id};
+use super::walk::{ROOM, SETTLING, Uniform, unchanged, walk};
+use crate::explore::search::{Decision, guided};
+use crate::explore::{Options, Order};
 use crate::random::Dice;
-use crate::world::{Move, State, World};
-use rustc_hash::{FxHashMap, FxHashSet};
+use crate::world::{Move, Moved, State, World};
+use rustc_hash::FxHashMap;
 
-/// Random walks before everything is gone through.
+/// Random walks before the exhaustive search, and the most moves in one without a change of the history.
 const WALKS: u64 = 600;
-/// Beyond [`ROOM`], a search may keep so many rows for each state of its budget.
+const IDLE: usize = 300;
+/// Beyond [`ROOM`], a search may keep this number of rows for each state of its budget.
 const ROWS_A_STATE: usize = 20;
 
-/// What a search for a match came to.
+/// The result of [`find`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Matched {
-    /// There is one.
+    /// A run has the history.
     Yes,
-    /// There is none: everything was seen.
+    /// No run has it: all were explored.
     Never,
     /// None was found within the budget.
     NotFound,
 }
 
-/// Whether the history can still become the goal. A crash may yet take an answer back.
-fn compatible(here: &Shown, goal: &Shown, plainly: bool, complete: bool, crashes: bool) -> bool {
+/// Whether a history can still become the goal. `exact`: responses can be compared already. A crash may take a response back.
+fn may_become(
+    here: &ClientHistory,
+    goal: &ClientHistory,
+    exact: bool,
+    complete: bool,
+    crashes: bool,
+) -> bool {
     here.0.iter().zip(&goal.0).all(|(here, goal)| {
-        let told = match (&here.told, &goal.told) {
+        let response_fits = match (&here.told, &goal.told) {
             (None, _) => true,
             (Some(_), None) => !complete || crashes,
-            (Some(a), Some(b)) => !plainly || crashes || a == b,
+            (Some(a), Some(b)) => !exact || crashes || a == b,
         };
-        let order = !here.taken || goal.taken && goal.after & !here.after == 0;
-        told && order
+        response_fits && (!here.taken || goal.taken && goal.after & !here.after == 0)
     })
 }
 
-/// Searches for a run that shows a history; also says how many states were looked at.
-pub fn find(world: &mut World, goal: &Shown, complete: bool, seed: u64, budget: usize) -> (Matched, usize) {
-    // Ids are numbered by what was told so far, so they can be compared only at the end.
-    let told = goal.0.iter().filter_map(|s| s.told.as_ref());
-    let plainly = !told.flat_map(|(_, values)| values).any(holds_id);
-    let mut known: FxHashMap<(u32, bool), (bool, bool)> = FxHashMap::default();
-    // Whether a history may still become the goal, and whether it is.
-    let mut judge = |world: &World, state: &State| -> (bool, bool) {
+/// Searches for a run with a history. Also returns the number of states that were examined.
+pub fn find(
+    world: &mut World,
+    goal: &ClientHistory,
+    complete: bool,
+    seed: u64,
+    budget: usize,
+) -> (Matched, usize) {
+    // Ids are numbered by their order in all responses, so they can be compared only at the end.
+    let exact = !goal.0.iter().filter_map(|s| s.told.as_ref()).flat_map(|(_, values)| values).any(holds_id);
+    let full = budget.saturating_mul(ROWS_A_STATE).saturating_add(world.kept() + ROOM);
+    let (mut known, mut result, mut examined) = (FxHashMap::default(), Matched::Never, 0);
+    let mut examine = |world: &mut World, state: &State| {
         let crashes = state.crashes < world.scope.crashes;
-        *known.entry((state.history, crashes)).or_insert_with(|| {
-            let here = Shown::of(world, world.history(state.history));
-            (compatible(&here, goal, plainly, complete, crashes), here.permits(goal, complete))
-        })
+        let (is_possible, is_goal) = *known.entry((state.history, crashes)).or_insert_with(|| {
+            let here = ClientHistory::of(world, world.history(state.history));
+            (may_become(&here, goal, exact, complete, crashes), here.permits(goal, complete))
+        });
+        examined += usize::from(is_possible);
+        result = match () {
+            () if is_goal && (!complete || can_end(world, state, seed)) => Matched::Yes,
+            () if world.kept() > full => Matched::NotFound,
+            () => return if is_possible { Decision::Follow } else { Decision::Skip },
+        };
+        Decision::Stop
     };
-    let (mut looked, full) = (0, budget.saturating_mul(ROWS_A_STATE).saturating_add(world.kept() + ROOM));
-    let mut moves: Vec<Move> = Vec::new();
-    let done = |world: &mut World, state: &State| {
-        !complete || runs_out(world, state, full, &mut Dice::part(seed, 99))
+    let first = world.first();
+    let mut is_over = examine(world, &first) == Decision::Stop;
+    let mut guide = |world: &mut World, _: &State, _: &Move, moved: &mut Moved| {
+        moved.state.as_ref().map_or(Decision::Skip, |state| examine(world, state))
     };
-    for walk in 0..WALKS {
-        let mut dice = Dice::part(seed, 100 + walk);
-        // A run of hundreds of moves is sure to have its crash early unless crashes are rare.
-        let faults = [0, 2, 10, 30][walk as usize % 4];
-        let mut state = world.first();
-        for _ in 0..400 {
-            looked += 1;
-            if judge(world, &state).1 && done(world, &state) {
-                return (Matched::Yes, looked);
-            }
-            if world.kept() > full {
-                return (Matched::NotFound, looked);
-            }
-            world.some_moves(&state, &mut dice, &mut moves);
-            let mut next = None;
-            while next.is_none() && !moves.is_empty() {
-                let chosen = moves.swap_remove(dice.below(moves.len()));
-                if chosen.is_fault() && !moves.is_empty() && !dice.percent(faults) {
-                    continue;
-                }
-                let Some(moved) = world.make(&state, &chosen) else { continue };
-                next = moved.state.ok().filter(|to| judge(world, to).0);
-            }
-            match next {
-                Some(to) => state = to,
-                None => break,
-            }
-        }
+    for number in 0..WALKS {
+        // A run of hundreds of moves always has its crash early, unless crashes are rare.
+        let crash_within = [None, Some(100), Some(20), Some(6)][number as usize % 4];
+        let (uniform, mut dice) =
+            (Uniform::guided(crash_within, IDLE, &mut guide), Dice::part(seed, 100 + number));
+        is_over =
+            is_over || uniform.run(world, &Effects::NONE, &mut dice, &mut 0).end == super::walk::End::Stopped;
     }
-    let mut seen: FxHashSet<u128> = FxHashSet::default();
-    let mut words = Vec::new();
-    let mut work = vec![world.first()];
-    seen.insert(plain(&work[0], &mut words));
-    while let Some(state) = work.pop() {
-        looked += 1;
-        if judge(world, &state).1 && done(world, &state) {
-            return (Matched::Yes, looked);
-        }
-        // Of a wider state nobody could tell whether a run ends there.
-        if looked.max(work.len()) > budget || world.kept() > full || world.is_wider(&state, SETTLING) {
-            return (Matched::NotFound, looked);
-        }
-        world.moves(&state, &mut moves);
-        for chosen in &moves {
-            let Some(moved) = world.make(&state, chosen) else { continue };
-            let Ok(to) = moved.state else { continue };
-            if judge(world, &to).0 && seen.insert(plain(&to, &mut words)) {
-                work.push(to);
-            }
-        }
-    }
-    (Matched::Never, looked)
+    let options = Options { order: Order::Depth, max_states: budget, ..Options::default() };
+    let is_cut = !is_over && guided(world, options, first, usize::MAX, &mut guide).0.stopped.is_some();
+    (if is_cut && result == Matched::Never { Matched::NotFound } else { result }, examined)
+}
+
+/// Whether a run can end in a state's history, by what must happen.
+fn can_end(world: &mut World, state: &State, seed: u64) -> bool {
+    let mut guide = unchanged(world, state);
+    let mut uniform = Uniform::guided(None, SETTLING / 2, &mut *guide);
+    let mut run = walk(world, state.clone(), &mut uniform, &Effects::NONE, &mut Dice::part(seed, 99), &mut 0);
+    run.state = state.clone();
+    run.is_complete(world)
 }

@@ -1,50 +1,57 @@
-//! In which small scopes two protocols are compared: how many nodes there are, who crashes, and which timers fire.
+//! Chooses the small scopes in which two protocols are compared: instance counts, crashes and timer firings.
 //!
-//! A rule is tried only where something leads to it, and a fault in it shows only where nothing else makes up for it. A second
-//! election needs a timer that fires once more; what an election then has to find needs one that does not. So scopes are many
-//! and small. Each has its [`Weather`]: which timers fire how often, the role whose nodes crash, and which timers fire after
-//! that. A correct rewrite fires the timers of its base, so what the base does without a timer it must do, too.
+//! A rule is tested only if something triggers it, and a bug in it is visible only if nothing else masks the bug.
+//! For example, a second election needs one more timer firing, but testing what that election must recover needs
+//! a timer that does not fire again. So there are many small scopes. Each has a [`FaultProfile`]: how often each
+//! timer fires, which role's nodes crash, and which timers fire after the crash. A correct rewrite keeps the timers
+//! of the original, so whatever the original does without a timer, the new protocol must also do without it.
 //!
-//! What a crash takes from what is under way shows only if the protocol did all that it had to before: a crash that comes before the
-//! only election leaves every client waiting, in the base too. So it waits for timers that fire no more after it ([`Scope::anew`]).
+//! The loss of in-flight work in a crash is visible only if the protocol has made enough progress first: a crash
+//! before the only election leaves every client waiting, in the original too. A crash is therefore delayed until
+//! the timers that cannot fire after it have fired ([`Scope::anew`]).
 //!
-//! Weathers follow from the program alone: the timers without which a request is never answered ([`needed`]), and the others one
-//! at a time, before and after a crash of each role.
+//! Fault profiles are computed from the program alone: the timers that are needed to answer requests
+//! ([`required_timers`]), plus the other timers one at a time, before and after a crash of each role.
 
-use super::check::Wanted;
-use super::{Shows, Worlds};
+use super::Worlds;
+use super::check::Options;
+use super::exhaustive::Histories;
 use crate::world::sizes::takes;
 pub use crate::world::sizes::{counted, layout, timers};
 use crate::world::{Call, Scope};
 use anabranch_lang::ir::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often timers fire, by name.
+/// Maximum number of firings, by timer name.
 pub type Firings = BTreeMap<String, u32>;
 
-/// What happens beside the requests of a script.
+/// The crashes and timer firings that accompany a script.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Weather {
-    /// The role whose nodes crash, with its parts; any if none is named.
+pub struct FaultProfile {
+    /// The role whose nodes crash, including its parts. `None` means any role.
     pub frail: Option<String>,
-    /// Nodes crash only while nothing is under way: then there is little to see, and what a node must remember shows all the same.
+    /// Whether nodes crash only while nothing is in flight. This keeps the state space small, and still tests what
+    /// a node must persist.
     pub still: bool,
-    /// How many rows of timers fire; those of others as often as they like.
+    /// Maximum number of rows that fire for each timer. Timers that are not listed are unlimited.
     pub firings: Firings,
-    /// How many fire after a crash.
+    /// The limits that apply after a crash.
     pub anew: Firings,
 }
 
-/// Sizes to try, as far as `require` permits them: the usual one, one instance of each role, two of those that take requests alone, and, unless
-/// a named list has to be gone through, two of each. What is asked for stays.
+/// The instance counts to try, as far as `require` permits them. Counts that `options` specifies are kept.
+/// - The default: one instance of each role that receives requests, and two of every other role.
+/// - One instance of each role.
+/// - Two instances of each role that receives requests, and one of every other role.
+/// - Two instances of each role, unless the user gave a script, which must be explored exhaustively.
 pub fn sizes(
-    wanted: &Wanted,
+    options: &Options,
     base: &Protocol,
     derived: &Protocol,
 ) -> Result<Vec<BTreeMap<String, u32>>, String> {
-    let each = |size: &dyn Fn(bool) -> u32| each_role(wanted, base, derived, size);
+    let each = |size: &dyn Fn(bool) -> u32| each_role(options, base, derived, size);
     let mut all = vec![each(&|takes| if takes { 1 } else { 2 })?];
-    let largest = wanted.asks.is_empty().then(|| each(&|_| 2));
+    let largest = options.asks.is_empty().then(|| each(&|_| 2));
     for other in [each(&|_| 1), each(&|takes| if takes { 2 } else { 1 })].into_iter().chain(largest).flatten()
     {
         if !all.contains(&other) {
@@ -54,24 +61,25 @@ pub fn sizes(
     Ok(all)
 }
 
-/// Nothing is seen of more instances of a role than these.
+/// The largest number of instances of a role that can be compared.
 const MOST_INSTANCES: u32 = 16;
 
-/// A size for each role, by whether it takes requests; or why there is none. What is said of a size that the protocol never runs in is no verdict.
+/// Chooses an instance count for each role. `size` gives the preferred count, by whether the role receives requests.
+/// Fails if no usable counts satisfy `require`: a verdict on a configuration that can never run would be meaningless.
 pub fn each_role(
-    wanted: &Wanted,
+    options: &Options,
     base: &Protocol,
     derived: &Protocol,
     size: &dyn Fn(bool) -> u32,
 ) -> Result<BTreeMap<String, u32>, String> {
     let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
-    let all = [base, derived].into_iter().fold(wanted.instances.clone(), chosen);
+    let all = [base, derived].into_iter().fold(options.instances.clone(), chosen);
     if let Some(require) = base.forbids(&all).or_else(|| derived.forbids(&all)) {
         return Err(format!(
             "`require {require}` does not hold with the default params and any numbers of instances that were tried"
         ));
     }
-    match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !wanted.instances.contains_key(*role)) {
+    match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !options.instances.contains_key(*role)) {
         Some((role, n)) => Err(format!(
             "`require` needs {n} instances of `{role}`, but at most {MOST_INSTANCES} can be compared"
         )),
@@ -79,12 +87,12 @@ pub fn each_role(
     }
 }
 
-/// What comes of a base under one client with one request, without crashes.
+/// The outcome of a single request to the original, without crashes.
 #[derive(Clone, Copy)]
 struct Fate {
-    /// Whether it may wait for ever. `None` if there was too much to see.
+    /// Whether the client may wait forever. `None` if the state space is too large to explore exhaustively.
     waits: Option<bool>,
-    /// Whether it is answered in some run.
+    /// Whether the request is answered in some run.
     answered: bool,
 }
 
@@ -92,18 +100,19 @@ fn fate(worlds: &mut Worlds, call: &Call, firings: &Firings, states: usize) -> R
     let clients = vec![vec![call.clone()]];
     let scope = Scope { clients, limits: firings.clone(), unhurried: true, ..Scope::default() };
     worlds.again(&scope)?;
-    let report = Shows::of(&mut worlds.base, states).report;
+    let report = Histories::of(&mut worlds.base, states).report;
     let open = report.complete.iter().flat_map(|h| &h.0).any(|o| o.told.is_none() && !o.unknown);
     let answered = report.histories.iter().flat_map(|h| &h.0).any(|o| o.told.is_some());
     Ok(Fate { waits: report.stopped.is_none().then_some(open), answered })
 }
 
-/// The timers without which the base may never answer some of the requests (where that cannot be found out: does not answer them in
-/// any run); and whether its states come to an end if all timers fire as often as they like.
-pub fn needed(
+/// Returns the timers without which the original may leave one of `calls` unanswered (or, where that cannot be
+/// determined, does not answer it in any run). Also returns whether the original can be explored exhaustively when
+/// timers fire freely.
+pub fn required_timers(
     worlds: &mut Worlds,
     calls: &[Call],
-    wanted: &Wanted,
+    options: &Options,
     states: usize,
 ) -> Result<(BTreeSet<String>, bool), String> {
     let timers = timers(&worlds.base.system.protocol);
@@ -112,18 +121,19 @@ pub fn needed(
     }
     let firings = |some: &BTreeSet<String>| -> Firings {
         let all = timers.iter().map(|name| (name.clone(), u32::from(some.contains(name))));
-        all.chain(wanted.limits.clone()).collect()
+        all.chain(options.limits.clone()).collect()
     };
     let (mut needed, mut ends) = (BTreeSet::new(), true);
     for call in calls {
         let mut fate = |firings: &Firings| fate(worlds, call, firings, states);
-        ends = ends && fate(&wanted.limits)?.waits.is_some();
+        ends = ends && fate(&options.limits)?.waits.is_some();
         let with_these = fate(&firings(&needed))?;
         if with_these.waits == Some(false) {
             continue;
         }
         if fate(&firings(&timers))?.waits != Some(false) {
-            // There is too much to see with all of them, or they do not suffice in every run: the fewest that lead to an answer.
+            // With all timers, the state space is too large or some run still has no response. Use the fewest timers
+            // that lead to a response in some run.
             if !with_these.answered {
                 for some in few(&timers, &needed) {
                     if fate(&firings(&some))?.answered {
@@ -146,7 +156,7 @@ pub fn needed(
     Ok((needed, ends))
 }
 
-/// Some timers with one more, then with two more.
+/// All extensions of `needed` by one timer, followed by all extensions by two.
 fn few(timers: &BTreeSet<String>, needed: &BTreeSet<String>) -> Vec<BTreeSet<String>> {
     let more: Vec<&String> = timers.difference(needed).collect();
     let with = |some: &[&String]| needed.iter().chain(some.iter().copied()).cloned().collect();
@@ -155,36 +165,36 @@ fn few(timers: &BTreeSet<String>, needed: &BTreeSet<String>) -> Vec<BTreeSet<Str
     ones.chain(twos.map(|(one, two)| with(&[*one, *two]))).collect()
 }
 
-impl Weather {
-    /// How many rows of timers fire at most, if that is bounded.
-    pub fn weight(&self, wanted: &Wanted) -> usize {
-        let free = self.firings.len() == wanted.limits.len() && self.anew.is_empty();
+impl FaultProfile {
+    /// The maximum total number of timer rows that fire, or `usize::MAX` if timers fire freely.
+    pub fn weight(&self, options: &Options) -> usize {
+        let free = self.firings.len() == options.limits.len() && self.anew.is_empty();
         let all = self.firings.values().chain(self.anew.values()).sum::<u32>() as usize;
         if free { usize::MAX } else { all }
     }
 }
 
-/// The weathers without a crash, and those with one. The plainest come first.
-pub fn weathers(
+/// Returns the fault profiles without a crash and those with a crash, each with the simplest first.
+pub fn fault_profiles(
     base: &Protocol,
     needed: &BTreeSet<String>,
     ends: bool,
-    wanted: &Wanted,
-) -> [Vec<Weather>; 2] {
-    let timers: Vec<String> = timers(base).into_iter().filter(|t| !wanted.limits.contains_key(t)).collect();
+    options: &Options,
+) -> [Vec<FaultProfile>; 2] {
+    let timers: Vec<String> = timers(base).into_iter().filter(|t| !options.limits.contains_key(t)).collect();
     let plus = |some: &[&String]| -> Firings {
         let count = |t: &String| some.iter().filter(|s| **s == t).count() as u32;
         let all = timers.iter().map(|t| (t.clone(), u32::from(needed.contains(t)) + count(t)));
-        all.chain(wanted.limits.clone()).collect()
+        all.chain(options.limits.clone()).collect()
     };
     let only = |some: &dyn Fn(&String) -> bool| -> Firings {
         timers.iter().map(|t| (t.clone(), u32::from(some(t)))).collect()
     };
-    let free = Weather { firings: wanted.limits.clone(), ..Weather::default() };
-    let calm = |firings: Firings| Weather { firings, ..Weather::default() };
+    let free = FaultProfile { firings: options.limits.clone(), ..FaultProfile::default() };
+    let calm = |firings: Firings| FaultProfile { firings, ..FaultProfile::default() };
     let mut calms = vec![calm(plus(&[]))];
     calms.extend(timers.iter().map(|t| calm(plus(&[t]))));
-    // What was needed once is needed again after something else has happened.
+    // A required timer may be needed again after another timer has fired.
     let pairs = timers.iter().flat_map(|t| needed.iter().filter(move |n| *n != t).map(move |n| [t, n]));
     calms.extend(pairs.map(|pair| calm(plus(&pair))));
     let mut afters = vec![only(&|t| needed.contains(t))];
@@ -192,21 +202,21 @@ pub fn weathers(
     afters.push(only(&|_| true));
     let roles = base.roles.iter().filter(|r| r.part_of.is_none()).map(|r| r.name.clone());
     let roles: Vec<String> = roles.collect();
-    let rough = |anew: &Firings, role: &String| Weather {
+    let rough = |anew: &Firings, role: &String| FaultProfile {
         frail: Some(role.clone()),
         firings: plus(&[]),
         anew: anew.clone(),
         still: false,
     };
     let rough = &rough;
-    let mut roughs: Vec<Weather> =
+    let mut roughs: Vec<FaultProfile> =
         afters.iter().flat_map(|anew| roles.iter().map(move |role| rough(anew, role))).collect();
     if ends {
         calms.insert(0, free.clone());
         roughs.insert(0, free);
     }
     [calms, roughs].map(|all| {
-        let mut once: Vec<Weather> = Vec::new();
+        let mut once: Vec<FaultProfile> = Vec::new();
         for weather in all {
             if !once.contains(&weather) {
                 once.push(weather);
@@ -215,3 +225,7 @@ pub fn weathers(
         once
     })
 }
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use {FaultProfile as Weather, fault_profiles as weathers, required_timers as needed};

@@ -1,6 +1,6 @@
-//! What clients ask while two protocols are compared: short scripts, of which each request and each pair has its turn.
+//! Generates the scripts of requests on which two protocols are compared. Short scripts cover each request and pair.
 
-use super::check::Wanted;
+use super::check::Options;
 use crate::random::Dice;
 use crate::workload::text::respelled;
 use crate::workload::{After, Asked, Requests};
@@ -11,27 +11,28 @@ use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 
-/// What a script is like.
+/// The shape of a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Plan {
-    /// The first requests, by place among all; others are drawn.
+pub struct Template {
+    /// The kinds of the first requests, as indexes into `Requests::all`. The other kinds are chosen at random.
     pub first: [Option<usize>; 3],
-    /// How many requests there are.
+    /// Number of requests.
     pub requests: usize,
-    /// Clients that share them.
+    /// Number of clients that share the requests.
     pub clients: usize,
-    /// Crashes.
+    /// Maximum number of crashes.
     pub crashes: u32,
-    /// Timer rows that fire while anything else is under way.
+    /// Maximum number of timer rows that fire while anything else is in flight.
     pub timers: u32,
-    /// The first argument of the second request leads to the other one of two partitions, which this bit of its route chooses.
+    /// If set, the first two requests go to different partitions: the routes of their first arguments differ in
+    /// this bit.
     pub apart: Option<u32>,
 }
 
-impl Plan {
+impl Template {
     /// One request without faults.
-    pub fn alone(request: usize) -> Plan {
-        Plan {
+    pub fn alone(request: usize) -> Template {
+        Template {
             first: [Some(request), None, None],
             requests: 1,
             clients: 1,
@@ -41,25 +42,32 @@ impl Plan {
         }
     }
 
-    /// The same with the numbers that options fix.
-    pub(super) fn fixed(mut self, wanted: &Wanted) -> Plan {
-        self.requests = wanted.requests.unwrap_or(self.requests.max(wanted.clients.unwrap_or(1)));
-        self.clients = wanted.clients.unwrap_or(self.clients).clamp(1, self.requests.max(1));
-        self.crashes = wanted.crashes.unwrap_or(self.crashes);
-        self.timers = wanted.timers.unwrap_or(self.timers);
+    /// Overrides the counts that `options` specifies.
+    pub(super) fn fixed(mut self, options: &Options) -> Template {
+        self.requests = options.requests.unwrap_or(self.requests.max(options.clients.unwrap_or(1)));
+        self.clients = options.clients.unwrap_or(self.clients).clamp(1, self.requests.max(1));
+        self.crashes = options.crashes.unwrap_or(self.crashes);
+        self.timers = options.timers.unwrap_or(self.timers);
         self
     }
 }
 
-/// All plans that say which requests come: each by itself, while a node crashes and timers fire early; each after the one whose answer it needs, and every pair, from one
-/// client and from two, without a crash and with one.
-pub fn plans(requests: &Requests, wanted: &Wanted) -> Vec<Plan> {
+/// All templates that specify their kinds of request:
+/// - each request alone, with a crash and an early timer;
+/// - each request after the request whose response it needs;
+/// - every pair of requests, from one client and from two, with and without a crash.
+pub fn templates(requests: &Requests, options: &Options) -> Vec<Template> {
     let kinds = requests.all.len();
-    let plan =
-        |first, requests, clients, crashes| Plan { first, requests, clients, crashes, ..Plan::alone(0) };
-    let alone = |n| Plan { timers: 1, ..plan([Some(n), None, None], 1, 1, 1) };
-    let mut all: Vec<Plan> = (0..kinds).map(alone).collect();
-    // What a request needs of an earlier answer, and whatever that may need.
+    let plan = |first, requests, clients, crashes| Template {
+        first,
+        requests,
+        clients,
+        crashes,
+        ..Template::alone(0)
+    };
+    let alone = |n| Template { timers: 1, ..plan([Some(n), None, None], 1, 1, 1) };
+    let mut all: Vec<Template> = (0..kinds).map(alone).collect();
+    // A request, preceded by one whose response it needs, preceded by any request that this one may need in turn.
     let chain = |last: usize| {
         let sources = requests.sources(last).into_iter().filter(move |from| *from != last);
         sources.flat_map(move |from| (0..kinds).filter(move |x| *x != last).map(move |x| [x, from, last]))
@@ -67,47 +75,51 @@ pub fn plans(requests: &Requests, wanted: &Wanted) -> Vec<Plan> {
     all.extend((0..kinds).flat_map(chain).map(|chain| plan(chain.map(Some), 3, 1, 0)));
     let pairs = kinds * kinds;
     let step = (0..).map(|i| pairs / 2 + 1 + i).find(|s| gcd(*s, pairs) == 1).unwrap_or(1);
-    // In an order of their own.
+    // Visit the pairs in a scrambled order that depends on the seed.
     all.extend((0..4 * pairs).map(|n| {
-        let (round, n) = (n / pairs, (n % pairs * step + wanted.seed as usize) % pairs);
+        let (round, n) = (n / pairs, (n % pairs * step + options.seed as usize) % pairs);
         plan([Some(n / kinds), Some(n % kinds), None], 2, [1, 2][(round + n) % 2], (round / 2) as u32)
     }));
-    all.into_iter().map(|plan| plan.fixed(wanted)).collect()
+    all.into_iter().map(|plan| plan.fixed(options)).collect()
 }
 
-/// Plans in which one request comes twice, for two partitions, and then another one, which may ask both.
-pub fn across(kinds: usize, bit: u32) -> Vec<Plan> {
+/// Templates that send one kind of request to each of two partitions, then another kind, which may query both.
+pub fn across(kinds: usize, bit: u32) -> Vec<Template> {
     let all = (0..kinds).flat_map(|twice| (0..kinds).map(move |last| [twice, twice, last]));
-    let plan =
-        |first: [usize; 3]| Plan { first: first.map(Some), requests: 3, apart: Some(bit), ..Plan::alone(0) };
+    let plan = |first: [usize; 3]| Template {
+        first: first.map(Some),
+        requests: 3,
+        apart: Some(bit),
+        ..Template::alone(0)
+    };
     all.filter(|first| first[0] != first[2]).map(plan).collect()
 }
 
-/// Plans that end with requests which nothing has answered so far: each after every two others, by one client.
-pub fn owed(kinds: usize, unanswered: &[usize]) -> Vec<Plan> {
+/// Single-client templates that end with a request that is `unanswered` so far, after every pair of other requests.
+pub fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
     let before = |last: usize| {
         let others = move || (0..kinds).filter(move |other| *other != last);
         others().flat_map(move |one| others().map(move |other| [one, other, last].map(Some)))
     };
     let all = unanswered.iter().flat_map(|last| before(*last));
-    all.map(|first| Plan { first, requests: 3, ..Plan::alone(0) }).collect()
+    all.map(|first| Template { first, requests: 3, ..Template::alone(0) }).collect()
 }
 
-/// A plan that leaves all to chance.
-pub fn any(wanted: &Wanted, dice: &mut Dice) -> Plan {
+/// Generates a random template.
+pub fn any(options: &Options, dice: &mut Dice) -> Template {
     let (requests, clients) = (dice.within(2, 4), dice.within(1, 2));
     let (crashes, timers) = (dice.below(2) as u32, dice.below(2) as u32);
-    Plan { first: [None; 3], requests, clients, crashes, timers, apart: None }.fixed(wanted)
+    Template { first: [None; 3], requests, clients, crashes, timers, apart: None }.fixed(options)
 }
 
 pub(super) fn gcd(a: usize, b: usize) -> usize {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// The clients' requests. `roles`: who takes each of them.
+/// Generates each client's requests from a template. `roles` gives the role that receives each kind of request.
 pub fn script(
     requests: &Requests,
-    plan: Plan,
+    plan: Template,
     layout: &Layout,
     roles: &[usize],
     dice: &mut Dice,
@@ -128,8 +140,9 @@ pub fn script(
     script.calls()
 }
 
-/// Many requests of one client. Most lists have very few values, and some arguments that never change: then the requests are about
-/// one course and several students, or two users who change places. (Groce and others, *Swarm Testing*, ISSTA 2012.)
+/// Generates a long script for one client. Most scripts use very few values and keep some arguments constant, so that
+/// the requests concern, for example, one course and several students, or two users who swap places.
+/// (Groce et al., *Swarm Testing*, ISSTA 2012.)
 pub fn long_script(
     requests: &Requests,
     length: usize,
@@ -151,7 +164,7 @@ pub fn long_script(
     script.calls().remove(0)
 }
 
-/// A [`long_script`] whose texts also come in another case, or with a space before or after them.
+/// A [`long_script`] whose strings also vary in case, or have a leading or trailing space.
 pub(super) fn respelled_script(
     requests: &Requests,
     length: usize,
@@ -160,7 +173,7 @@ pub(super) fn respelled_script(
     dice: &mut Dice,
 ) -> Vec<Call> {
     let mut calls = long_script(requests, length, layout, roles, dice);
-    // Two spellings of one text must meet, so every other list has only one text, which has letters.
+    // Two spellings of the same string must occur together, so half of the scripts use a single alphabetic string.
     let only = dice.percent(50).then_some("a");
     let mut respell = |part: &Value| match part {
         Value::Str(text) => Some(Value::str(&respelled(only.unwrap_or(text), dice))),
@@ -170,16 +183,16 @@ pub(super) fn respelled_script(
     calls
 }
 
-/// The request that comes between the repetitions of another. It may read or reset what they count.
+/// The request that is inserted between the repetitions of another. It may read or reset their counter.
 pub(super) enum Between {
-    /// One of this kind, with the same values for arguments of the same name.
+    /// A request of this kind, with the same values for arguments of the same name.
     Request(usize),
-    /// The repeated one, with a constant of the rules as this argument.
+    /// The repeated request, with the argument at this index replaced by a constant from the rules.
     Argument(usize, Value),
 }
 
 impl Between {
-    /// All for the repetitions of one kind of request.
+    /// All candidates to insert between the repetitions of request `kind`.
     pub fn all(requests: &Requests, kind: usize) -> Vec<Between> {
         let kinds = requests.all.len();
         let mut all = Vec::from_iter((1..=kinds).map(|next| Between::Request((kind + next) % kinds)));
@@ -192,11 +205,11 @@ impl Between {
     }
 }
 
-/// One request `times - 1` times, another one, the first three more times, and the other again. So a counter crosses `times`,
-/// unless the other request has reset it.
+/// Generates one request `times - 1` times, the `between` request, the first request three more times, and `between`
+/// again. A counter therefore crosses `times`, unless `between` resets it.
 ///
-/// In round 0 the repeated request has small arguments, and later any. In round 2 its last argument differs each time, so that a
-/// set grows.
+/// The repeated request has small arguments in round 0, and arbitrary ones in later rounds. In round 2, its last
+/// argument differs in each repetition, so that a set grows.
 pub(super) fn repeated_script(
     requests: &Requests,
     (kind, between): (usize, &Between),
@@ -233,15 +246,15 @@ pub(super) fn repeated_script(
     all
 }
 
-/// Requests that clients take in turn, while more are added.
+/// A script under construction. Requests are assigned to clients round-robin.
 #[derive(Clone)]
 pub(super) struct Script {
     clients: Vec<Vec<(Asked, Call)>>,
-    /// Arguments so far, by name and shape.
+    /// The argument values used so far, with their names and schemas.
     met: Vec<((String, Schema), Value)>,
-    /// Of a hundred arguments that are like an earlier one, so many are the same.
+    /// Probability, in percent, that an argument reuses the latest value with the same name and schema.
     same: usize,
-    /// Names of those that always are.
+    /// Names of the arguments that always reuse that value.
     fixed: BTreeSet<String>,
 }
 
@@ -250,7 +263,7 @@ impl Script {
         Script { clients: vec![Vec::new(); clients], met: Vec::new(), same, fixed: BTreeSet::new() }
     }
 
-    /// Adds a request of a kind, or of any. `amend` has the last word on its arguments.
+    /// Appends a request of the given kind, or of a random kind. `amend` makes the final changes to its arguments.
     pub fn ask(
         &mut self,
         requests: &Requests,
@@ -266,7 +279,7 @@ impl Script {
             Some(request) => requests.one(request, dice, number as u32),
             None => requests.draw(dice, number as u32),
         };
-        // The pool is for one size, and the script may be for another.
+        // Regenerate addresses: the value pool may have been built for other instance counts than this script.
         let mut seated = |part: &Value| {
             let Value::Addr(role, _) = *part else { return None };
             Some(Value::Addr(
@@ -275,7 +288,7 @@ impl Script {
             ))
         };
         let mut args = Vec::from_iter(asked.args.iter().map(|arg| replaced(arg, &mut seated)));
-        // What the program mentions it treats in a way of its own.
+        // Constants that the program mentions are likely to be special cases in it.
         for (arg, (_, schema)) in args.iter_mut().zip(&requests.all[asked.request].args) {
             if dice.percent(30)
                 && let Some(constant) = requests.constant(schema, dice)
@@ -284,9 +297,9 @@ impl Script {
             }
         }
         requests.shorten(asked.request, &mut args);
-        // What has the name and the shape of an earlier argument is mostly the same: requests about nothing in common say little.
+        // Usually reuse an earlier argument with the same name and schema: unrelated requests reveal little.
         for (arg, column) in args.iter_mut().zip(&requests.all[asked.request].args) {
-            // A variant says what to do, and the same again says least.
+            // An enum variant selects an action, and repeating the same action reveals the least.
             let same = if matches!(column.1, Schema::Enum(..)) { 25 } else { self.same };
             match self.met.iter().rev().find(|(known, _)| known == column) {
                 Some((_, value)) if dice.percent(same) || self.fixed.contains(&column.0) => {
@@ -296,7 +309,7 @@ impl Script {
             }
         }
         for after in asked.after.iter().flat_map(After::all) {
-            // The client's own requests of that kind, the latest first.
+            // This client's earlier requests of that kind, latest first.
             let earlier =
                 Vec::from_iter(own.iter().enumerate().rev().filter(|(_, (a, _))| a.request == after.request));
             for (arg, part) in after.takes.iter().filter(|_| !earlier.is_empty()) {
@@ -317,8 +330,12 @@ impl Script {
         own.push((asked, call));
     }
 
-    /// What each client asks.
+    /// Returns the requests of each client.
     pub fn calls(self) -> Vec<Vec<Call>> {
         self.clients.into_iter().map(|script| script.into_iter().map(|(_, call)| call).collect()).collect()
     }
 }
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use {Template as Plan, ending_with as owed, templates as plans};

@@ -1,14 +1,14 @@
-//! Makes a counterexample small: fewer moves, by delta debugging (Zeller and Hildebrandt, *Simplifying and Isolating
+//! Shrinks a counterexample to fewer moves by delta debugging (Zeller and Hildebrandt, *Simplifying and Isolating
 //! Failure-Inducing Input*, IEEE TSE 28(2), 2002).
 //!
-//! A way with moves left out is replayed as far as its moves are possible; what then shows must still be a
-//! history that the base never has.
+//! Each candidate path omits some moves, and is replayed without those that have become impossible. It is kept if
+//! its history is still one that the original cannot produce.
 
+use super::history::ClientHistory;
 use super::sample::settled;
-use super::shown::Shown;
 use crate::world::{Move, State, World};
 
-/// Replays what is possible of some moves.
+/// Replays `moves`, skipping those that are impossible. Returns the moves that were made, and the final state.
 pub fn replay(world: &mut World, moves: &[Move]) -> (Vec<Move>, State) {
     let mut state = world.first();
     let mut made = Vec::new();
@@ -22,26 +22,26 @@ pub fn replay(world: &mut World, moves: &[Move]) -> (Vec<Move>, State) {
     (made, state)
 }
 
-/// What tells whether the base never shows a history: a finite one, or that of a complete run.
-pub type Never<'n> = dyn FnMut(&Shown, bool) -> bool + 'n;
+/// A predicate that holds if the original cannot produce a history. The flag says whether the run is complete.
+pub type Never<'n> = dyn FnMut(&ClientHistory, bool) -> bool + 'n;
 
-/// What a way shows that the base does not have, if anything: the history, and whether the run is complete.
-fn refuted(never: &mut Never<'_>, derived: &mut World, state: &State) -> Option<(Shown, bool)> {
-    let shown = Shown::of(derived, derived.history(state.history));
+/// If the original cannot produce the history of `state`, returns it, and whether it differs only as a complete run.
+fn refuted(never: &mut Never<'_>, derived: &mut World, state: &State) -> Option<(ClientHistory, bool)> {
+    let shown = ClientHistory::of(derived, derived.history(state.history));
     if never(&shown, false) {
         return Some((shown, false));
     }
     (settled(derived, state, 500) && never(&shown, true)).then_some((shown, true))
 }
 
-/// A way as short as leaving out moves makes it, with its history and whether that is of a complete run. At most
-/// `attempts` replays.
+/// Shortens a path by omitting moves, in at most `attempts` replays. Returns the path, its history, and whether that
+/// is the history of a complete run. Returns `None` if `moves` is not a counterexample.
 pub fn shrink(
     derived: &mut World,
     moves: Vec<Move>,
     mut attempts: usize,
     never: &mut Never<'_>,
-) -> Option<(Vec<Move>, Shown, bool)> {
+) -> Option<(Vec<Move>, ClientHistory, bool)> {
     let (moves, state) = replay(derived, &moves);
     let (shown, complete) = refuted(never, derived, &state)?;
     let mut best = (moves, shown, complete);

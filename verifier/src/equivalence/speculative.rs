@@ -1,39 +1,40 @@
-//! Speculative durability against group commit: what clients are told in small simulated runs of nodes that speculate, they could have been
-//! told in the abstract world, where a tick is on the disk when it ends.
+//! Checks speculative durability against group commit. Every client history from a small simulated run with
+//! speculating nodes must also be possible in the model checker, where a tick is durable as soon as it ends.
 
+use super::history::{ClientHistory, ClientOperation, named};
 use super::matching::{Matched, find};
-use super::shown::{Seen, Shown, named};
 use crate::interp::MANY;
 use crate::sim::{self, End, Faults, Kind, Outcome, Runtime, Shape, Tester, Workload};
 use crate::world::{Call, Scope, System, World};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Requests of a run. The abstract world has too many states for more.
+/// Requests per run. With more, the model checker has too many states.
 const REQUESTS: u32 = 3;
-/// Runs with more crashes are left out, for the same reason.
+/// Runs with more crashes are skipped, for the same reason.
 const CRASHES: u64 = 2;
-/// Timers that a request may pass.
+/// Timer firings allowed per request.
 const TIMERS: u32 = 3;
-/// States that are looked at for one run.
+/// Maximum number of states to explore for one run.
 const STATES: usize = 100_000;
 
-/// What a comparison came to.
+/// The result of a comparison.
 #[derive(Clone, Debug, Default)]
 pub struct Speculated {
-    /// Different histories that the abstract world has, too.
+    /// Number of distinct histories that the model checker also produces.
     pub matched: usize,
-    /// Those of them in whose runs a node went back.
+    /// Number of matched histories from runs in which a node rolled back.
     pub undone: usize,
-    /// Histories for which the search was too long.
+    /// Number of histories for which the search exceeded its budget.
     pub open: usize,
-    /// The first one that it does not have, or what else went wrong.
+    /// The first history that the model checker cannot produce, or a violation found by the simulation.
     pub wrong: Option<String>,
 }
 
-/// Compares the runs of so many seeds in which something crashed. Each role that takes requests without `by` must have one instance.
+/// Simulates `seeds` runs, and checks those in which a node crashed. Each role that receives requests without `by`
+/// must have one instance.
 ///
 /// # Errors
-/// If the abstract world cannot run the protocol.
+/// If the model checker cannot run the protocol.
 pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Result<Speculated, String> {
     let instances: Vec<u32> = tester.layout.roles.iter().map(|role| role.instances).collect();
     let system = System::compiled(tester.protocol, &instances, tester.params.clone())?;
@@ -49,7 +50,7 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
             came.wrong = Some(format!("seed {seed}: {violation}"));
             break;
         }
-        // Who is cut off starts again.
+        // A fenced node restarts, which counts as a crash.
         let crashes = outcome.faults.0.iter().filter(|(kind, _)| matches!(kind, Kind::Crash | Kind::Power));
         let crashes: u64 = crashes.map(|(_, n)| n).sum();
         if !(1..=CRASHES).contains(&crashes) {
@@ -79,7 +80,7 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
     Ok(came)
 }
 
-/// Each request has a client of its own: the history says which came after which.
+/// Builds the scope for a run. Each request gets its own client, because the history already records their order.
 fn scope(tester: &Tester, outcome: &Outcome, crashes: u32) -> Scope {
     let client = |call: &sim::Call| {
         let request = tester.shapes.request(call.tag).name.to_string();
@@ -96,8 +97,9 @@ fn scope(tester: &Tester, outcome: &Outcome, crashes: u32) -> Scope {
     }
 }
 
-/// Replies, and which of them had come before a request was sent. Whatever else clients were told asks nothing of the other run.
-fn shown(tester: &Tester, world: &World, outcome: &Outcome) -> Shown {
+/// The history of a run: the successful responses, and which of them arrived before each request was sent. Other
+/// outcomes do not constrain the matching run.
+fn shown(tester: &Tester, world: &World, outcome: &Outcome) -> ClientHistory {
     let mut ids = BTreeMap::new();
     let seen = outcome.calls.iter().map(|call| {
         let before = |(_, other): &(usize, &sim::Call)| {
@@ -111,7 +113,7 @@ fn shown(tester: &Tester, world: &World, outcome: &Outcome) -> Shown {
             }
             _ => None,
         };
-        Seen { told, taken: true, waits: false, after }
+        ClientOperation { told, taken: true, waits: false, after }
     });
-    Shown(seen.collect())
+    ClientHistory(seen.collect())
 }

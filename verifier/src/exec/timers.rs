@@ -61,7 +61,8 @@ impl Exec {
                     Delay::Param(name) => &env.params[name],
                     Delay::Column(column) => &row[protocol.relation(id).carried(column)],
                 };
-                anabranch_core::code::delay(value).unwrap_or_else(|| panic!("a timer waits for {value:?}"))
+                // An uninterpreted value is no duration.
+                anabranch_core::code::delay(value).unwrap_or(1)
             };
             let args = self.args;
             let start = |row: &Row, delay_ms: u64| {

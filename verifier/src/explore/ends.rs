@@ -49,7 +49,9 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         }
         failed |= missing;
         if search.world.scope.histories {
-            let history = search.world.history(search.histories[set[0] as usize]).clone();
+            let end = search.histories[set[0] as usize];
+            search.ends.insert(end);
+            let history = search.world.history(end.0).clone();
             if search.options.goal.as_ref() == Some(&history) && search.report.way.is_none() {
                 search.report.way = Some(search.way(set[0]));
             }

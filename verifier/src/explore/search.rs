@@ -4,7 +4,7 @@ use super::canon::{Canon, plain};
 use super::{Bound, Found, Options, Order, Report, ends, keys, sleep};
 use crate::property::Properties;
 use crate::world::intern::mix;
-use crate::world::{History, Move, STEP, State, World};
+use crate::world::{History, Move, Moved, STEP, State, World};
 use anabranch_lang::ir::PropertyKind;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -15,6 +15,18 @@ pub(super) enum Seen {
     Hashes(FxHashMap<u128, u32>),
     Whole(FxHashMap<Vec<u32>, u32>),
 }
+
+/// What a [`Guide`] decides about a move.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Follow,
+    Skip,
+    /// End the search or the walk.
+    Stop,
+}
+
+/// Sees each move with its source and its result, and may set the result's [`State::effects`].
+pub(crate) type Guide<'g> = dyn FnMut(&mut World, &State, &Move, &mut Moved) -> Decision + 'g;
 
 /// A search under way.
 pub(super) struct Search<'w> {
@@ -41,7 +53,10 @@ pub(super) struct Search<'w> {
     pub spent: BTreeSet<u32>,
     /// By state, if there is an `eventually`: whether a timer waits for quiet.
     pub starved: Vec<bool>,
-    pub histories: Vec<u32>,
+    /// By state: its history and its effects.
+    pub histories: Vec<(u32, u32)>,
+    /// The same for the states in which complete runs end.
+    pub ends: BTreeSet<(u32, u32)>,
     began: Instant,
     /// Macro-steps that had been run before.
     steps: usize,
@@ -52,14 +67,36 @@ pub fn search(world: &mut World, options: &Options) -> Report {
     // An instance keeps its name once an answer has told it. States that were taken for one before that may lead to other answers.
     loop {
         let pinned = world.facts.pinned_instances();
-        let report = search_once(world, options);
+        let first = world.first();
+        let (report, _) = search_once(world, options, first, &mut |_, _, _, _| Decision::Follow);
         if !world.scope.histories || !options.symmetry || world.facts.pinned_instances() == pinned {
             return report;
         }
     }
 }
 
-fn search_once(world: &mut World, options: &Options) -> Report {
+/// Searches from any state, without symmetry or properties, for at most `cost` [moves](World::patience). The guide must not follow
+/// a move in which a rule fails. Also returns the history and the effects at each end of a complete run.
+pub(crate) fn guided(
+    world: &mut World,
+    options: Options,
+    from: State,
+    cost: usize,
+    guide: &mut Guide<'_>,
+) -> (Report, BTreeSet<(u32, u32)>) {
+    let options = Options { symmetry: false, sleep: false, without_properties: true, ..options };
+    let usual = std::mem::replace(&mut world.patience, cost);
+    let found = search_once(world, &options, from, guide);
+    world.patience = usual;
+    found
+}
+
+fn search_once(
+    world: &mut World,
+    options: &Options,
+    from: State,
+    guide: &mut Guide<'_>,
+) -> (Report, BTreeSet<(u32, u32)>) {
     let properties =
         if options.without_properties { world.system.no_properties() } else { world.system.properties() };
     let of = |wanted: fn(PropertyKind) -> bool| {
@@ -100,13 +137,14 @@ fn search_once(world: &mut World, options: &Options) -> Report {
         spent: BTreeSet::new(),
         starved: Vec::new(),
         histories: Vec::new(),
+        ends: BTreeSet::new(),
         began: Instant::now(),
         steps,
     };
     if search.options.sleep {
         sleep::run(&mut search);
     } else {
-        search.run();
+        search.run(from, guide);
     }
     search.conclude()
 }
@@ -178,7 +216,7 @@ impl Search<'_> {
         self.report.depth = self.report.depth.max(depth);
         let number = self.parents.len() as u32 - 1;
         if self.world.scope.histories {
-            self.histories.push(state.history);
+            self.histories.push((state.history, state.effects));
         }
         if self.options.ends {
             self.edges.push(Vec::new());
@@ -250,9 +288,8 @@ impl Search<'_> {
         }
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, first: State, guide: &mut Guide<'_>) {
         self.report.asked = self.world.scope.clients.iter().any(|asks| !asks.is_empty());
-        let first = self.world.first();
         self.note(&first);
         if !self.enter(&first, (0, 0), 0) {
             return;
@@ -298,8 +335,16 @@ impl Search<'_> {
                     break;
                 }
                 let chosen = &moves[i];
-                let moved = self.world.make(&state, chosen).expect("a move that was offered");
+                let mut moved = self.world.make(&state, chosen).expect("a move that was offered");
                 self.count(chosen);
+                match guide(self.world, &state, chosen, &mut moved) {
+                    Decision::Follow => {}
+                    Decision::Skip => continue,
+                    Decision::Stop => {
+                        self.report.stopped = Some(Bound::Found);
+                        return;
+                    }
+                }
                 match moved.state {
                     Err(message) => {
                         // Its run does not end here, nor go on.
@@ -357,7 +402,7 @@ impl Search<'_> {
         way
     }
 
-    fn conclude(mut self) -> Report {
+    fn conclude(mut self) -> (Report, BTreeSet<(u32, u32)>) {
         for found in &mut self.report.violations {
             let fires =
                 found.moves.iter().any(|one| matches!(one, Move::Tick { fired, .. } if !fired.is_empty()));
@@ -380,9 +425,9 @@ impl Search<'_> {
                 ends::conclude(&mut self);
             }
         }
-        let histories: BTreeSet<u32> = self.histories.iter().copied().collect();
+        let histories: BTreeSet<u32> = self.histories.iter().map(|(history, _)| *history).collect();
         self.report.histories = histories.into_iter().map(|h| self.world.history(h).clone()).collect();
         self.report.effort = self.world.effort();
-        self.report
+        (self.report, self.ends)
     }
 }

@@ -57,8 +57,8 @@ impl Waits {
                         Delay::Param(name) => &program.env.params[name],
                         Delay::Column(column) => &row[relation.carried(column)],
                     };
-                    anabranch_core::code::delay(value)
-                        .unwrap_or_else(|| panic!("timer `{}` waits for {value:?}", relation.name))
+                    // An uninterpreted value is no duration.
+                    anabranch_core::code::delay(value).unwrap_or(1)
                 };
                 let jitter = jitter.as_ref().map_or(0, ms);
                 let extra = draw::hash(&row, args.seed) % jitter.saturating_add(1);

@@ -43,6 +43,8 @@ pub struct State {
     pub(crate) spent: Vec<u32>,
     /// 0 unless histories are kept.
     pub(crate) history: u32,
+    /// A number for the calls and durable events so far. Only a search that compares them sets it.
+    pub(crate) effects: u32,
 }
 
 impl State {
@@ -83,7 +85,7 @@ impl State {
             out.extend(client.told.iter().flat_map(|(op, answer)| [*op, *answer]));
         }
         out.extend(&self.spent);
-        out.extend([self.crashes, self.firings, self.pauses, self.history]);
+        out.extend([self.crashes, self.firings, self.pauses, self.history, self.effects]);
     }
 
     /// How many messages are in flight.
@@ -99,8 +101,17 @@ impl World {
         let spent = vec![0; self.scope.limits.len()];
         let waiting = Asking { op: 0, taken: 0, doubt: false, repeats: 0, fact: 0, told: Vec::new() };
         let clients = vec![waiting; self.calls.len()];
-        let mut state =
-            State { locals, net: Vec::new(), clients, crashes: 0, firings: 0, pauses: 0, spent, history: 0 };
+        let mut state = State {
+            locals,
+            net: Vec::new(),
+            clients,
+            crashes: 0,
+            firings: 0,
+            pauses: 0,
+            spent,
+            history: 0,
+            effects: 0,
+        };
         for client in 0..self.calls.len() {
             self.ask(&mut state, client);
         }

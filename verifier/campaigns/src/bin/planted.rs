@@ -8,7 +8,7 @@
 //! that finds faults where there are none is worth nothing. `--pair BASE SCALED` takes the protocols of two files instead.
 
 use anabranch_campaigns::planted::{Scaled, argued};
-use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted};
+use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -30,7 +30,7 @@ fn end_with_the_reader() {
 fn main() -> ExitCode {
     end_with_the_reader();
     let (mut from, mut count) = (0u64, 100u64);
-    let mut wanted = Wanted { budget: USUAL, ..Wanted::default() };
+    let mut wanted = Options { budget: USUAL, ..Options::default() };
     let (mut tell, mut list, mut right) = (false, false, false);
     let mut pairs = Vec::new();
     let mut args = std::env::args().skip(1);
@@ -122,7 +122,7 @@ fn main() -> ExitCode {
 }
 
 /// Compares the protocols without any fault.
-fn as_they_are(all: &[Scaled], wanted: &Wanted) -> ExitCode {
+fn as_they_are(all: &[Scaled], wanted: &Options) -> ExitCode {
     let mut wrong = 0;
     for scaled in all {
         let began = Instant::now();

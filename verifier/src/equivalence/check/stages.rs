@@ -1,681 +1,587 @@
-//! The stages of a comparison. Each adds to one [`Checked`], within its share of the budget, and none goes on after a difference.
+//! The table of stages. A stage chooses cases, and hands each to a method of the [engine](super::engine).
+//!
+//! To add a stage, write a function for its cases, and add a row to [`GENERATED`].
 
-mod targeted;
-
-use super::{Checked, Evidence, FIXED, Two, Wanted};
-use crate::equivalence::course::{Course, Turn};
-use crate::equivalence::effects::Effects;
-use crate::equivalence::lockstep::Parting;
-use crate::equivalence::long::Trouble;
-use crate::equivalence::scopes::{Firings, Weather, each_role, layout, needed, sizes, timers, weathers};
-use crate::equivalence::script::{Plan, across, owed, plans, script};
-use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, deep, lockstep, long, some_or_all};
-use crate::explore::command::{dealt, have_places, outlast_clients};
+use super::engine::Comparison;
+use super::growth;
+use super::lockstep::{Conditions, LENGTH};
+use super::order::Turn;
+use super::result::FIXED;
+use crate::equivalence::scopes::timers;
+use crate::equivalence::script::{
+    Between, Template, across, ending_with, long_script, repeated_script, respelled_script, script, templates,
+};
+use crate::equivalence::timed::{self, Faults};
+use crate::explore::command::{dealt, have_places};
 use crate::random::Dice;
-use crate::workload::Requests;
+use crate::workload::text::has_text;
 use crate::world::ask::is_told;
-use crate::world::flow::draws_apart;
-use crate::world::{Call, Scope, System};
-use anabranch_core::node::Layout;
-use anabranch_lang::ir::query;
-use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::world::{Call, Scope};
+use anabranch_lang::expr::idents;
+use anabranch_lang::ir::summary::mentions;
+use anabranch_lang::ir::{RelationKind, RoleId, query};
+use std::collections::BTreeSet;
 
-/// Worlds that know more states of nodes than this begin anew: each holds a whole engine.
-const MOST: usize = 20_000;
+/// Runs the case with a number. Returns false if the stage has no further cases.
+pub(super) type Case<'f> = dyn FnMut(&mut Comparison<'_>, usize) -> Result<bool, String> + 'f;
 
-/// Instances by role.
-type Size = BTreeMap<String, u32>;
+#[derive(Clone, Copy)]
+pub(super) enum Cases {
+    /// Scopes of the smallest size, which are searched until one is too large.
+    Scopes(fn(&mut Comparison<'_>) -> Vec<Scope>),
+    /// A [`Case`].
+    Each(fn(&mut Comparison<'_>, usize) -> Result<bool, String>),
+}
 
-/// The place of a size among all, and a reading.
-type Variant = (usize, usize);
+pub(super) struct Stage {
+    pub name: &'static str,
+    pub applies: fn(&Comparison<'_>) -> bool,
+    /// What it may cost. The case that exceeds this is its last.
+    pub share: fn(&Comparison<'_>) -> usize,
+    pub cases: Cases,
+}
 
-/// How large a search is, roughly: the place of its size among all; requests, clients, at how many moments nodes may crash, and how
-/// often timers fire.
+/// Each row has a name, a condition, a percentage of the budget with an optional minimum, and the cases.
+macro_rules! stages {
+    ($c:ident: $($name:literal if $applies:expr, $percent:expr $(, min $least:literal)? => $kind:ident($cases:expr);)*) => {
+        &[$(Stage {
+            name: $name,
+            applies: |$c| $applies,
+            share: |$c| ($c.options.budget.saturating_mul($percent) / 100)$(.max($least))?,
+            cases: Cases::$kind($cases),
+        }),*]
+    };
+}
+
+/// The stages for requests that the comparison generates.
+pub(super) const GENERATED: &[Stage] = stages! { c:
+    "long runs with faults"        if is_free(c) && needs_three(c), if c.is_finite { 33 } else { 67 } => Each(long_runs);
+    "short sequences"              if c.options.scripts != Some(0), if is_free(c) && !c.is_finite { 33 } else { 100 } => Each(short);
+    "growing sequences"            if is_full(c), 20 => Each(growing);
+    "repeated reads"               if is_full(c), 10 => Scopes(repeated_reads);
+    "lost messages"                if is_full(c) && may_crash(c) && has_free_timers(c), 20 => Each(lost_messages);
+    "long sequences"               if is_full(c), 20 => Each(long_sequences);
+    "timers in a request's tick"   if is_full(c) && has_free_timers(c), 10 => Scopes(timer_in_tick);
+    "a second client"              if is_full(c) && c.options.clients.is_none() && c.is_finite, 10 => Scopes(second_client);
+    "remaining pairs of requests"  if is_full(c) && c.options.clients.is_none(), 10 => Each(remaining_pairs);
+    "single requests"              if is_full(c) && needs_three(c), 10 => Each(single_requests);
+    "long runs in place of pairs"  if is_full(c) && c.checked.longest < 2 && c.checked.long == 0, 33 => Each(pairs_in_time);
+    "calls and durable events"     if !c.effects.is_empty(), 10, min 1 => Each(effects);
+    "concurrent clients"           if needs_races(c), if c.checked.lacks_concurrency() { 33 } else { 10 }, min 1 => Each(races);
+    "respelled texts"              if is_full(c) && has_texts(c), 5 => Each(respelled);
+    "repeated requests"            if is_full(c), 10 => Each(repeated);
+    "restarts"                     if is_full(c) && may_crash(c) && reads_start(c), 10, min 20_000 => Scopes(restarts);
+};
+
+/// The stages for requests that the user names.
+pub(super) const NAMED: &[Stage] = stages! { c:
+    "the named requests"           if c.checked.named, 100, min 1 => Each(named);
+    "calls and durable events"     if !c.effects.is_empty(), 10, min 1 => Each(named_effects);
+    "other timer schedules"        if c.checked.open.is_none(), 10 => Each(named_schedules);
+};
+
+/// Scripts of concurrent clients that are tried beyond the budget, while no concurrent history has been compared.
+const RACE_ATTEMPTS: usize = 4;
+/// Requests are repeated to cross the constants in this range. Short sequences cross smaller ones.
+const CROSSED: [i128; 2] = [3, 100];
+
+/// How large a search is: the index of its size; and its requests, clients, moments for a crash, and timer firings.
 type Shape = (usize, [usize; 4]);
 
-/// Whether what was too large is no larger than something.
-fn too_large(known: &[Shape], shape: &Shape) -> bool {
-    known.iter().any(|(size, all)| *size == shape.0 && all.iter().zip(&shape.1).all(|(a, b)| a <= b))
+/// What a stage keeps from case to case.
+#[derive(Default)]
+pub(super) struct Scratch {
+    /// A search of the original was too large, and even one with a client that waits for all messages.
+    pub too_large: bool,
+    pub too_large_quiescent: bool,
+    /// The shapes that were too large for the original, and for the new protocol.
+    shapes: [Vec<Shape>; 2],
+    /// What remains to be tried, from the end.
+    templates: Option<Vec<Template>>,
+    sequences: Vec<Vec<Call>>,
+    scopes: Vec<Scope>,
+    /// How often sequences have grown.
+    rounds: usize,
+    /// With the kind of long run that they were found for.
+    redundant_roles: Option<(usize, Vec<u64>)>,
 }
 
-fn sized(size: &Size, base: &System, derived: &System, wanted: &Wanted) -> Result<Worlds, String> {
-    let sized = |system: &System| system.clone().sized(layout(&system.protocol, size, &wanted.partitions));
-    Worlds::new(&Pair { base: sized(base), derived: sized(derived), scope: Scope::default() })
+/// Whether the options leave the number of scripts and of clients open, so that long runs are possible.
+fn is_free(c: &Comparison<'_>) -> bool {
+    c.options.scripts.is_none() && c.options.clients.is_none_or(|n| n == 1)
 }
 
-/// What a difference rests on beside the requests: with more firings the base may show it, too.
-fn bounds(scope: &Scope) -> String {
-    let each = |firings: &Firings| {
-        firings.iter().map(|(name, n)| format!("{name}={n}")).collect::<Vec<_>>().join(",")
+/// Whether they also leave the length of sequences open.
+fn is_full(c: &Comparison<'_>) -> bool {
+    is_free(c) && c.options.requests.is_none()
+}
+
+/// The stages that the options switch off.
+pub(super) fn left_out(c: &Comparison<'_>) -> Option<&'static str> {
+    (!c.checked.named && !is_full(c)).then_some(match is_free(c) {
+        true => "longer request sequences (omit `--requests` to include them)",
+        false => "longer request sequences and long runs (omit `--seeds` and `--clients` to include them)",
+    })
+}
+
+/// Whether searches, which have one or two instances and few timer firings, miss too much. A majority of two is all.
+fn needs_three(c: &Comparison<'_>) -> bool {
+    let has_peers = c.base.roles.iter().zip(0..).any(|(role, id)| {
+        let instances = c.options.instances.get(&role.name).copied();
+        c.base.has_peers(RoleId(id)) && instances.unwrap_or_else(|| c.base.several_instances(&role.name)) > 1
+    });
+    let mut words = BTreeSet::new();
+    c.base.rules.iter().flat_map(query::exprs).for_each(|e| idents(&e.tokens.0, &mut words));
+    !c.is_finite || has_peers || words.contains("majority")
+}
+
+fn needs_races(c: &Comparison<'_>) -> bool {
+    c.options.scripts.is_none() && (c.checked.lacks_concurrency() || c.needs_races)
+}
+
+fn may_crash(c: &Comparison<'_>) -> bool {
+    c.options.crashes != Some(0)
+}
+
+fn has_free_timers(c: &Comparison<'_>) -> bool {
+    c.is_finite && !timers(c.base).is_empty()
+}
+
+fn has_texts(c: &Comparison<'_>) -> bool {
+    c.requests.all.iter().flat_map(|request| &request.args).any(|(_, schema)| has_text(schema))
+}
+
+fn reads_start(c: &Comparison<'_>) -> bool {
+    c.base.rules.iter().flat_map(mentions).any(|read| c.base.relation(read.rel).kind == RelationKind::Start)
+}
+
+fn one_client(c: &Comparison<'_>, calls: &[Call]) -> Scope {
+    c.plain_scope(&[calls.to_vec()], 0, 0)
+}
+
+/// Templates for the pairs of requests that two clients have not sent yet.
+fn unmet(c: &Comparison<'_>) -> Vec<Template> {
+    let kind = |name: &String| c.requests.all.iter().position(|request| request.name == *name);
+    let pair = |(a, b): &(String, String)| Template {
+        first: [kind(a), kind(b), None],
+        requests: 2,
+        clients: 2,
+        ..Template::alone(0)
     };
-    match (each(&scope.limits), each(&scope.anew)) {
-        (limits, _) if limits.is_empty() => String::new(),
-        (limits, anew) if scope.crashes == 0 || anew.is_empty() => {
-            format!("  timer firings are limited in both protocols (`--firings`): {limits}\n")
+    c.checked.unmet.iter().map(pair).collect()
+}
+
+/// Timed runs of short sequences, with one to three instances of each role.
+fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+    // Instances, reading, whether instances are paused, and the sixteenth of the share with which the kind ends.
+    const KINDS: [(u32, usize, bool, usize); 6] = [
+        (2, 0, false, 2),
+        (1, 0, false, 4),
+        (2, 0, true, 11),
+        (3, 0, true, 12),
+        (3, 0, false, 14),
+        (2, 1, false, 16),
+    ];
+    let spent = 16 * (c.checked.looked - c.began) / (c.until - c.began).max(1);
+    let kind = KINDS.iter().position(|(.., end)| spent < *end).unwrap_or(0);
+    let (instances, reading, pauses, _) = KINDS[kind];
+    c.select(&c.uniform(instances).unwrap_or(c.sizes[0].clone()), reading % c.readings, false)?;
+    if c.scratch.redundant_roles.as_ref().is_none_or(|(known, _)| *known != kind) {
+        let mut dice = Dice::new(c.options.seed);
+        let calls = c.script(Template::alone(0), &mut dice).remove(0);
+        let roles =
+            if pauses { timed::redundant_roles(&mut c.worlds.base, calls, &mut dice)? } else { Vec::new() };
+        c.scratch.redundant_roles = Some((kind, roles));
+    }
+    timed_pair(c)
+}
+
+/// The same in the usual size, if searches have reached only single requests.
+fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+    c.select(&c.sizes[0].clone(), 0, false)?;
+    timed_pair(c)
+}
+
+/// A timed run of the next pair of requests, which a third one sometimes follows.
+fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, String> {
+    let (number, kinds) = (c.checked.long, c.requests.all.len());
+    let (mut dice, first) = (
+        Dice::part(!c.options.seed, number as u64),
+        [Some(number % kinds), Some(number / kinds % kinds), None],
+    );
+    let template =
+        Template { first, requests: c.options.requests.unwrap_or(dice.within(2, 3)), ..Template::alone(0) };
+    let (calls, faults) =
+        (c.script(template, &mut dice).remove(0), if may_crash(c) { Faults::Any } else { Faults::Delays });
+    let (_, redundant) = c.scratch.redundant_roles.clone().unwrap_or_default();
+    c.timed(calls, c.requests.pause(&mut dice), faults, &redundant, &mut dice)
+}
+
+/// Single requests, pairs and a few longer sequences, each in many scopes. A smaller scope replaces one that is too large.
+fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let (options, kinds, sizes) = (c.options, c.requests.all.len(), c.sizes.len());
+    // The second half of the share begins with what pairs do not answer, or cannot show.
+    if c.scratch.templates.is_none()
+        && options.requests.is_none()
+        && c.checked.looked >= c.began.midpoint(c.until)
+    {
+        let unanswered = Vec::from_iter(
+            (0..kinds).filter(|n| c.checked.unanswered().contains(&&*c.requests.all[*n].name)),
+        );
+        let across = across(if c.is_partitioned() { kinds } else { 0 }, c.worlds.derived.system.parting);
+        c.scratch.templates = Some([across, ending_with(kinds, &unanswered)].concat());
+    }
+    let has_more = options.scripts != Some(number + 1);
+    let extra =
+        c.scratch.templates.as_mut().and_then(Vec::pop).map(|template| c.order.besides(number, template));
+    let Some(Turn { number, mut template, profile, dice, step }) = extra.or_else(|| c.order.turn(number))
+    else {
+        return Ok(has_more);
+    };
+    let (start, mut tried) = (step + if c.order.timed { c.smallest } else { 0 }, 0);
+    loop {
+        let (size, moments) =
+            ((start + tried) % sizes, template.crashes as usize * if profile.still { 1 } else { 2 });
+        let shape = (size, [template.requests, template.clients, moments, profile.weight(options)]);
+        let is_within = |(at, known): &Shape| *at == size && known.iter().zip(&shape.1).all(|(a, b)| a <= b);
+        let [too_large, too_many] = c.scratch.shapes.each_ref().map(|known| known.iter().any(is_within));
+        let last = tried + 1 >= sizes && (template.requests < 2 || options.requests.is_some());
+        if too_large && !last {
+            tried = (tried + 1) % sizes;
+            template.requests -= usize::from(tried == 0);
+            template.clients = template.clients.min(template.requests);
+            continue;
         }
-        (limits, anew) => format!(
-            "  timer firings are limited in both protocols (`--firings`): {limits}; after a crash: {anew}\n"
-        ),
+        if too_large && c.checked.histories.1 > 0 {
+            c.checked.looked += FIXED;
+            return Ok(has_more);
+        }
+        // Without the shift, each size could always meet the same reading.
+        let shift = if sizes.is_multiple_of(c.readings) { step / sizes } else { 0 };
+        c.select(&c.sizes[size].clone(), (step + shift) % c.readings, template.crashes > 0)?;
+        let mut dice = dice.clone();
+        let clients = c.script(template, &mut dice);
+        let scope = Scope { pause: c.requests.pause(&mut dice), ..c.scope(&clients, template, &profile) };
+        let compared = c.explore(&scope, !too_many, last, options.seed ^ number as u64)?;
+        // Finding a size that fits is bounded, and not charged.
+        if compared.open[0] && !last {
+            c.scratch.shapes[0].push(shape);
+            continue;
+        }
+        c.scratch.shapes[1].extend((compared.open[1] && !too_many).then_some(shape));
+        c.record(&scope, compared);
+        return Ok(has_more);
     }
 }
 
-/// What all stages know.
-pub(super) struct Stages<'a> {
-    read: &'a dyn Fn(usize) -> &'a Two,
-    readings: usize,
-    requests: &'a Requests,
-    wanted: &'a Wanted,
-    base: &'a Protocol,
-    derived: &'a Protocol,
-    /// Who takes each request.
-    roles: Vec<usize>,
-    sizes: Vec<Size>,
-    /// The place of the size with one instance of each role, if there is one.
-    smallest: usize,
-    /// A search of the base sees at most so many.
-    states: usize,
-    /// It goes no further. What its nodes do is found out once, so this is not said in states alone.
-    patience: usize,
-    course: Course<'a>,
-    /// Whether the base has an end of states while its timers fire freely.
-    ends: bool,
-    partitioned: bool,
-    draws: u32,
-    /// Timers after which rules have forgotten a request.
-    forgets: Vec<String>,
-    effects: Effects,
+/// Sequences that [grow](growth). Once the original is too large to search, timed runs compare them.
+fn growing(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+    // An unlucky argument blocks a path, so sequences grow again while the share lasts.
+    if c.scratch.sequences.is_empty() {
+        let (until, pairs) =
+            (c.checked.looked + c.until.saturating_sub(c.checked.looked) / 3, c.scratch.rounds % 2 == 1);
+        let found = growth::lists(
+            &mut c.worlds.base,
+            c.requests,
+            &c.roles,
+            pairs,
+            &mut c.dice,
+            &mut c.checked.looked,
+            until,
+        )?;
+        c.scratch.rounds += 1;
+        c.scratch.sequences = found.deep.iter().rev().filter(|calls| calls.len() > 2).cloned().collect();
+        c.grown.deep.extend(found.deep);
+        c.grown.watched.extend(found.watched);
+    }
+    let Some(calls) = c.scratch.sequences.pop() else { return Ok(false) };
+    c.alternate_partitions();
+    c.scratch.too_large = c.scratch.too_large || !c.is_finite || !c.search(&one_client(c, &calls))?;
+    if c.scratch.too_large {
+        with_dice(c, |c, dice| c.timed(calls, 0, Faults::Delays, &[], dice))?;
+    }
+    Ok(true)
 }
 
-impl<'a> Stages<'a> {
-    /// Finds out which timers it takes to answer. That is bounded, and does not count.
-    pub fn new(
-        read: &'a dyn Fn(usize) -> &'a Two,
-        readings: usize,
-        requests: &'a Requests,
-        wanted: &'a Wanted,
-    ) -> Result<Stages<'a>, String> {
-        let (base, derived) = (&*read(0).base.protocol, &*read(0).derived.protocol);
-        let role = |name: &str| {
-            let found =
-                base.relations.iter().find(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)));
-            found.and_then(|r| r.role).map_or(0, RoleId::index)
-        };
-        let roles: Vec<usize> = requests.all.iter().map(|r| role(&r.name)).collect();
-        let sizes = sizes(wanted, base, derived)?;
-        let smallest = sizes.iter().position(|size| size.values().all(|n| *n == 1)).unwrap_or(0);
-        let (states, patience) =
-            ((wanted.budget / 20).clamp(3000, 30_000), wanted.budget.clamp(50_000, 500_000));
-        let mut small = sized(&sizes[smallest], &read(0).base, &read(0).derived, wanted)?;
-        small.base.patience = patience;
-        let alone = (0..requests.all.len().min(4)).map(|request| {
-            let (mut dice, layout) = (Dice::new(wanted.seed), &small.base.system.layout);
-            script(requests, Plan::alone(request), layout, &roles, &mut dice).remove(0).remove(0)
-        });
-        let alone: Vec<Call> = alone.collect();
-        let (needed, ends) = needed(&mut small, &alone, wanted, states / 4)?;
-        Ok(Stages {
-            read,
-            readings,
-            requests,
-            wanted,
-            base,
-            derived,
-            roles,
-            sizes,
-            smallest,
-            states,
-            patience,
-            course: Course::new(plans(requests, wanted), weathers(base, &needed, ends, wanted), wanted),
-            ends,
-            partitioned: derived.roles.iter().any(|role| role.partitioned),
-            draws: if draws_apart(base) { 2 } else { 1 },
-            forgets: outlast_clients(&read(0).base, &Scope::default()),
-            effects: Effects::of(base),
-        })
-    }
+/// Lends the comparison's generator to a function that also needs the comparison.
+fn with_dice<T>(c: &mut Comparison<'_>, work: impl FnOnce(&mut Comparison<'_>, &mut Dice) -> T) -> T {
+    let mut dice = c.dice.clone();
+    let result = work(c, &mut dice);
+    c.dice = dice;
+    result
+}
 
-    /// Goes through those that apply.
-    pub fn run(&self, checked: &mut Checked) -> Result<(), String> {
-        let Stages { wanted, base, ends, .. } = *self;
-        checked.limited = !ends || !wanted.limits.is_empty();
-        if checked.named {
-            return self.named(checked);
-        }
-        let free = wanted.scripts.is_none() && wanted.clients.is_none_or(|n| n == 1);
-        let peers = base.roles.iter().zip(0..).any(|(role, id)| {
-            let instances = wanted.instances.get(&role.name).copied();
-            base.has_peers(RoleId(id)) && instances.unwrap_or_else(|| base.several_instances(&role.name)) > 1
-        });
-        // Of one or two instances a majority is all.
-        let mut words = BTreeSet::new();
-        base.rules
-            .iter()
-            .flat_map(query::exprs)
-            .for_each(|e| anabranch_lang::expr::idents(&e.tokens.0, &mut words));
-        let needs_three = !ends || peers || words.contains("majority");
-        if free && needs_three {
-            self.long_runs(checked, wanted.budget / if ends { 48 } else { 24 })?;
-        }
-        self.short_lists(checked, if free && !ends { wanted.budget / 3 } else { wanted.budget })?;
-        if !free || wanted.requests.is_some() {
-            checked.left_out = Some(match free {
-                true => "longer request sequences (omit `--requests` to include them)",
-                false => {
-                    "longer request sequences and long runs (omit `--seeds` and `--clients` to include them)"
-                }
-            });
-            return self.effects_and_races(checked, &[], true);
-        }
-        let mut dice = Dice::new(wanted.seed);
-        let grown = self.grown_lists(checked, &mut dice)?;
-        let before = checked.looked;
-        self.lockstep(checked, &mut dice)?;
-        let request_cost = (checked.looked - before) / (checked.lockstep.max(1) * lockstep::LENGTH);
-        let with_timers = grown
-            .iter()
-            .filter_map(|calls| self.with_timers(&self.chosen(std::slice::from_ref(calls), 0, 0)));
-        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, with_timers)?;
-        let mut pairs_fit = true;
-        if wanted.clients.is_none() {
-            self.races(checked, &grown)?;
-            pairs_fit = self.unmet_pairs(checked)?;
-        }
-        if needs_three {
-            self.single_requests(checked, &mut dice)?;
-        }
-        // Single requests never meet. Where two were too much to go through, long runs have to do.
-        if checked.longest < 2 && checked.long == 0 {
-            let until = checked.looked + wanted.budget / 3;
-            checked.long_runs(self.worlds((0, 0))?, self.requests, &self.roles, wanted, until, false)?;
-        }
-        self.effects_and_races(checked, &grown, pairs_fit)?;
-        self.respelled_lists(checked)?;
-        self.repeated_lists(checked, request_cost)
-    }
+/// Writes, and then the same read twice. No timed run would hit the one interleaving in which the second read goes back in time.
+fn repeated_reads(c: &mut Comparison<'_>) -> Vec<Scope> {
+    c.grown.watched.sort_by_key(Vec::len);
+    c.grown.watched.iter().map(|calls| one_client(c, calls)).collect()
+}
 
-    /// Long runs of short lists, with one to three instances of each role.
-    fn long_runs(&self, checked: &mut Checked, sixteenth: usize) -> Result<(), String> {
-        // Instances of each role, the reading, whether in turns, and the share in sixteenths. Where a node is alone, no other makes up for it.
-        let kinds = [
-            (2, 0, false, 2),
-            (1, 0, false, 2),
-            (2, 0, true, 7),
-            (3, 0, true, 1),
-            (3, 0, false, 2),
-            (2, 1 % self.readings, false, 2),
-        ];
-        let mut until = checked.looked;
-        for (size, reading, in_turns, share) in kinds {
-            let size = each_role(self.wanted, self.base, self.derived, &|_| size);
-            let Two { base, derived, .. } = (self.read)(reading);
-            let pair = sized(size.as_ref().unwrap_or(&self.sizes[0]), base, derived, self.wanted)?;
-            until += share * sixteenth;
-            checked.long_runs(pair, self.requests, &self.roles, self.wanted, until, in_turns)?;
-        }
-        Ok(())
-    }
+/// Grown sequences with a crash that loses messages. With limited timers the original may leave a client waiting, too, so only
+/// timed runs show that a loss is never repaired.
+fn lost_messages(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let calls = c.grown.deep.iter().cycle().nth(number).cloned();
+    calls.map_or(Ok(false), |calls| with_loss(c, calls))
+}
 
-    /// Each request by itself, with many arguments and three instances of each role. Other long runs of that size cost so much that there are few.
-    fn single_requests(&self, checked: &mut Checked, dice: &mut Dice) -> Result<(), String> {
-        let Ok(size) = each_role(self.wanted, self.base, self.derived, &|_| 3) else { return Ok(()) };
-        let Two { base, derived, .. } = (self.read)(0);
-        let (mut pair, until) =
-            (sized(&size, base, derived, self.wanted)?, checked.looked + self.wanted.budget / 10);
-        for kind in (0..self.requests.all.len()).cycle() {
-            if checked.is_done(until) {
-                break;
-            }
-            let calls = script(self.requests, Plan::alone(kind), &pair.base.system.layout, &self.roles, dice)
-                .remove(0);
-            // With the same dice all runs begin alike, and what nodes do there is known.
-            checked.long_run(&mut pair, calls, 0, Trouble::None, &[], &mut Dice::new(self.wanted.seed))?;
-        }
-        Ok(())
-    }
+fn with_loss(c: &mut Comparison<'_>, calls: Vec<Call>) -> Result<bool, String> {
+    c.worlds.mirror(c.dice.percent(50));
+    with_dice(c, |c, dice| c.timed(calls, 0, Faults::Loss, &[], dice))
+}
 
-    /// The list that was asked for, in each size that has the instances which it names.
-    fn named(&self, checked: &mut Checked) -> Result<(), String> {
-        let wanted = self.wanted;
-        let fits = |size: &usize| have_places(&wanted.asks, self.base, &self.layout(*size));
-        let sizes: Vec<usize> = (0..self.sizes.len()).filter(fits).collect();
-        if sizes.is_empty() {
-            return Err(
-                "a request names an instance that does not exist\n  help: add instances with `--nodes ROLE=N`".into()
-            );
-        }
-        let pauses = self.requests.pauses();
-        for &size in &sizes {
-            let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(size));
-            let ways = [false, true].into_iter().take(1 + usize::from(self.partitioned));
-            let ways = ways.flat_map(|way| pauses.iter().map(move |pause| (way, *pause)));
-            for ((mirrored, pause), clients) in ways.flat_map(|way| lists.iter().map(move |list| (way, list)))
-            {
-                if checked.different.is_some() {
-                    return Ok(());
-                }
-                let scope = self.chosen(clients, wanted.crashes.unwrap_or(0), pause);
-                checked.crashes |= scope.crashes > 0;
-                let mut pair = self.worlds((size, 0))?;
-                pair.mirror(mirrored);
-                let budget = self.allow(&mut pair);
-                let compared = self.compare(&mut pair, (size, 0), &scope, budget, true, wanted.seed)?;
-                let too_large = compared.open[0];
-                checked.add(clients, compared);
-                checked.saw(&pair);
-                if too_large && clients.len() == 1 && scope.crashes > 0 {
-                    checked.repairs(&mut pair, clients, budget.base, &mut Dice::new(wanted.seed))?;
-                }
-                if let Some(scope) =
-                    self.with_timers(&scope).filter(|_| !too_large && checked.different.is_none())
-                {
-                    self.in_all_orders(checked, &mut pair, (size, 0), &scope)?;
-                }
-                if clients.len() == 1 && wanted.asks.len() > 1 && checked.different.is_none() {
-                    self.at_rest(checked, &mut pair, (size, 0), &scope)?;
-                }
+/// Random sequences in [lockstep](super::lockstep), some with restarts.
+fn long_sequences(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let (size, reading) = (c.dice.pick(&c.sizes).clone(), c.dice.below(c.readings));
+    c.select(&size, reading, false)?;
+    let calls = long_script(c.requests, LENGTH, &c.worlds.base.system.layout, &c.roles, &mut c.dice);
+    let victim = timed::instance(&c.worlds.base, c.dice.below(c.worlds.base.seats.len()) as u32);
+    let restart = (may_crash(c) && c.dice.percent(35)).then(|| (victim, c.dice.pick(&calls).request.clone()));
+    let conditions = Conditions { pause: c.requests.pause(&mut c.dice), restart };
+    c.lockstep(calls, &conditions)?;
+    c.request_cost = (c.checked.looked - c.began) / ((number + 1) * LENGTH);
+    Ok(true)
+}
+
+/// Lets a timer fire in the tick of a request, if a scope's ticks take only one input.
+fn with_timer(c: &Comparison<'_>, scope: &Scope) -> Option<Scope> {
+    (has_free_timers(c) && scope.together < 2).then(|| Scope { together: 2, ..scope.clone() })
+}
+
+fn timer_in_tick(c: &mut Comparison<'_>) -> Vec<Scope> {
+    c.grown.deep.iter().filter_map(|calls| with_timer(c, &one_client(c, calls))).collect()
+}
+
+/// A second client sends one request of a grown sequence, too. It may share a tick with any other, in a state that pairs do not reach.
+fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
+    let mut scripts: Vec<[Vec<Call>; 2]> = Vec::new();
+    for calls in &c.grown.deep {
+        for (index, call) in calls.iter().enumerate().skip(1) {
+            let script = [calls[..=index].to_vec(), vec![call.clone()]];
+            if !call.args.iter().any(is_told) && !scripts.contains(&script) {
+                scripts.push(script);
             }
         }
-        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(sizes[0]));
-        let crashes = BTreeSet::from([0, wanted.crashes.unwrap_or(0)]);
-        let scopes =
-            lists.iter().flat_map(|clients| crashes.iter().map(move |n| self.chosen(clients, *n, 0)));
-        self.compare_effects(checked, sizes[0], scopes)?;
-        if checked.different.is_some() {
-            return Ok(());
-        }
-        self.named_in_time(checked, sizes[0])
     }
+    scripts.sort_by_key(|[first, _]| first.len());
+    scripts.iter().map(|clients| c.plain_scope(clients, 0, 0)).collect()
+}
 
-    /// The same with the other timers, the shorter pauses and a timer that overtakes messages, for a tenth of the budget.
-    fn named_in_time(&self, checked: &mut Checked, size: usize) -> Result<(), String> {
-        let wanted = self.wanted;
-        let lists = dealt(&wanted.asks, wanted.clients.unwrap_or(1), self.base, &self.layout(size));
-        let Some(clients) = lists.first().filter(|_| checked.open.is_none()) else { return Ok(()) };
-        let (crashes, timers) = (wanted.crashes.unwrap_or(0), wanted.timers.unwrap_or(0));
-        let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        let pauses = self.requests.all_pauses().filter(|pause| !self.requests.pauses().contains(pause));
-        let pauses = pauses.map(|pause| self.chosen(clients, crashes, pause));
-        // Where the base comes to an end, all timers have fired freely.
-        let weathers = self.course.weathers(&plan).iter().skip(1).filter(|_| !self.ends);
-        let (mut pair, until) = (self.worlds((size, 0))?, checked.looked + wanted.budget / 10);
-        let overtakes = wanted.timers.is_none() && !self::timers(self.base).is_empty();
-        let early = overtakes
-            .then(|| self.scope(clients, Plan { timers: 1, ..plan }, &self.course.weathers(&plan)[0]));
+/// The pairs of concurrent requests that the short sequences have not reached.
+fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+    let Some(template) = unmet(c).into_iter().next() else { return Ok(false) };
+    let clients = with_dice(c, |c, dice| c.script(template, dice));
+    c.alternate_partitions();
+    let fits = c.search(&c.plain_scope(&clients, 0, 0))?;
+    c.needs_races |= !fits;
+    Ok(fits)
+}
+
+/// Each request alone, with many arguments and three instances of each role. Other runs of that size cost so much that there are few.
+fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let Some(size) = c.uniform(3) else { return Ok(false) };
+    c.select(&size, 0, false)?;
+    let calls =
+        with_dice(c, |c, dice| c.script(Template::alone(number % c.requests.all.len()), dice)).remove(0);
+    // With one seed all runs begin alike, so their first ticks are known.
+    c.timed(calls, 0, Faults::None, &[], &mut Dice::new(c.options.seed))
+}
+
+/// The effects of single requests, of grown sequences and of pairs.
+fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    if number == 0 {
+        let (kinds, mut dice) = (c.requests.all.len(), Dice::part(c.options.seed, 1));
+        let mut scope =
+            |template: Template| c.plain_scope(&c.script(template, &mut dice), template.crashes, 0);
+        // Each request three times, since an argument such as 0 hides a wrong factor.
         let mut scopes =
-            pauses.chain(weathers.map(|weather| self.scope(clients, plan, weather))).chain(early);
-        while !checked.is_done(until)
-            && let Some(scope) = scopes.next()
-        {
-            if !self.in_all_orders(checked, &mut pair, (size, 0), &scope)? {
-                break;
-            }
-        }
-        // The list itself was gone through.
-        if checked.open.take().is_some() || checked.different.is_none() && scopes.next().is_some() {
-            checked.left_out = Some("some timer schedules (raise `--max-states` to include them)");
-        }
-        Ok(())
+            Vec::from_iter((0..3 * kinds).map(|n| scope(Template::alone(n % kinds).fixed(c.options))));
+        scopes.extend(c.grown.deep.iter().map(|calls| one_client(c, calls)));
+        scopes.extend(templates(c.requests, c.options).into_iter().map(scope));
+        scopes.truncate(c.options.scripts.unwrap_or(usize::MAX));
+        c.scratch.scopes = scopes;
     }
+    next_effects(c, number)
+}
 
-    /// Single requests, pairs and a few more, each in many scopes.
-    fn short_lists(&self, checked: &mut Checked, budget: usize) -> Result<(), String> {
-        let Stages { wanted, requests, ref sizes, ref course, states, .. } = *self;
-        let before = checked.looked;
-        // What could not be gone through, of the base and of the derived protocol.
-        let (mut large, mut many): (Vec<Shape>, Vec<Shape>) = (Vec::new(), Vec::new());
-        let mut known: BTreeMap<(Variant, bool), Worlds> = BTreeMap::new();
-        // What pairs do not answer, or cannot show, has the second half of the budget.
-        let mut unanswered: Option<Vec<Plan>> = None;
-        'scripts: for number in 0..wanted.scripts.unwrap_or(usize::MAX) {
-            if checked.is_done(before + budget) {
-                break;
-            }
-            if unanswered.is_none() && wanted.requests.is_none() && checked.looked >= before + budget / 2 {
-                let (found, kinds) = (checked.unanswered(), requests.all.len());
-                let found: Vec<usize> =
-                    (0..kinds).filter(|n| found.contains(&&*requests.all[*n].name)).collect();
-                let across = across(if self.partitioned { kinds } else { 0 }, (self.read)(0).derived.parting);
-                unanswered = Some([across, owed(kinds, &found)].concat());
-            }
-            let besides = unanswered.as_mut().and_then(Vec::pop).map(|plan| course.besides(number, plan));
-            let Some(turn) = besides.or_else(|| course.turn(number)) else { continue };
-            let Turn { number, mut plan, weather, dice, step } = turn;
-            let start = if course.timed { self.smallest } else { 0 };
-            let mut tried = 0;
-            let (clients, compared) = loop {
-                let size = (start + step + tried) % sizes.len();
-                let crashes = plan.crashes as usize * if weather.still { 1 } else { 2 };
-                let shape = (size, [plan.requests, plan.clients, crashes, weather.weight(wanted)]);
-                let last = tried + 1 >= sizes.len() && (plan.requests < 2 || wanted.requests.is_some());
-                if too_large(&large, &shape) && !last {
-                    tried += 1;
-                    if tried == sizes.len() {
-                        tried = 0;
-                        plan.requests -= 1;
-                        plan.clients = plan.clients.min(plan.requests);
-                    }
-                    continue;
-                }
-                if too_large(&large, &shape) && checked.histories.1 > 0 {
-                    checked.looked += FIXED;
-                    continue 'scripts;
-                }
-                // Scripts in one size and under one reading share what is known of single nodes.
-                // Counted round in step, each size would always meet the same reading.
-                let shift = if sizes.len().is_multiple_of(self.readings) { step / sizes.len() } else { 0 };
-                let variant = (size, (step + shift) % self.readings);
-                let same = (variant, plan.crashes > 0);
-                if known.values().map(|worlds| worlds.derived.effort().1).sum::<usize>() > MOST {
-                    known.clear();
-                }
-                let mut pair = known.remove(&same).map_or_else(|| self.worlds(variant), Ok)?;
-                let mut dice = dice.clone();
-                let clients = script(requests, plan, &self.layout(size), &self.roles, &mut dice);
-                let scope =
-                    Scope { pause: requests.pause(&mut dice), ..self.scope(&clients, plan, &weather) };
-                (pair.base.patience, pair.derived.patience) = (self.patience, 2 * states);
-                let derived = if too_large(&many, &shape) { 0 } else { states / 5 };
-                let (budget, seed) = (Budget { derived, base: states }, wanted.seed ^ number as u64);
-                let compared = self.compare(&mut pair, variant, &scope, budget, last, seed)?;
-                if !compared.open[0] || last {
-                    checked.saw(&pair);
-                }
-                known.insert(same, pair);
-                match compared.open {
-                    // To find a size costs nothing: it is bounded.
-                    [true, _] if !last => large.push(shape),
-                    [_, open] => {
-                        if open && derived > 0 {
-                            many.push(shape);
-                        }
-                        checked.crashes |= plan.crashes > 0;
-                        break (clients, compared);
-                    }
-                }
+fn next_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let Some(scope) = c.scratch.scopes.get(number).cloned() else { return Ok(false) };
+    c.worlds.mirror(c.is_partitioned() && number % 2 == 1);
+    let fits = c.compare_effects(&scope)? || number > 0;
+    // With limited timers, only timed runs show that an effect is missing.
+    c.needs_races |= !fits || !c.is_finite;
+    Ok(fits)
+}
+
+/// Timed runs of two or three concurrent clients.
+fn races(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    if number == 0 {
+        c.scratch.templates = Some(unmet(c));
+    }
+    let size = number % c.sizes.len();
+    c.select(&c.sizes[size].clone(), number % c.readings, false)?;
+    let first = c.scratch.templates.iter().flatten().nth(number).map_or([None; 3], |template| template.first);
+    let template =
+        Template { first, requests: 3, clients: if number % 3 == 2 { 2 } else { 3 }, ..Template::alone(0) };
+    // Equal requests contend for one key, but only distinct ones show in which order they took effect.
+    let (layout, warm) = (c.layout(size), number.is_multiple_of(2));
+    let distinct = |clients: &Vec<Vec<Call>>| {
+        BTreeSet::from_iter(clients.iter().flatten().map(|call| (&call.request, &call.args))).len()
+    };
+    let scripts = (0..if warm { 32 } else { 1 })
+        .map(|_| script(c.requests, template.fixed(c.options), &layout, &c.roles, &mut c.dice));
+    let clients = scripts.max_by_key(distinct).unwrap_or_default();
+    c.race(&clients, warm)?;
+    if c.checked.lacks_concurrency() && number + 1 < RACE_ATTEMPTS {
+        c.until = c.until.max(c.checked.looked + 1);
+    }
+    Ok(true)
+}
+
+/// Sequences whose texts differ in case and in surrounding spaces.
+fn respelled(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+    let calls = respelled_script(c.requests, LENGTH / 2, &c.layout(c.smallest), &c.roles, &mut c.dice);
+    c.lockstep(calls, &Conditions::default())
+}
+
+/// Repeats each request until a counter has crossed a constant of the rules. All constants are crossed before any is crossed again.
+fn repeated(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    if number == 0 {
+        c.checked.not_crossed = c.requests.integers().range(CROSSED[0]..).copied().collect();
+    }
+    let constants = Vec::from_iter(c.requests.integers().range(CROSSED[0]..=CROSSED[1]).copied());
+    let betweens = Vec::from_iter((0..c.requests.all.len()).map(|kind| Between::all(c.requests, kind)));
+    let (Some(pass), ways) =
+        (number.checked_div(constants.len()), betweens.iter().map(Vec::len).max().unwrap_or(1))
+    else {
+        return Ok(false);
+    };
+    let (times, round) = (constants[number % constants.len()] as usize, pass / ways);
+    if round < 3 && c.checked.looked + times * c.request_cost * betweens.len() < c.until {
+        for (kind, all) in betweens.iter().enumerate() {
+            let Some(between) = all.get(pass % ways).filter(|_| c.checked.different.is_none()) else {
+                continue;
             };
-            checked.add(&clients, compared);
+            let calls = repeated_script(
+                c.requests,
+                (kind, between),
+                times,
+                round,
+                &c.layout(c.smallest),
+                &c.roles,
+                &mut c.dice,
+            );
+            c.lockstep(calls, &Conditions::default())?;
         }
-        Ok(())
+        c.checked.not_crossed.remove(&(times as i128));
     }
+    Ok(round < 3)
+}
 
-    /// Lists that [grow](deep), as they are and with a read at their end twice; long runs of them with a crash. Gives the lists.
-    fn grown_lists(&self, checked: &mut Checked, dice: &mut Dice) -> Result<Vec<Vec<Call>>, String> {
-        let (wanted, variant) = (self.wanted, (self.smallest, 0));
-        let (mut pair, until) = (self.worlds(variant)?, checked.looked + wanted.budget / 5);
-        let (mut lists, mut watched, mut grown) = (Vec::new(), Vec::new(), Vec::new());
-        // Once the base is too large to be gone through, long runs have to do.
-        let (mut fits, mut pairs) = (self.ends, false);
-        let alone = |calls: &Vec<Call>| self.chosen(std::slice::from_ref(calls), 0, 0);
-        while !checked.is_done(until) {
-            // An unlucky argument bars a way, so lists grow anew while there is time.
-            if lists.is_empty() {
-                let (most, looked) = (checked.looked + (until - checked.looked) / 3, &mut checked.looked);
-                let found =
-                    deep::lists(&mut pair.base, self.requests, &self.roles, pairs, dice, looked, most)?;
-                pairs = !pairs;
-                lists = found.deep;
-                grown.extend(lists.iter().cloned());
-                watched.extend(found.watched);
-                lists.retain(|calls| calls.len() > 2);
-                lists.reverse();
-            }
-            let Some(calls) = lists.pop() else { break };
-            pair.mirror(self.partitioned && !pair.base.system.mirrored);
-            fits = fits && self.in_all_orders(checked, &mut pair, variant, &alone(&calls))?;
-            if !fits {
-                checked.long_run(&mut pair, calls, 0, Trouble::Delays, &[], dice)?;
-            }
-        }
-        // No long run would come upon the one order that matters here.
-        watched.sort_by_key(Vec::len);
-        self.while_they_fit(checked, &mut pair, watched.iter().map(alone))?;
-        if self.ends && wanted.crashes != Some(0) && !timers(self.base).is_empty() {
-            checked.repairs(&mut pair, &grown, wanted.budget / 5, dice)?;
-        }
-        Ok(grown)
+/// One request twice, which may reveal a crash between them, and then another, which may reveal what the restart did. Requests
+/// that go to different nodes come first, since those nodes start separately.
+fn restarts(c: &mut Comparison<'_>) -> Vec<Scope> {
+    let role = |kind: usize| {
+        c.derived.relations.iter().find(|r| r.name == c.requests.all[kind].name).map(|r| r.role)
+    };
+    let kinds = c.requests.all.len();
+    let mut pairs = Vec::from_iter((0..kinds).flat_map(|a| (0..kinds).map(move |b| (a, b))));
+    pairs.sort_by_key(|(a, b)| (role(*a) == role(*b), c.roles[*a] != c.roles[*b]));
+    let mut dice = Dice::part(c.options.seed, 6);
+    let template = |(a, b)| Template { first: [a, a, b].map(Some), requests: 3, ..Template::alone(0) };
+    pairs.into_iter().map(|pair| c.plain_scope(&c.script(template(pair), &mut dice), 1, 0)).collect()
+}
+
+/// The ways to deal the named requests to clients and instances, by the index of each size that has the instances which they name.
+fn named_scripts(c: &Comparison<'_>) -> Result<Vec<(usize, Vec<Vec<Call>>)>, String> {
+    let mut all = Vec::new();
+    for size in (0..c.sizes.len()).filter(|size| have_places(&c.options.asks, c.base, &c.layout(*size))) {
+        let scripts = dealt(&c.options.asks, c.options.clients.unwrap_or(1), c.base, &c.layout(size));
+        all.extend(scripts.into_iter().map(|script| (size, script)));
     }
-
-    /// A second client asks one request of a list, too. It may come in the tick of any other, in a state that pairs do not reach.
-    fn races(&self, checked: &mut Checked, lists: &[Vec<Call>]) -> Result<(), String> {
-        let mut races: Vec<[Vec<Call>; 2]> = Vec::new();
-        for calls in lists {
-            for (place, call) in calls.iter().enumerate().skip(1) {
-                let race = [calls[..=place].to_vec(), vec![call.clone()]];
-                if !call.args.iter().any(is_told) && !races.contains(&race) {
-                    races.push(race);
-                }
-            }
-        }
-        races.sort_by_key(|[first, _]| first.len());
-        let scopes = races.iter().filter(|_| self.ends).map(|clients| self.chosen(clients, 0, 0));
-        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)?;
-        Ok(())
+    match all.is_empty() {
+        true => Err(
+            "a request names an instance that does not exist\n  help: add instances with `--nodes ROLE=N`"
+                .into(),
+        ),
+        false => Ok(all),
     }
+}
 
-    /// Two clients ask the pairs that the budget of short lists did not reach. Returns false if one is too large.
-    fn unmet_pairs(&self, checked: &mut Checked) -> Result<bool, String> {
-        let (layout, mut dice) = (self.layout(self.smallest), Dice::new(self.wanted.seed));
-        let kind = |name| self.requests.all.iter().position(|request| request.name == name);
-        let scopes = checked.unmet.clone().into_iter().map(|(a, b)| {
-            let plan = Plan { first: [kind(a), kind(b), None], requests: 2, clients: 2, ..Plan::alone(0) };
-            self.chosen(&script(self.requests, plan, &layout, &self.roles, &mut dice), 0, 0)
-        });
-        self.while_they_fit(checked, &mut self.worlds((self.smallest, 0))?, scopes)
+/// Each of those scripts, for both partitions and with the usual pauses. All are compared, whatever they cost.
+fn named(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    let (scripts, pauses, sides) =
+        (named_scripts(c)?, c.requests.pauses(), 1 + usize::from(c.is_partitioned()));
+    let Some((size, clients)) = scripts.get(number / (pauses.len() * sides)) else { return Ok(false) };
+    let scope = c.plain_scope(clients, c.options.crashes.unwrap_or(0), pauses[number % pauses.len()]);
+    c.until = usize::MAX;
+    c.select(&c.sizes[*size].clone(), 0, false)?;
+    c.worlds.mirror(number / pauses.len() % sides == 1);
+    let compared = c.explore(&scope, true, true, c.options.seed)?;
+    let too_large = compared.open[0];
+    c.record(&scope, compared);
+    if too_large && clients.len() == 1 && scope.crashes > 0 {
+        c.repeat(c.options.budget / 10, &mut |c, _| with_loss(c, clients[0].clone()))?;
     }
-
-    /// Compares scopes of the smallest size, for a tenth of the budget, until one is too large. Returns false in that case.
-    fn while_they_fit(
-        &self,
-        checked: &mut Checked,
-        pair: &mut Worlds,
-        scopes: impl Iterator<Item = Scope>,
-    ) -> Result<bool, String> {
-        let until = checked.looked + self.wanted.budget / 10;
-        for scope in scopes {
-            pair.mirror(self.partitioned && !pair.base.system.mirrored);
-            if checked.is_done(until) {
-                break;
-            }
-            if !self.in_all_orders(checked, pair, (self.smallest, 0), &scope)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+    if let Some(scope) = with_timer(c, &scope).filter(|_| !too_large && c.checked.different.is_none()) {
+        c.search(&scope)?;
     }
-
-    /// [Long lists](lockstep) that both run once; what is left of one whose answers part is compared.
-    fn lockstep(&self, checked: &mut Checked, dice: &mut Dice) -> Result<(), String> {
-        let (until, mut fit) = (checked.looked + self.wanted.budget / 5, [self.ends, true]);
-        while !checked.is_done(until) {
-            // Few states of nodes come twice, so each list has worlds of its own.
-            let variant = (dice.below(self.sizes.len()), dice.below(self.readings));
-            let (mut pair, may_crash) = (self.worlds(variant)?, self.wanted.crashes != Some(0));
-            let parting = lockstep::parting(
-                &mut pair,
-                self.requests,
-                &self.roles,
-                may_crash,
-                dice,
-                &mut checked.looked,
-            )?;
-            self.after_lockstep(checked, &mut pair, variant, parting, &mut fit, dice)?;
-        }
-        Ok(())
+    if clients.len() == 1 && c.options.asks.len() > 1 && c.checked.different.is_none() {
+        c.search_quiescent(&scope)?;
     }
+    Ok(true)
+}
 
-    /// Counts a list that both protocols have run once, and compares the part of it whose responses diverged.
-    ///
-    /// `fit` says whether the original could be explored so far: with any client, and with one that waits for all messages.
-    fn after_lockstep(
-        &self,
-        checked: &mut Checked,
-        pair: &mut Worlds,
-        variant: Variant,
-        parting: Option<Parting>,
-        fit: &mut [bool; 2],
-        dice: &mut Dice,
-    ) -> Result<(), String> {
-        checked.looked += FIXED;
-        checked.lockstep += 1;
-        checked.saw(pair);
-        let Some(Parting { calls, how }) = parting else { return Ok(()) };
-        let chosen = self.chosen(std::slice::from_ref(&calls), u32::from(how.restart.is_some()), how.pause);
-        let scope = Scope { still: true, ..chosen };
-        fit[0] = fit[0] && self.in_all_orders(checked, pair, variant, &scope)?;
-        if fit[1] && checked.different.is_none() {
-            fit[1] = self.at_rest(checked, pair, variant, &scope)?;
-        }
-        if !fit[1] && checked.different.is_none() {
-            let outcome = long::compare_settled(pair, &calls, &how, dice)?;
-            checked.add_long(pair, outcome);
-        }
-        Ok(())
+/// Selects the first size of the named requests, and returns their scripts in it.
+fn first_named(c: &mut Comparison<'_>) -> Result<Vec<Vec<Vec<Call>>>, String> {
+    let all = named_scripts(c)?;
+    let first = all[0].0;
+    c.select(&c.sizes[first].clone(), 0, false)?;
+    Ok(all.into_iter().filter(|(size, _)| *size == first).map(|(_, script)| script).collect())
+}
+
+fn named_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    if number == 0 {
+        let (scripts, crashes) = (first_named(c)?, BTreeSet::from([0, c.options.crashes.unwrap_or(0)]));
+        c.scratch.scopes = scripts
+            .iter()
+            .flat_map(|clients| crashes.iter().map(|n| c.plain_scope(clients, *n, 0)))
+            .collect();
     }
+    next_effects(c, number)
+}
 
-    /// The same as [`Stages::in_all_orders`] for a client that lets all messages arrive before it asks. In some order the base, too, answers
-    /// without a change that is still on its way; then it does not.
-    fn at_rest(
-        &self,
-        checked: &mut Checked,
-        pair: &mut Worlds,
-        variant: Variant,
-        scope: &Scope,
-    ) -> Result<bool, String> {
-        let scope = Scope { still: true, settled: true, ..scope.clone() };
-        let fits = self.in_all_orders(checked, pair, variant, &scope)?;
-        if checked.different.is_some() {
-            checked.evidence = Evidence::AtRest;
-        }
-        Ok(fits)
-    }
-
-    /// Whether all of the base could be seen, so that the scope counts.
-    fn in_all_orders(
-        &self,
-        checked: &mut Checked,
-        pair: &mut Worlds,
-        variant: Variant,
-        scope: &Scope,
-    ) -> Result<bool, String> {
-        let budget = self.allow(pair);
-        let compared = self.compare(pair, variant, scope, budget, false, self.wanted.seed)?;
-        let fits = !compared.open[0];
-        if fits {
-            checked.add(&scope.clients, compared);
-            checked.saw(pair);
-        } else if checked.named {
-            checked.open.get_or_insert("the original has too many states".into());
-        }
-        Ok(fits)
-    }
-
-    /// What one scope may take. A list that was named has the budget to itself.
-    fn allow(&self, pair: &mut Worlds) -> Budget {
-        let (all, states) = (self.wanted.budget, self.states);
-        let (patience, budget) = match self.wanted.asks.is_empty() {
-            true => ((self.patience, 2 * states), Budget { derived: states / 5, base: states }),
-            false => ((4 * all, 4 * all), Budget { derived: all / 10, base: all / 10 }),
+/// The first script with the shorter pauses, with the other timers, and with a timer that overtakes messages.
+fn named_schedules(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    if number == 0 {
+        let (clients, crashes) = (first_named(c)?.remove(0), c.options.crashes.unwrap_or(0));
+        let template = Template {
+            clients: clients.len(),
+            crashes,
+            timers: c.options.timers.unwrap_or(0),
+            ..Template::alone(0)
         };
-        (pair.base.patience, pair.derived.patience) = patience;
-        budget
+        let pauses = c.requests.all_pauses().filter(|pause| !c.requests.pauses().contains(pause));
+        let mut scopes = Vec::from_iter(pauses.map(|pause| c.plain_scope(&clients, crashes, pause)));
+        // In a finite original, all timers have fired freely already.
+        let profiles = c.order.fault_profiles(&template);
+        scopes.extend(
+            profiles
+                .iter()
+                .skip(1)
+                .filter(|_| !c.is_finite)
+                .map(|profile| c.scope(&clients, template, profile)),
+        );
+        let overtakes = c.options.timers.is_none() && !timers(c.base).is_empty();
+        scopes.extend(overtakes.then(|| c.scope(&clients, Template { timers: 1, ..template }, &profiles[0])));
+        c.scratch.scopes = scopes;
     }
-
-    /// Compares one scope. `variant` is that of the pair.
-    fn compare(
-        &self,
-        pair: &mut Worlds,
-        (size, reading): Variant,
-        scope: &Scope,
-        budget: Budget,
-        last: bool,
-        seed: u64,
-    ) -> Result<Compared, String> {
-        let some = self.states / 3;
-        pair.again(scope)?;
-        let mut compared = some_or_all(pair, budget, some, last, seed);
-        let mut bounded = bounds(&pair.base.scope);
-        // A crash that has no part in it would send the reader the wrong way.
-        if compared.verdict.refuted() && scope.crashes > 0 {
-            pair.again(&Scope { crashes: 0, anew: BTreeMap::new(), ..scope.clone() })?;
-            let plain = some_or_all(pair, budget, some, false, seed);
-            if plain.verdict.refuted() {
-                (compared, bounded) = (plain, bounds(&pair.base.scope));
-            }
-        }
-        if compared.verdict.refuted()
-            && let Two { late: Some(late), derived, .. } = (self.read)(reading)
-        {
-            let mut late = sized(&self.sizes[size], late, derived, self.wanted)?;
-            late.mirror(pair.base.system.mirrored);
-            // A `forget` may never happen, also when all has come to rest.
-            late.again(&Scope { settled: false, ..scope.clone() })?;
-            let again = some_or_all(&mut late, Budget { base: 8 * budget.base, ..budget }, some, false, seed);
-            compared.looked += again.looked;
-            // What could not be gone through takes nothing back.
-            if !again.open[0] {
-                compared = Compared { looked: compared.looked, ..again };
-            }
-        }
-        if let Verdict::Counterexample(found) = &mut compared.verdict {
-            found.talk += &bounded;
-        }
-        // Rules that have forgotten a request answer it anew, which no client lives to see.
-        let may_fire =
-            |timer: &String| scope.limits.get(timer) != Some(&0) || scope.anew.get(timer) > Some(&0);
-        let repeated = |name: &str| {
-            let mut all = self.base.relations.iter();
-            all.any(|r| r.name == name && matches!(&r.kind, RelationKind::Request(q) if q.resend))
-        };
-        compared.contradicts.take_if(|request| repeated(request) && self.forgets.iter().any(may_fire));
-        Ok(compared)
+    let Some(scope) = c.scratch.scopes.get(number).cloned() else { return Ok(false) };
+    let fits = c.search(&scope)?;
+    // The requests themselves were compared exhaustively, so the verdict is not incomplete.
+    let is_cut =
+        c.checked.open.take().is_some() || c.checked.looked >= c.until && number + 1 < c.scratch.scopes.len();
+    if is_cut && c.checked.different.is_none() {
+        c.checked.left_out = Some("some timer schedules (raise `--max-states` to include them)");
     }
-
-    fn scope(&self, clients: &[Vec<Call>], plan: Plan, weather: &Weather) -> Scope {
-        // Requests of two clients may come together: whoever counts or numbers them tells the difference.
-        let meet = plan.clients > 1 && plan.crashes == 0;
-        // A timer that the derived protocol has under another name fires freely there.
-        let both = timers(self.derived);
-        let shared = |firings: &Firings| {
-            let named = |name: &String| both.contains(name) || self.wanted.limits.contains_key(name);
-            firings.iter().filter(|(name, _)| named(name)).map(|(name, n)| (name.clone(), *n)).collect()
-        };
-        Scope {
-            clients: clients.to_vec(),
-            crashes: plan.crashes,
-            timers: plan.timers,
-            limits: shared(&weather.firings),
-            anew: shared(&weather.anew),
-            frail: weather.frail.clone(),
-            still: weather.still,
-            unhurried: true,
-            draws: self.draws,
-            repeats: self.wanted.repeats,
-            hasty: self.wanted.repeats.saturating_sub(1),
-            together: self.wanted.together.max(if meet { 2 } else { 0 }),
-            ..Scope::default()
-        }
-    }
-
-    /// A scope in which ticks take one input, but a timer may fire in the tick of a request; none if there is no such timer.
-    fn with_timers(&self, scope: &Scope) -> Option<Scope> {
-        (self.ends && scope.together < 2 && !timers(self.base).is_empty())
-            .then(|| Scope { together: 2, ..scope.clone() })
-    }
-
-    /// Requests that were chosen are compared in the first weather: with the timers that it takes to answer. Any node may crash.
-    fn chosen(&self, clients: &[Vec<Call>], crashes: u32, pause: u64) -> Scope {
-        let timers = self.wanted.timers.unwrap_or(0);
-        let plan = Plan { clients: clients.len(), crashes, timers, ..Plan::alone(0) };
-        Scope { pause, frail: None, ..self.scope(clients, plan, &self.course.weathers(&plan)[0]) }
-    }
-
-    fn worlds(&self, (size, reading): Variant) -> Result<Worlds, String> {
-        let Two { base, derived, .. } = (self.read)(reading);
-        sized(&self.sizes[size], base, derived, self.wanted)
-    }
-
-    fn layout(&self, size: usize) -> Layout {
-        layout(self.base, &self.sizes[size], &self.wanted.partitions)
-    }
+    Ok(fits)
 }

@@ -1,24 +1,26 @@
-//! A difference as a conversation between clients and the rewritten protocol, with what the base would have said.
+//! Describes a difference as the clients' requests and responses, with the responses that the original allows.
 
-use super::shown::{Shown, named};
+use super::history::{ClientHistory, named};
 use crate::world::{Move, Operation, World};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// What a client was told, as [`Shown`] has it.
+/// A response, as represented in [`ClientHistory`].
 type Told = Option<(bool, Vec<Value>)>;
 
-/// Tells a run of the derived protocol as its clients saw it. `permitted` are all histories of the base of the same kind, if
-/// they are known: then the answer that it could not have given is named, with those that it could. `sampled`: they are those of
-/// some runs only.
-pub fn tell(
+/// Describes a run of the new protocol as its clients saw it.
+///
+/// `permitted` holds the original's histories of the same kind (finite or complete), if known. The description then
+/// names the response that the original cannot give, and those that it can. `sampled` means that `permitted` comes
+/// from a sample of runs only.
+pub fn conversation(
     derived: &mut World,
     base: &str,
     moves: &[Move],
     complete: bool,
-    permitted: Option<&[Shown]>,
+    permitted: Option<&[ClientHistory]>,
     sampled: bool,
 ) -> String {
     let own = derived.system.protocol.name.clone();
@@ -33,7 +35,7 @@ pub fn tell(
     for line in &lines {
         match (&odd, line) {
             (Some((operation, could)), Line::Told(told, text)) if operation == told => {
-                // Else it is plain whose answer is meant.
+                // With a single client, it is clear whose response is meant.
                 if derived.scope.clients.len() > 1 {
                     let _ = writeln!(out, "  {text}");
                 }
@@ -76,7 +78,7 @@ pub fn tell(
     out
 }
 
-/// What clients asked and were told in a run, a line for each.
+/// Lists the client events and crashes of a run, one per line.
 pub(super) fn events(world: &mut World, moves: &[Move]) -> String {
     let mut out = String::new();
     for Line::Told(_, text) | Line::Else(text) in lines(world, moves).0 {
@@ -85,18 +87,19 @@ pub(super) fn events(world: &mut World, moves: &[Move]) -> String {
     out
 }
 
-/// The operation whose answer the base could not have given beside the others, and what it could have said instead. `silent` is the
-/// first for which a client waits for ever.
+/// Finds the operation whose response the original cannot give together with the other responses, and up to four
+/// responses that it can give instead. `silent` is the first operation for which a client waits forever.
 fn odd(
-    permitted: &[Shown],
-    shown: &Shown,
+    permitted: &[ClientHistory],
+    shown: &ClientHistory,
     complete: bool,
     silent: Option<usize>,
 ) -> Option<(usize, Vec<String>)> {
-    // The last one first: what came before it is most often innocent. One that waits for ever holds up those after it.
+    // Try the latest response first, because earlier ones are usually correct. An operation that waits forever
+    // also blocks the operations after it.
     let mut places: Vec<usize> = (0..shown.0.len()).rev().filter(|i| shown.0[*i].told.is_some()).collect();
     places.sort_by_key(|i| std::cmp::Reverse(shown.0[*i].after.count_ones()));
-    let instead = |shown: &Shown, i: usize, complete: bool| {
+    let instead = |shown: &ClientHistory, i: usize, complete: bool| {
         let mut could = BTreeSet::new();
         for history in permitted {
             let mut other = shown.clone();
@@ -114,7 +117,7 @@ fn odd(
         (!could.is_empty()).then(|| (i, could.into_iter().take(4).collect()))
     };
     let alone = silent.iter().chain(&places).find_map(|i| instead(shown, *i, complete));
-    // Of several wrong answers the first: the history is cut off behind it.
+    // If several responses are wrong, find the first one by truncating the history after it.
     alone.or_else(|| {
         let (mut cut, mut first) = (shown.clone(), None);
         for i in places {
@@ -128,7 +131,7 @@ fn odd(
     })
 }
 
-/// An answer in words.
+/// Formats a response.
 pub fn answer(told: &Told) -> String {
     let Some((refused, values)) = told else { return "nothing".into() };
     let values: Vec<String> = values.iter().map(plainly).collect();
@@ -139,7 +142,7 @@ pub fn answer(told: &Told) -> String {
     }
 }
 
-/// A value as [`named`] has it, in words.
+/// Formats a value returned by [`named`].
 pub(super) fn plainly(value: &Value) -> String {
     let all = |items: &[Value]| items.iter().map(plainly).collect::<Vec<_>>().join(", ");
     match value {
@@ -155,18 +158,18 @@ pub(super) fn plainly(value: &Value) -> String {
 }
 
 enum Line {
-    /// An operation is answered.
+    /// The response to the operation with this index.
     Told(usize, String),
-    /// Anything else.
+    /// Any other event.
     Else(String),
 }
 
-/// What clients and crashes did, in order; and the history.
-fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, Shown) {
+/// Returns the client events, crashes and pauses of a run in order, and its history.
+fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, ClientHistory) {
     let mut out = Vec::new();
     let last = super::shrink::replay(world, moves).1;
     let mut ids = BTreeMap::new();
-    let shown = Shown::naming(world, world.history(last.history), &mut ids);
+    let shown = ClientHistory::naming(world, world.history(last.history), &mut ids);
     let mut state = world.first();
     for chosen in moves {
         let Some(next) = world.make(&state, chosen).and_then(|moved| moved.state.ok()) else { break };
@@ -233,10 +236,14 @@ fn told(world: &World, operation: &Operation, ids: &mut BTreeMap<Id, i128>) -> T
 }
 
 impl World {
-    /// An operation with its client.
+    /// Names an operation by its request and its client.
     fn operation_name(&self, number: usize) -> String {
         let client = self.offsets.partition_point(|first| *first <= number) - 1;
         let call = &self.scope.clients[client][number - self.offsets[client]];
         format!("`{}` of client.{client}", call.request)
     }
 }
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use conversation as tell;

@@ -1,4 +1,4 @@
-//! Histories as clients see them: what can be compared between two protocols.
+//! Client-visible histories, in a form that can be compared between two protocols.
 
 use crate::world::{History, World};
 use anabranch_core::id::Id;
@@ -9,59 +9,59 @@ use std::fmt::Write;
 
 /// An operation as its client sees it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Seen {
-    /// Refused or not, and what was said; ids by order of appearance, addresses by name.
+pub struct ClientOperation {
+    /// The response: whether it is a refusal, and its values as normalized by [`named`].
     pub told: Option<(bool, Vec<Value>)>,
-    /// Whether it was taken.
+    /// Whether a node received the request.
     pub taken: bool,
-    /// Whether its client still waits, or would still ask: it has no answer, and has not given up.
+    /// Whether the client still waits, or has yet to send the request: it has no response and has not timed out.
     pub waits: bool,
-    /// The operations that had ended before, as bits.
+    /// Bit set of the operations that had ended before this request was received.
     pub after: u64,
 }
 
 /// A history as clients see it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Shown(pub Vec<Seen>);
+pub struct ClientHistory(pub Vec<ClientOperation>);
 
-impl Shown {
-    /// What clients see of a world's history.
-    pub fn of(world: &World, history: &History) -> Shown {
-        Shown::naming(world, history, &mut BTreeMap::new())
+impl ClientHistory {
+    /// Extracts the client-visible part of a world's history.
+    pub fn of(world: &World, history: &History) -> ClientHistory {
+        ClientHistory::naming(world, history, &mut BTreeMap::new())
     }
 
-    /// The same, with the ids' numbers.
-    pub fn naming(world: &World, history: &History, ids: &mut BTreeMap<Id, i128>) -> Shown {
+    /// Like [`ClientHistory::of`], but records the number of each id in `ids`.
+    pub fn naming(world: &World, history: &History, ids: &mut BTreeMap<Id, i128>) -> ClientHistory {
         let seen = history.0.iter().map(|operation| {
             let told = world
                 .given(operation)
                 .map(|given| (given.refused, given.values.iter().map(|v| named(world, v, ids)).collect()));
             let waits = told.is_none() && !operation.unknown;
-            Seen { told, taken: operation.taken, waits, after: operation.after }
+            ClientOperation { told, taken: operation.taken, waits, after: operation.after }
         });
-        Shown(seen.collect())
+        ClientHistory(seen.collect())
     }
 
-    /// Whether the other history is this one with some operations begun earlier or ended later.
+    /// Whether `other` equals this history, except that some operations may begin earlier or end later.
     ///
-    /// An operation that here was not even taken, there taken but not answered, counts as asked last of all.
-    /// In a finite history an answer may still be on its way; in a complete one only a crash can keep it, and who waits
-    /// for ever there waits for ever here: to give up is something else.
-    pub fn permits(&self, other: &Shown, complete: bool) -> bool {
-        let fits = |here: &Seen, there: &Seen| {
+    /// A request that was never received here, but is received and unanswered in `other`, counts as sent last.
+    /// In a finite history, a response may still be in flight. In a `complete` history, only a crash can suppress
+    /// a response, and a client that waits forever in `other` must also wait forever here: a timeout does not match.
+    pub fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
+        let fits = |here: &ClientOperation, there: &ClientOperation| {
             (here.told == there.told || !complete && there.told.is_none())
                 && (!complete || here.waits || !there.waits)
                 && (!here.taken || there.taken && there.after & !here.after == 0)
         };
-        let all = |here: &[Seen]| here.iter().zip(&other.0).all(|(here, there)| fits(here, there));
+        let all = |here: &[ClientOperation]| here.iter().zip(&other.0).all(|(here, there)| fits(here, there));
         all(&self.0) || !complete && self.told_as(other).is_some_and(|here| all(&here))
     }
 
-    /// The same for somebody who has heard as little as the other: ids have numbers in the order of their appearance, so they may be others
-    /// then. None if it makes no difference.
-    fn told_as(&self, other: &Shown) -> Option<Vec<Seen>> {
-        let ids = |seen: &Seen| seen.told.iter().flat_map(|(_, values)| values).any(holds_id);
-        let unheard = |(here, there): (&Seen, &Seen)| there.told.is_none() && ids(here);
+    /// This history without the responses that `other` lacks. Ids are numbered in order of appearance, so the
+    /// remaining ones are renumbered. Returns `None` if no omitted response contains an id.
+    fn told_as(&self, other: &ClientHistory) -> Option<Vec<ClientOperation>> {
+        let ids = |seen: &ClientOperation| seen.told.iter().flat_map(|(_, values)| values).any(holds_id);
+        let unheard = |(here, there): (&ClientOperation, &ClientOperation)| there.told.is_none() && ids(here);
         if !self.0.iter().zip(&other.0).any(unheard) {
             return None;
         }
@@ -78,17 +78,17 @@ impl Shown {
         Some(told)
     }
 
-    /// How much there is to tell.
+    /// The number of received requests plus the number of responses.
     pub fn size(&self) -> usize {
         self.0.iter().map(|s| usize::from(s.taken) + usize::from(s.told.is_some())).sum()
     }
 
-    /// What everybody was told.
+    /// The response of each operation.
     fn answers(&self) -> Vec<&Option<(bool, Vec<Value>)>> {
         self.0.iter().map(|s| &s.told).collect()
     }
 
-    /// In words, an operation per line.
+    /// Formats the history, one operation per line.
     pub fn tell(&self, world: &World) -> String {
         let mut out = String::new();
         let mut number = 0;
@@ -121,7 +121,7 @@ impl Shown {
     }
 }
 
-/// Whether a value that [`named`] has made has ids in it.
+/// Whether a value returned by [`named`] contains an id.
 pub fn holds_id(value: &Value) -> bool {
     match value {
         Value::Tuple(items) => items.first() == Some(&Value::str("id")) || items.iter().any(holds_id),
@@ -131,7 +131,7 @@ pub fn holds_id(value: &Value) -> bool {
     }
 }
 
-/// Gives the ids in such a value other numbers, in the order of their appearance.
+/// Renumbers the ids in a value returned by [`named`], in order of appearance.
 fn renumber(value: &mut Value, known: &mut Vec<Value>) {
     match value {
         Value::Tuple(items) if items.first() == Some(&Value::str("id")) => {
@@ -152,7 +152,7 @@ fn renumber(value: &mut Value, known: &mut Vec<Value>) {
     }
 }
 
-/// A value with ids by number and addresses by name.
+/// Normalizes a value: replaces ids with numbers in order of appearance, and addresses with names.
 pub fn named(world: &World, value: &Value, ids: &mut BTreeMap<Id, i128>) -> Value {
     let mut all = |items: &[Value]| -> Vec<Value> { items.iter().map(|v| named(world, v, ids)).collect() };
     match value {
@@ -179,13 +179,13 @@ pub fn named(world: &World, value: &Value, ids: &mut BTreeMap<Id, i128>) -> Valu
     }
 }
 
-/// The first id that was printed into a text, with what stands before and behind it.
+/// Finds the first id that is formatted into a string, and returns it with the text before and after it.
 fn printed_id(text: &str) -> Option<(&str, Id, &str)> {
     text.match_indices('#').find_map(|(at, _)| {
         let (route, rest) = text[at + 1..].split_once('.')?;
         let (node, rest) = rest.split_once('.')?;
         let (serial, after) = rest.split_at(rest.bytes().take(16).take_while(u8::is_ascii_hexdigit).count());
-        // A version such as #1.2.3 is none: the counter of an id alone has ten digits.
+        // A version such as #1.2.3 is not an id: the counter of an id alone has ten digits.
         if serial.len() < 10 {
             return None;
         }
@@ -194,15 +194,15 @@ fn printed_id(text: &str) -> Option<(&str, Id, &str)> {
     })
 }
 
-/// What everybody was told.
+/// The response of each operation.
 type Answers = Vec<Option<(bool, Vec<Value>)>>;
 
-/// Histories by answers; of each kind only those that no other permits.
+/// Histories grouped by their responses. Each group keeps only the histories that no other in the group permits.
 #[derive(Default)]
-pub struct Strongest(BTreeMap<Answers, Vec<Shown>>);
+pub struct Strongest(BTreeMap<Answers, Vec<ClientHistory>>);
 
-impl FromIterator<Shown> for Strongest {
-    fn from_iter<I: IntoIterator<Item = Shown>>(histories: I) -> Strongest {
+impl FromIterator<ClientHistory> for Strongest {
+    fn from_iter<I: IntoIterator<Item = ClientHistory>>(histories: I) -> Strongest {
         let mut all = Strongest::default();
         for history in histories {
             let key = history.answers().into_iter().cloned().collect();
@@ -217,10 +217,14 @@ impl FromIterator<Shown> for Strongest {
 }
 
 impl Strongest {
-    /// Whether one of them permits a history.
-    pub fn permits(&self, other: &Shown, complete: bool) -> bool {
+    /// Whether any of these histories permits `other`.
+    pub fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
         let key: Vec<_> = other.answers().into_iter().cloned().collect();
         let same = self.0.get(&key).is_some_and(|same| same.iter().any(|h| h.permits(other, complete)));
         same || !complete && self.0.values().flatten().any(|h| h.permits(other, false))
     }
 }
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use {ClientHistory as Shown, ClientOperation as Seen};

@@ -1,34 +1,37 @@
-//! Long lists of requests that lead somewhere.
+//! Grows long sequences of requests, guided by the new behaviour that they reach.
 //!
-//! What takes five requests in the right order (order, poll, accept, finish, look) is not found by chance, and there are too many
-//! such lists to try all. So a list grows as long as the base shows something new for it: other relations have rows when it ends, or
-//! a request has another kind of answer. The base runs once for each list, which only chooses the lists: they are compared like all others.
+//! Random scripts do not find behaviour that takes five requests in the right order (order, poll, accept, finish,
+//! look), and there are too many such sequences to try them all. So a sequence is extended as long as it leads the
+//! original to a new set of non-empty relations, and is also kept if it gets a new kind of response. The original
+//! runs once per sequence. That run only selects the sequences, which are then compared like any other script.
 
-use super::long;
-use super::script::Script;
+use crate::equivalence::script::Script;
+use crate::equivalence::timed::{self, Profile};
 use crate::random::Dice;
 use crate::workload::{Request, Requests};
 use crate::world::{Call, World};
 use anabranch_core::data::Schema;
 use anabranch_core::value::Value;
-use std::collections::{BTreeSet, VecDeque};
+use anabranch_lang::ir::RelId;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// No list has more requests.
+/// Maximum number of requests to which a sequence grows.
 const LONGEST: usize = 8;
-/// How often each request is tried after a list, each time with other arguments.
+/// How often each request is tried as the extension of a sequence, each time with different arguments.
 const TRIES: usize = 2;
 
-/// Lists for one client, the shortest first.
+/// Single-client sequences, shortest first.
 #[derive(Default)]
 pub(super) struct Lists {
-    /// They show something new, and none begins another.
+    /// Sequences that reach a new state or a new kind of response. None is a prefix of another.
     pub deep: Vec<Vec<Call>>,
-    /// Requests that change something, then twice one that changes nothing: the second answer may take back what the first has shown.
+    /// Writes followed by the same read twice: the second response may lack a change that the first one showed.
     pub watched: Vec<Vec<Call>>,
 }
 
-/// Lets lists grow. Runs count into `looked`, and end when it has come to `until`. `roles`: who takes each request. With `pairs`, arguments
-/// differ more often, and a second row is something new, too.
+/// Grows sequences until `looked`, to which each run adds its cost, reaches `until`. `roles` gives the role that
+/// receives each kind of request. With `pairs`, arguments differ more often, and a second row in a relation also
+/// counts as a new state.
 pub(super) fn lists(
     base: &mut World,
     requests: &Requests,
@@ -40,7 +43,7 @@ pub(super) fn lists(
 ) -> Result<Lists, String> {
     let (mut requests, layout) = (requests.some(dice), base.system.layout.clone());
     let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
-    // Each variant of an argument is like a request of its own.
+    // Each variant of an enum argument counts as a separate kind of request.
     let variants = |request: &Request| {
         let counts = request.args.iter().map(|(_, schema)| match schema {
             Schema::Enum(_, variants) => variants.len().min(6),
@@ -62,7 +65,7 @@ pub(super) fn lists(
             let mut script = before.clone();
             script.ask(&requests, Some(kind), &layout, roles, dice, |_, _| {});
             let calls = script.clone().calls().remove(0);
-            let Some(end) = long::end(base, calls.clone(), dice, looked)? else { continue };
+            let Some(end) = final_state(base, &calls, dice, looked)? else { continue };
             let answer = (kind, end.refused, end.answer.iter().map(shape).collect::<Vec<_>>());
             let filled: Vec<_> = end.rows.iter().map(|(rel, rows)| (*rel, pairs && *rows > 1)).collect();
             let (other_answer, other_state) = (answers.insert(answer), states.insert(filled));
@@ -82,8 +85,8 @@ pub(super) fn lists(
             }
         }
     }
-    // The second of two writes to one key may overtake the first on its way to another role. Only by itself a request shows whether it writes:
-    // later, rows may come of messages that were under way.
+    // The second of two writes to one key may overtake the first in flight to another role. Writes are identified
+    // from single-request runs: in a longer run, new rows may come from messages that were still in flight.
     let least = alone.iter().map(|(rows, _)| *rows).min();
     let those = |write: bool| {
         BTreeSet::from_iter(
@@ -102,7 +105,7 @@ pub(super) fn lists(
         }
     }
     for (script, write) in written {
-        // What another role answers hangs on messages, which may overtake each other.
+        // Prefer reads at another role: their responses depend on messages, which may be reordered.
         let mut reads: Vec<usize> = (0..requests.all.len()).filter(|kind| !writes.contains(kind)).collect();
         reads.sort_by_key(|read| roles[*read] == roles[write]);
         for read in reads {
@@ -114,13 +117,41 @@ pub(super) fn lists(
     Ok(found)
 }
 
+/// The end of a run in which all requests were answered.
+struct FinalState {
+    /// The number of rows of each relation that has any.
+    rows: BTreeMap<RelId, usize>,
+    /// Whether the last response is a refusal, and its columns.
+    refused: bool,
+    answer: Vec<Value>,
+}
+
+/// Runs one client's requests once, without faults. Returns `None` if a request gets no response.
+fn final_state(
+    world: &mut World,
+    calls: &[Call],
+    dice: &mut Dice,
+    looked: &mut usize,
+) -> Result<Option<FinalState>, String> {
+    let longest = timed::prepare(world, &[calls.to_vec()], 0, false)?;
+    let mut run =
+        timed::run(world, &Profile { seed: dice.word(), longest, ..Profile::default() }, dice, looked);
+    let mut rows = BTreeMap::new();
+    for row in run.state.locals.iter().flat_map(|local| &world.locals.key(*local).rows) {
+        *rows.entry(world.facts.get(*row).rel).or_default() += 1;
+    }
+    let is_answered = run.is_answered();
+    let last = run.history.0.pop().and_then(|last| last.told).filter(|_| is_answered);
+    Ok(last.map(|(refused, answer)| FinalState { rows, refused, answer }))
+}
+
 fn last_twice(script: Script) -> Vec<Call> {
     let mut calls = script.calls().remove(0);
     calls.extend(calls.last().cloned());
     calls
 }
 
-/// What kind of value this is: its variants, and whether its lists are empty.
+/// Abstracts a value to its shape: its booleans, its variants, and whether its lists are empty.
 fn shape(value: &Value) -> Value {
     match value {
         Value::Bool(_) | Value::Option(None) => value.clone(),

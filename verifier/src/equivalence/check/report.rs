@@ -1,0 +1,298 @@
+//! The result of a comparison, as text and as JSON.
+
+use super::{Checked, Evidence, Judgement};
+use crate::equivalence::timed::ROWS;
+use crate::world::local::endless;
+use anabranch_core::value::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// The most items of a list that a report names.
+const LISTED: usize = 8;
+
+fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
+}
+
+/// The first items of a list, and the number of the others.
+fn abridged(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
+    match items.len().saturating_sub(LISTED) {
+        0 => joined(items),
+        more => format!("{}, and {more} more", joined(items.take(LISTED))),
+    }
+}
+
+impl Checked {
+    /// The values that params had, in words, if there are params.
+    pub fn params_text(&self) -> Option<String> {
+        let one = |(name, values): (&String, &BTreeSet<Value>)| {
+            format!(
+                "{name} = {}",
+                Vec::from_iter(values.iter().map(|value| format!("{value:?}"))).join(" or ")
+            )
+        };
+        (!self.values.is_empty()).then(|| Vec::from_iter(self.values.iter().map(one)).join(", "))
+    }
+
+    /// What was covered, in a line or two, without the verdict.
+    pub fn covered(&self) -> String {
+        self.coverage().join("; ")
+    }
+
+    /// What was covered, as one short phrase per aspect.
+    fn coverage(&self) -> Vec<String> {
+        let (all, some) = self.scripts;
+        let mut out = vec![format!(
+            "{} histories from {} selected sequences of up to {} requests",
+            self.histories.0,
+            all + some,
+            self.longest
+        )];
+        let orders = match (all, some) {
+            (_, 0) => "all interleavings".to_string(),
+            (0, _) => "some interleavings".to_string(),
+            _ => format!("all interleavings of {all} sequences, some of the other {some}"),
+        };
+        out.push(format!("{orders}, {} crashes", if self.crashes { "with" } else { "without" }));
+        if self.limited {
+            out.push("each timer fired at most a few times".to_string());
+        }
+        if self.long + self.lockstep > 0 {
+            let timers = if self.limited { ", in which timers fire freely" } else { "" };
+            out.push(format!("{} additional long runs{timers}", self.long + self.lockstep));
+        }
+        if self.raced > 0 {
+            out.push(format!("{} histories of concurrent clients from random runs", self.raced));
+        }
+        if self.lacks_concurrency() {
+            out.push("no history of concurrent clients".to_string());
+        }
+        if self.undecided > 0 {
+            out.push(format!(
+                "{} random runs were undecided, as is every run in which a crash makes the client time out",
+                self.undecided
+            ));
+        }
+        if let Some(why) = self.stops() {
+            let unless = if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
+            out.push(format!(
+                "runs in which the original halts are compared up to that point ({why}){unless}"
+            ));
+        }
+        out
+    }
+
+    /// How many instances of each role there were: `1 or 2 front, 3 witness`.
+    pub fn instances(&self) -> String {
+        let size = |(role, sizes): (&String, &BTreeSet<u32>)| {
+            format!("{} {role}", sizes.iter().map(u32::to_string).collect::<Vec<_>>().join(" or "))
+        };
+        self.sizes.iter().map(size).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The report as JSON.
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "verdict": match self.judgement() {
+                Judgement::Matched => "matched",
+                Judgement::Different => "counterexample",
+                Judgement::Vacuous => "vacuous",
+                Judgement::Incomplete => "incomplete",
+            },
+            "scripts": { "all_orders": self.scripts.0, "some_orders": self.scripts.1 },
+            "longest_script": self.longest,
+            "long_runs": self.long + self.lockstep,
+            "undecided_runs": self.undecided,
+            "states": { "base": self.states.0, "derived": self.states.1 },
+            "histories": { "finite": self.histories.0, "complete": self.histories.1 },
+            "concurrent_histories": self.concurrent,
+            "constants_not_crossed": Vec::from_iter(self.not_crossed.iter().map(i128::to_string)),
+            "never_answered": self.unanswered(),
+            "never_from_two_clients": self.unmet,
+            "too_large": self.too_large,
+            "only_refused": self.refused(),
+            "answered_by_base_alone": self.withheld(),
+            "base_answers_twice": self.contradicts,
+            "events_not_compared": self.events,
+            "crashes": self.crashes,
+            "timers_limited": self.limited,
+            "missed": self.missed,
+            "left_out": self.left_out,
+            "left_to_random_runs": self.unmodelled,
+            "report": self.to_string(),
+            "silent_rules": self.silent,
+            "never_sent": self.unsent,
+            "instances": self.sizes,
+            "partitions": self.partitions,
+            "symbols": self.symbols,
+            "panics": self.panics,
+            "base_stops": self.stops(),
+            "derived_stops": self.derived_breaks.first().or(self.new_panics.first()),
+            "params": BTreeMap::from_iter(self.params.iter().map(|(name, value)| (name, format!("{value:?}")))),
+            "difference": self.different.as_ref().map(|found| found.talk.clone()),
+        })
+    }
+
+    fn write_difference(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(found) = &self.different else {
+            let what = match (self.stops_alone(), self.new_panics.join("`, `")) {
+                (Some(why), _) => format!(
+                    "a node halts in some run, but no node of the original did\n  cause: {why}\n  help: run `verify` on each protocol to see how, and whether the original has the same bug"
+                ),
+                (None, panics) if !panics.is_empty() => {
+                    format!(
+                        "an expression panics in some run, but in no run of the original\n  expression: `{panics}`"
+                    )
+                }
+                _ => format!(
+                    "the original answers `{}`, but this protocol never did",
+                    self.withheld().join("`, `")
+                ),
+            };
+            return writeln!(f, "DIFFERENT: {what}");
+        };
+        let runs = match self.evidence {
+            Evidence::Sample(runs) => {
+                format!(
+                    "any of {runs} runs with the same client pauses (in which timers fire) and the same faults"
+                )
+            }
+            Evidence::AtRest => {
+                "any run in which all messages arrive before the client's next request".into()
+            }
+            Evidence::AllOrders => "any run of this scope".into(),
+        };
+        let what =
+            if self.in_effects { "calls or durable events distinguish" } else { "clients can distinguish" };
+        writeln!(f, "DIFFERENT: {what} this protocol from the original")?;
+        write!(f, "  the original did not produce the following history in {runs}\n{}", found.talk)?;
+        if !self.params.is_empty() {
+            let flags = String::from_iter(
+                self.params.iter().map(|(name, value)| format!(" --param {name}={value:?}")),
+            );
+            writeln!(f, "  large params were reduced in both protocols:{flags}")?;
+        }
+        writeln!(f, "steps that lead to it:\n{}", found.story)
+    }
+
+    /// The first line of a report without a difference, with its remedy.
+    fn verdict(&self) -> String {
+        match self.judgement() {
+            Judgement::Matched | Judgement::Different => "matched: no difference found in a bounded scope",
+            Judgement::Incomplete if self.lacks_only_concurrency() => {
+                "INCOMPLETE: no difference found, but no history of concurrent clients was compared"
+            }
+            Judgement::Incomplete if self.is_too_large() => {
+                "INCOMPLETE: a request causes too much work to compare\n  help: bound the work with a param, and give that param a small value"
+            }
+            Judgement::Incomplete => {
+                "INCOMPLETE: these requests have too many interleavings, so only some were compared\n  help: raise `--max-states`, or bound timers with `--firings`"
+            }
+            Judgement::Vacuous if self.endless() => {
+                return format!("VACUOUS: in the original, {}\n  nothing after that point was compared", endless());
+            }
+            Judgement::Vacuous if self.unused => "VACUOUS: no rule that the rewrite added or partitioned ever fired",
+            Judgement::Vacuous if !self.missed.is_empty() && !self.served.is_empty() => {
+                return format!("VACUOUS: no compared run had {}", self.missed.join(", or "));
+            }
+            Judgement::Vacuous if !self.refused().is_empty() => {
+                "VACUOUS: all responses were refusals\n  help: use `--ask` to give requests that succeed"
+            }
+            Judgement::Vacuous => "VACUOUS: no request was answered in a complete run, so nothing was compared",
+        }
+        .into()
+    }
+
+    /// The size of the comparison, and what it left out.
+    fn write_scope(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ((base, derived), complete) = (self.states, self.histories.1);
+        let explored = format!(
+            "{base} states of the original, {derived} of the scaled protocol; {complete} complete histories"
+        );
+        let clock = if self.pause > 0 { format!("by up to {} ms", self.pause) } else { String::new() };
+        let lines = [
+            ("instances:", self.instances()),
+            ("explored:", explored),
+            ("partitions:", joined(self.partitions.iter().map(|(role, n)| format!("{n} of {role}")))),
+            ("left out:", joined(self.left_out)),
+            (&format!("runs were truncated at {ROWS} rows or messages, after:"), joined(&self.too_large)),
+            (
+                "never sent concurrently by two clients:",
+                abridged(self.unmet.iter().map(|(a, b)| format!("{a} with {b}"))),
+            ),
+            ("params:", joined(self.params_text())),
+            ("covered only by simulation (`verify`):", self.unmodelled.join("; ")),
+            ("`now_ms()` advanced only between requests,", clock),
+            ("durable events and calls that were not compared:", joined(&self.events)),
+            ("constants not crossed by repeating a request:", abridged(self.not_crossed.iter())),
+            ("never sent:", joined(&self.unsent)),
+            ("only refused:", joined(self.refused())),
+            (
+                if complete == 0 { "never answered in a complete run:" } else { "never answered:" },
+                joined(self.unanswered()),
+            ),
+        ];
+        lines
+            .iter()
+            .filter(|(_, text)| !text.is_empty())
+            .try_for_each(|(label, text)| writeln!(f, "  {label} {text}"))?;
+        if !self.silent.is_empty() {
+            let which = if self.compiled { " (`<=` rules are not tracked)" } else { "" };
+            writeln!(f, "  rules that never fired{which}: {}", self.silent.len())?;
+            self.silent.iter().take(LISTED).try_for_each(|rule| writeln!(f, "    {rule}"))?;
+        }
+        if self.silent.len() > LISTED {
+            writeln!(f, "    and {} more", self.silent.len() - LISTED)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Checked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let judgement = self.judgement();
+        match judgement {
+            Judgement::Different => self.write_difference(f)?,
+            _ => writeln!(f, "{}", self.verdict())?,
+        }
+        if judgement == Judgement::Matched || self.lacks_only_concurrency() {
+            self.coverage().iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+        }
+        if self.lacks_only_concurrency() {
+            writeln!(
+                f,
+                "  help: name concurrent requests with `verify --against --ask --clients 2`, or raise `--max-states` and omit `--seeds`"
+            )?;
+        }
+        if self.different.is_none() {
+            self.write_scope(f)?;
+        }
+        if judgement == Judgement::Matched && !self.unsent.is_empty() && !self.named {
+            writeln!(
+                f,
+                "  help: behaviour that never occurred was not compared; reach it with `verify --against --ask`"
+            )?;
+        }
+        if !self.symbols.is_empty() {
+            writeln!(f, "  treated as uninterpreted functions: {}", self.symbols.join(", "))?;
+        }
+        for expression in &self.panics {
+            writeln!(f, "  assumed not to panic, although it would in some runs: {expression}")?;
+        }
+        if let Some(why) = self.stops() {
+            let unless = if self.symbols.is_empty() { "" } else { ", unless your functions rule it out" };
+            writeln!(
+                f,
+                "  warning: the original itself halts in some runs ({why}). Its parts would halt separately, so fix that first{unless}"
+            )?;
+        }
+        if let Some(request) = &self.contradicts {
+            writeln!(
+                f,
+                "  the original may give two different responses to a request such as `{request}` (with `resend`: to its retry)\n  assumed: it does not matter which response arrives first"
+            )?;
+            self.answering.iter().try_for_each(|rule| writeln!(f, "    {rule}"))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,311 @@
+//! What a comparison has found and covered, and the verdict that follows from it.
+
+use super::Options;
+use crate::equivalence::statistical::{Aspect, Outcome};
+use crate::equivalence::{Compared, Difference, Verdict, Worlds};
+use crate::world::Call;
+use crate::world::local::endless;
+use anabranch_core::value::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a script costs besides its moves.
+pub(super) const FIXED: usize = 100;
+
+/// The result of a comparison, with what it covered.
+#[derive(Clone, Debug, Default)]
+pub struct Checked {
+    /// The first difference.
+    pub different: Option<Difference>,
+    /// Scripts of which all interleavings were compared, and the others.
+    pub scripts: (usize, usize),
+    /// Whether the options named the requests.
+    pub named: bool,
+    /// Stages that options have switched off.
+    pub left_out: Option<&'static str>,
+    /// See [`System::unmodelled`].
+    pub unmodelled: Vec<&'static str>,
+    /// The most requests in a script.
+    pub longest: usize,
+    /// The most clients in a script.
+    pub(super) clients: usize,
+    /// Histories of concurrent clients that were compared.
+    pub(super) concurrent: usize,
+    /// Those of them that come from random runs of both protocols.
+    pub(super) raced: usize,
+    /// Whether the options permit concurrent clients.
+    pub(super) expects_concurrency: bool,
+    /// Whether the difference is one of calls or durable events.
+    pub(super) in_effects: bool,
+    /// Constants of the rules that no list of repeated requests has crossed.
+    pub(super) not_crossed: BTreeSet<i128>,
+    /// Functions that took too many steps to interpret. They are among the `symbols`.
+    pub(super) expensive: BTreeSet<String>,
+    /// The most requests that nodes received in a history that was compared.
+    pub(super) taken: usize,
+    /// What the options demand, and no run had.
+    pub missed: Vec<String>,
+    /// Requests that were answered in long runs which stayed undecided. That compares nothing, but they are not withheld.
+    pub(super) uncompared: BTreeSet<String>,
+    /// Requests after which a long run was too large to go on.
+    pub(super) too_large: BTreeSet<String>,
+    /// Why the first script was not compared exhaustively, if one was not.
+    pub open: Option<String>,
+    /// States of the original and of the new protocol.
+    pub states: (usize, usize),
+    /// Histories, and complete ones.
+    pub histories: (usize, usize),
+    /// By request: how often it was sent, and in how many scripts it got a response.
+    pub requests: BTreeMap<String, (usize, usize)>,
+    /// Requests that the original answers in a scope in which the new protocol was explored exhaustively.
+    pub answerable: BTreeSet<String>,
+    /// Requests that got a response other than a refusal.
+    pub served: BTreeSet<String>,
+    /// Pairs of requests, the lesser name first, that two clients never sent in a history that was compared.
+    pub unmet: BTreeSet<(String, String)>,
+    /// Whether some scope had a crash.
+    pub crashes: bool,
+    /// Whether searches limited timers to a few firings, because they have no end otherwise.
+    pub limited: bool,
+    /// Timed runs of one client that were compared.
+    pub long: usize,
+    /// Random runs, long or short, that were neither matched nor refuted.
+    pub undecided: usize,
+    /// Long sequences that both protocols ran once.
+    pub lockstep: usize,
+    /// The params that were reduced where the difference was found.
+    pub params: BTreeMap<String, Value>,
+    /// All values that params had.
+    pub values: BTreeMap<String, BTreeSet<Value>>,
+    /// Which runs of the original lack the difference.
+    pub evidence: Evidence,
+    /// Rules of the new protocol that never fired, each with its role.
+    pub silent: Vec<String>,
+    /// Whether the nodes were compiled. Those do not report all firings.
+    pub compiled: bool,
+    /// Messages of the new protocol that were never sent.
+    pub unsent: BTreeSet<String>,
+    /// Its durable events and calls that occurred in no run whose effects were compared.
+    pub events: Vec<String>,
+    /// By role of the original: the numbers of instances that were tried.
+    pub sizes: BTreeMap<String, BTreeSet<u32>>,
+    /// The partitions of each partitioned role of the new protocol.
+    pub partitions: BTreeMap<String, u32>,
+    /// The longest time that passed between two requests, in milliseconds.
+    pub pause: u64,
+    /// Whether no rule that the rewrite added or partitioned ever fired.
+    pub unused: bool,
+    /// Uninterpreted functions and state machines.
+    pub symbols: Vec<String>,
+    /// Expressions that would panic in some run, and were given a value instead.
+    pub panics: Vec<String>,
+    /// Those that would panic only in the new protocol.
+    pub new_panics: Vec<String>,
+    /// A request to which the original may give two different responses.
+    pub contradicts: Option<String>,
+    /// The rules that answer it.
+    pub answering: Vec<String>,
+    /// The cost so far.
+    pub looked: usize,
+    /// Every error that halts a node of the original in some run.
+    pub breaks: BTreeSet<String>,
+    /// The same for the new protocol.
+    pub derived_breaks: BTreeSet<String>,
+}
+
+/// The runs of the original among which a history of the new protocol was not found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Evidence {
+    /// All interleavings.
+    #[default]
+    AllOrders,
+    /// All in which the client waits for all messages before each request.
+    AtRest,
+    /// This number of timed runs.
+    Sample(usize),
+}
+
+/// The verdict of a comparison.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Judgement {
+    /// No difference.
+    Matched,
+    /// A difference.
+    Different,
+    /// Nothing was compared.
+    Vacuous,
+    /// Named requests were not compared exhaustively; or a request causes too much work to be compared; or no
+    /// history of concurrent clients was compared ([`Checked::lacks_only_concurrency`]).
+    Incomplete,
+}
+
+impl Checked {
+    /// The verdict.
+    pub fn judgement(&self) -> Judgement {
+        if self.lacks_only_concurrency() { Judgement::Incomplete } else { self.judgement_of_compared() }
+    }
+
+    /// Whether the verdict is incomplete only because no history of concurrent clients was compared. All else matched.
+    pub fn lacks_only_concurrency(&self) -> bool {
+        self.lacks_concurrency() && self.judgement_of_compared() == Judgement::Matched
+    }
+
+    pub(super) fn lacks_concurrency(&self) -> bool {
+        self.expects_concurrency && self.concurrent == 0
+    }
+
+    /// The verdict, whether or not the histories that were compared include concurrent ones.
+    fn judgement_of_compared(&self) -> Judgement {
+        // A user who names the requests may expect their refusal.
+        let answered = !self.served.is_empty() || self.named && !self.refused().is_empty();
+        match () {
+            () if self.different.is_some() || !self.withheld().is_empty() => Judgement::Different,
+            () if !self.new_panics.is_empty() || self.stops_alone().is_some() => Judgement::Different,
+            () if self.endless() => Judgement::Vacuous,
+            () if self.is_too_large() || self.named && self.open.is_some() => Judgement::Incomplete,
+            () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
+            () if !self.missed.is_empty() => Judgement::Vacuous,
+            () => Judgement::Matched,
+        }
+    }
+
+    /// Whether the size of runs is why no answer to some request was compared.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.unanswered().iter().any(|name| self.too_large.contains(*name))
+    }
+
+    /// The clients and requests that the options demand, and no run had.
+    pub(super) fn lacks(&self, options: &Options) -> Vec<String> {
+        let (clients, asks) = (options.clients.unwrap_or(0), options.asks.len());
+        let all = [
+            (self.clients < clients, format!("{clients} clients")),
+            (
+                self.taken < asks,
+                format!("more than {} of the {asks} requests, because a client waits forever", self.taken),
+            ),
+        ];
+        all.into_iter().filter_map(|(lacks, what)| lacks.then_some(what)).collect()
+    }
+
+    /// Whether a macro-step of the original seems endless. That stops all its rules, while a part would continue.
+    pub(super) fn endless(&self) -> bool {
+        self.breaks.contains(&endless())
+    }
+
+    /// What halts a node of the new protocol, if no node of the original has halted.
+    pub(super) fn stops_alone(&self) -> Option<&String> {
+        self.derived_breaks.first().filter(|_| self.breaks.is_empty())
+    }
+
+    /// The reason to report if the original halts.
+    pub(super) fn stops(&self) -> Option<&String> {
+        self.breaks.get(&endless()).or(self.breaks.first())
+    }
+
+    /// Requests that were never answered. Where a list was named, only its own count.
+    pub fn unanswered(&self) -> Vec<&str> {
+        self.requests
+            .iter()
+            .filter(|(_, (_, answered))| *answered == 0)
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// Requests whose only answers were refusals.
+    pub fn refused(&self) -> Vec<&str> {
+        let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0);
+        answered.map(|(name, _)| name.as_str()).filter(|name| !self.served.contains(*name)).collect()
+    }
+
+    /// Requests that only the original answers.
+    pub(super) fn withheld(&self) -> Vec<&str> {
+        self.unanswered()
+            .into_iter()
+            .filter(|name| self.answerable.contains(*name) && !self.uncompared.contains(*name))
+            .collect()
+    }
+
+    /// Records the sizes and the messages of worlds that have been compared.
+    pub(super) fn add_worlds(&mut self, Worlds { base, derived }: &Worlds) {
+        self.too_large.extend(base.too_large.union(&derived.too_large).cloned());
+        self.pause = self.pause.max(base.scope.pause);
+        self.params.clone_from(&base.system.params);
+        self.params.extend(derived.system.params.clone());
+        for (role, size) in base.system.protocol.roles.iter().zip(&base.system.layout.roles) {
+            self.sizes.entry(role.name.clone()).or_default().insert(size.instances);
+        }
+        let roles = derived.system.protocol.roles.iter().zip(&derived.system.layout.roles);
+        for (role, size) in roles.filter(|(role, _)| role.partitioned) {
+            self.partitions.insert(role.name.clone(), size.partitions);
+        }
+        if !self.unsent.is_empty() {
+            let sent: BTreeSet<_> =
+                derived.messages.all().iter().map(|m| derived.facts.get(m.fact).rel).collect();
+            sent.iter().for_each(|rel| _ = self.unsent.remove(&derived.system.protocol.relation(*rel).name));
+        }
+    }
+
+    fn count(&mut self, script: &[Vec<Call>], answered: &BTreeMap<String, bool>) {
+        self.served.extend(answered.iter().filter(|(_, served)| **served).map(|(name, _)| name.clone()));
+        for request in script.iter().flatten().map(|call| call.request.clone()) {
+            let answered = answered.contains_key(&request);
+            let count = self.requests.entry(request).or_default();
+            *count = (count.0 + 1, count.1 + usize::from(answered));
+        }
+    }
+
+    /// Records the pairs of requests that different clients have sent in a compared history.
+    fn met(&mut self, script: &[Vec<Call>]) {
+        let [one, others @ ..] = script else { return };
+        for (a, b) in one.iter().flat_map(|a| others.iter().flatten().map(|b| (&a.request, &b.request))) {
+            self.unmet.remove(&(a.min(b).clone(), a.max(b).clone()));
+        }
+    }
+
+    /// Records an exhaustive comparison of a script.
+    pub(super) fn add_search(&mut self, script: &[Vec<Call>], compared: Compared) {
+        self.looked += compared.looked + FIXED;
+        self.longest = self.longest.max(script.iter().map(Vec::len).sum());
+        self.clients = self.clients.max(script.len());
+        self.taken = self.taken.max(compared.taken);
+        if !compared.open[0] {
+            self.met(script);
+        }
+        if script.len() > 1 && !compared.answered.is_empty() {
+            self.concurrent += compared.histories.0.saturating_sub(compared.undecided);
+        }
+        self.states.0 += compared.states.0;
+        self.states.1 += compared.states.1;
+        self.histories.0 += compared.histories.0;
+        self.histories.1 += compared.histories.1;
+        self.contradicts = self.contradicts.take().or(compared.contradicts.clone());
+        self.answerable.extend(compared.answerable.into_keys());
+        self.undecided += compared.undecided;
+        self.count(script, &compared.answered);
+        match compared.verdict {
+            Verdict::Matched => self.scripts.0 += 1,
+            Verdict::NotMatched { why } => {
+                self.scripts.1 += 1;
+                self.open.get_or_insert(why);
+            }
+            Verdict::Counterexample(found) => self.different = Some(*found),
+        }
+    }
+
+    /// Records a statistical comparison of a script.
+    pub(super) fn add_sample(&mut self, script: &[Vec<Call>], outcome: Outcome) {
+        self.looked += outcome.looked + FIXED;
+        self.undecided += outcome.undecided;
+        self.uncompared.extend(outcome.uncompared.into_keys());
+        self.events.retain(|event| !outcome.effects.contains(event));
+        self.count(script, &outcome.answered);
+        if script.len() > 1 && outcome.compared > 0 {
+            self.concurrent += outcome.compared;
+            self.raced += outcome.compared;
+            self.met(script);
+        }
+        if let Some((found, aspect, runs)) = outcome.different {
+            (self.different, self.evidence) = (Some(found), Evidence::Sample(runs));
+            self.in_effects = aspect == Aspect::Effects;
+        }
+    }
+}

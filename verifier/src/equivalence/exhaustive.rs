@@ -1,0 +1,305 @@
+//! Explores the original exhaustively, and looks up the histories of the new protocol in the result.
+
+use super::effects::Effects;
+use super::history::{ClientHistory, Strongest};
+use super::sample::{Runs, path_to, some_orders};
+use super::shrink::shrink;
+use super::walk::{End, Uniform};
+use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, scopes};
+use crate::explore::command::resends;
+use crate::explore::search::search;
+use crate::explore::{Options, Report};
+use crate::random::Dice;
+use crate::world::local::SEEDS;
+use crate::world::{History, Move, STEP, Scope, System, World};
+use std::collections::BTreeSet;
+
+/// The factor by which the original's seeds and budget grow before a difference is reported.
+pub(super) const WIDER: u32 = 8;
+
+/// Compares all histories within the scope.
+///
+/// # Errors
+/// As [`World::new`].
+pub fn exhaustive(pair: &Pair, budget: Budget) -> Result<Compared, String> {
+    Ok(all_orders(&mut Worlds::new(pair)?, budget))
+}
+
+/// Compares all histories of two worlds.
+pub fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
+    confirmed(worlds, |Worlds { base, derived }| {
+        Histories::of(base, budget.base).compare_all(base, derived, budget.derived)
+    })
+}
+
+pub(super) fn options(max_states: usize) -> Options {
+    Options { ends: true, all: true, max_states, without_properties: true, ..Options::default() }
+}
+
+/// Compares, and confirms a difference with a wider scope for the original.
+fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> Compared {
+    let mut first = compare(worlds);
+    if !first.verdict.refuted() || !widen(&mut worlds.base, &worlds.derived) {
+        return first;
+    }
+    let limit = worlds.base.patience;
+    worlds.base.patience = limit.saturating_mul(WIDER as usize);
+    let again = compare(worlds);
+    worlds.base.patience = limit;
+    // The difference stands if the wider scope is too large.
+    if let Verdict::Counterexample(found) = &mut first.verdict
+        && again.open[0]
+        && worlds.base.seeded()
+    {
+        found.talk += "  only some results of `choose` and `index()` were tried: if another choice explains this history, it is not a real difference\n";
+    }
+    Compared { looked: first.looked + again.looked, ..if again.open[0] { first } else { again } }
+}
+
+/// Gives the original more of the choices of ticks and clients that a scope leaves out. Returns whether its scope has changed.
+pub(super) fn widen(base: &mut World, derived: &World) -> bool {
+    let mut wide = base.scope.clone();
+    // A partition takes all inputs that it kept while it was frozen in one tick.
+    if derived.system.protocol.roles.iter().any(|role| role.sequencer) {
+        wide.together = wide.together.max(wide.clients.iter().map(Vec::len).sum());
+    }
+    if base.seeded() {
+        wide.seeds = wide.seeds.max(SEEDS * WIDER);
+    }
+    // A client retries once all is quiet, which it is while a copy is in flight. The original may have a message in flight then.
+    if resends(&base.system.protocol) {
+        wide.hasty = wide.hasty.max(wide.repeats);
+    }
+    // The crash of a part may lose the first of two responses, and that of a node which redirected a client makes it time out.
+    wide.persistent |= wide.crashes > 0;
+    let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent, scope.together);
+    width(&wide) != width(&base.scope) && base.again(wide).is_ok()
+}
+
+/// Compares all histories of two worlds. If the new protocol has too many, random runs that cost `moves` stand for them.
+///
+/// If the original has too many, nothing is compared, unless the scope is the `last` resort: then a few runs are [sampled](super::sample).
+pub(super) fn all_or_some(
+    worlds: &mut Worlds,
+    budget: Budget,
+    moves: usize,
+    last: bool,
+    seed: u64,
+) -> Compared {
+    let sampled = || Verdict::NotMatched { why: "random runs were compared".into() };
+    let mut compared = confirmed(worlds, |worlds| {
+        let permitted = Histories::of(&mut worlds.base, budget.base);
+        if permitted.report.stopped.is_some() {
+            let runs = Runs { seed, count: if last { 4 } else { 0 }, moves: 30, ..Runs::default() };
+            let mut some = some_orders(worlds, runs, Budget { base: budget.base / 8, ..budget });
+            some.looked += permitted.report.transitions;
+            some.states.0 += permitted.report.states;
+            return Compared {
+                open: [true; 2],
+                verdict: if some.verdict.matched() { sampled() } else { some.verdict },
+                ..some
+            };
+        }
+        let Worlds { base, derived } = worlds;
+        let all = match budget.derived {
+            0 => Compared { verdict: sampled(), ..permitted.nothing_compared(base) },
+            states => permitted.compare_all(base, derived, states),
+        };
+        let Verdict::NotMatched { .. } = all.verdict else { return all };
+        let mut some =
+            Compared { verdict: sampled(), open: [false, true], ..permitted.nothing_compared(base) };
+        (some.looked, some.states.1, some.histories.0) = (all.looked, all.states.1, all.histories.0);
+        permitted.compare_some(base, derived, seed, moves, some)
+    });
+    // The original had a wider scope, which may be why it answers more requests.
+    if compared.answerable.keys().any(|name| !compared.answered.contains_key(name))
+        && !compared.verdict.refuted()
+    {
+        compared.answerable.clear();
+        if worlds.base.again(worlds.derived.scope.clone()).is_ok() {
+            let narrow = search(&mut worlds.base, &options(budget.base));
+            narrow
+                .complete
+                .iter()
+                .for_each(|history| worlds.base.answered_in(history, &mut compared.answerable));
+            compared.looked += narrow.transitions;
+        }
+    }
+    compared
+}
+
+/// The histories of the original within a scope.
+pub(super) struct Histories {
+    pub report: Report,
+    finite: Strongest,
+    complete: Strongest,
+}
+
+impl Histories {
+    pub fn of(world: &mut World, states: usize) -> Histories {
+        let report = search(world, &options(states));
+        let strongest = |all: &BTreeSet<History>| all.iter().map(|h| ClientHistory::of(world, h)).collect();
+        Histories { finite: strongest(&report.histories), complete: strongest(&report.complete), report }
+    }
+
+    fn permits(&self, history: &ClientHistory, complete: bool) -> bool {
+        if complete { &self.complete } else { &self.finite }.permits(history, complete)
+    }
+
+    /// Describes a run whose history is not among these.
+    pub fn difference(
+        &self,
+        base: &World,
+        derived: &mut World,
+        moves: Vec<Move>,
+        complete: bool,
+    ) -> Difference {
+        let all = if complete { &self.report.complete } else { &self.report.histories };
+        let all = Vec::from_iter(all.iter().map(|history| ClientHistory::of(base, history)));
+        Difference::new(derived, base, moves, complete, Some(&all), false)
+    }
+
+    /// The original's ticks are not charged: they are computed once for many scopes.
+    fn nothing_compared(&self, base: &World) -> Compared {
+        let (states, looked) = ((self.report.states, 0), self.report.transitions);
+        Compared { states, looked, contradicts: base.contradicted.clone(), ..Compared::default() }
+    }
+
+    /// Looks up all histories of the new protocol, as far as it has at most `states`.
+    fn compare_all(&self, base: &World, derived: &mut World, states: usize) -> Compared {
+        let (steps, mut compared) = (derived.effort().0, self.nothing_compared(base));
+        let (ours, theirs) = (search(derived, &options(states)), &self.report);
+        let received = |history: &History| history.0.iter().filter(|operation| operation.taken).count();
+        compared.taken = ours.histories.iter().chain(&ours.complete).map(received).max().unwrap_or(0);
+        (compared.states.1, compared.histories) = (ours.states, (ours.histories.len(), ours.complete.len()));
+        compared.open = [theirs.stopped.is_some(), ours.stopped.is_some()];
+        compared.looked += ours.transitions + STEP * (derived.effort().0 - steps);
+        if ours.stopped.is_none() {
+            theirs.complete.iter().for_each(|history| base.answered_in(history, &mut compared.answerable));
+        }
+        // The smallest history that the original lacks, finite ones first.
+        let mut lacking = Vec::new();
+        for (complete, histories) in [(false, &ours.histories), (true, &ours.complete)] {
+            for history in histories {
+                let seen = ClientHistory::of(derived, history);
+                match self.permits(&seen, complete) {
+                    false => lacking.push((complete, seen.size(), history)),
+                    true if complete => derived.answered_in(history, &mut compared.answered),
+                    true => {}
+                }
+            }
+        }
+        let unfinished = |report: &Report, which: &str| {
+            let why = |bound| {
+                format!("the search of the {which} was stopped by {bound} after {} states", report.states)
+            };
+            report.stopped.map(|bound| Verdict::NotMatched { why: why(bound) })
+        };
+        let halt =
+            ours.violations.first().filter(|_| theirs.violations.is_empty() && theirs.stopped.is_none());
+        compared.verdict = match (halt, lacking.into_iter().min()) {
+            (Some(halt), _) => Verdict::Counterexample(Box::new(Difference::halt(
+                derived,
+                &halt.message,
+                halt.moves.clone(),
+            ))),
+            (None, Some((complete, _, history))) => unfinished(theirs, "base").unwrap_or_else(|| {
+                let moves = path_to(derived, history, complete, states);
+                Verdict::Counterexample(Box::new(self.difference(base, derived, moves, complete)))
+            }),
+            (None, None) => unfinished(&ours, "scaled protocol").unwrap_or_default(),
+        };
+        compared
+    }
+
+    /// Looks up the histories of random runs that cost `moves` in all, and adds them to `compared`.
+    fn compare_some(
+        &self,
+        base: &World,
+        derived: &mut World,
+        seed: u64,
+        moves: usize,
+        mut compared: Compared,
+    ) -> Compared {
+        let (mut known, mut length, until) = (BTreeSet::new(), 30, compared.looked + moves);
+        for number in 0.. {
+            if compared.looked >= until {
+                break;
+            }
+            let mut dice = Dice::part(seed, number);
+            let run = Uniform::new(length).run(derived, &Effects::NONE, &mut dice, &mut compared.looked);
+            length = length.max(run.moves.len());
+            compared.looked += 1;
+            compared.states.1 += run.moves.len() + 1;
+            let complete = run.is_complete(derived);
+            let mut lacks = |history: &ClientHistory, complete: bool| !self.permits(history, complete);
+            let found = match &run.end {
+                End::Halted(why) if self.report.violations.is_empty() => {
+                    Difference::halt(derived, why, run.moves)
+                }
+                End::Halted(_) => continue,
+                _ if !known.insert((complete, run.history.clone())) => continue,
+                _ if lacks(&run.history, false) || complete && lacks(&run.history, true) => {
+                    let small = shrink(derived, run.moves.clone(), 400, &mut lacks);
+                    let (moves, _, complete) = small.unwrap_or((run.moves, run.history, complete));
+                    self.difference(base, derived, moves, complete)
+                }
+                _ => {
+                    compared.histories.0 += 1;
+                    compared.histories.1 += usize::from(complete);
+                    if complete {
+                        derived.answered_in(derived.history(run.state.history), &mut compared.answered);
+                    }
+                    continue;
+                }
+            };
+            return Compared { verdict: Verdict::Counterexample(Box::new(found)), ..compared };
+        }
+        compared
+    }
+}
+
+/// The histories of an original within a scope, explored once for all protocols that are compared with it.
+pub struct Permitted {
+    world: World,
+    histories: Histories,
+    scope: Scope,
+    /// The bound on the original's states.
+    states: usize,
+}
+
+impl Permitted {
+    /// Explores an original, up to a number of states.
+    ///
+    /// # Errors
+    /// As [`World::new`].
+    pub fn of(base: &System, scope: &Scope, states: usize) -> Result<Permitted, String> {
+        let mut world = World::new(base.clone(), scopes(scope).0)?;
+        let histories = Histories::of(&mut world, states);
+        Ok(Permitted { world, histories, scope: scope.clone(), states })
+    }
+
+    /// Whether a rule of the original fails in some run. Its node then halts as a whole, while parts halt separately.
+    pub fn breaks(&self) -> bool {
+        !self.histories.report.violations.is_empty()
+    }
+
+    /// Compares all histories of a new protocol, up to a number of states. A difference widens the original's scope, for this
+    /// comparison and all later ones.
+    ///
+    /// # Errors
+    /// As [`World::new`].
+    pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, String> {
+        let mut derived = World::new(derived.clone(), scopes(&self.scope).1)?;
+        let first = self.histories.compare_all(&self.world, &mut derived, states);
+        if !first.verdict.refuted() || !widen(&mut self.world, &derived) {
+            return Ok(first);
+        }
+        let more = Histories::of(&mut self.world, self.states.saturating_mul(WIDER as usize));
+        if more.report.stopped.is_some() {
+            return Ok(first);
+        }
+        self.histories = more;
+        Ok(self.histories.compare_all(&self.world, &mut derived, states))
+    }
+}

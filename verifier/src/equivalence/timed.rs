@@ -1,0 +1,548 @@
+//! A scheduler that runs a protocol as it would run in time: timers fire by their durations, and messages take short random times.
+//!
+//! An exhaustive search must limit timers to a few firings. The original may then leave any client waiting, and behaviour that takes
+//! a chain of timers is never reached. Timed runs have no such limit.
+//!
+//! In a run with *pauses*, the busiest instance of a role is paused during each request, and its messages stay in flight. So each
+//! request meets another leader, and nodes that have missed the previous request.
+
+use super::effects::Effects;
+use super::walk::{End, Run, Scheduler, walk};
+use crate::draw::hash;
+use crate::durations::first_ms;
+use crate::random::Dice;
+use crate::world::state::Flight;
+use crate::world::{Call, Message, Move, Moved, Operation, Scope, State, World};
+use anabranch_core::value::Value;
+use anabranch_lang::ir::{self, RelId, RelationKind, RoleId};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
+
+/// A run is stopped after this number of moves, or with more rows at a node or in flight, or more values in a row.
+const MOVES: usize = 6000;
+pub(super) const ROWS: usize = 500;
+/// Once a world [keeps](World::kept) this number of rows, the next run drops the states of earlier ones. Few of those recur.
+const KEPT: usize = 1_000_000;
+/// A lenient run may take this many times longer before a client counts as waiting for ever.
+const LENIENCE: usize = 3;
+/// The longest delay of a message: far less than any timer.
+const HOP: usize = 100;
+/// A bound that no run reaches.
+const UNLIMITED: u32 = u32::MAX / 2;
+
+/// A duration in the time of these runs. Its square root keeps timers in order, and saves most heartbeats.
+pub(super) fn span(ms: u64) -> usize {
+    (ms.clamp(10, 10_000) * 1_000_000).isqrt() as usize
+}
+
+/// The faults of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Faults {
+    /// None, and clients send each request at once. Such runs are short, so many arguments can be tried.
+    None,
+    /// Links may be slow, and instances paused.
+    #[default]
+    Delays,
+    /// The same, and usually a crash.
+    Any,
+    /// A node crashes while a message between it and another instance is in flight, and most of these are lost.
+    Loss,
+}
+
+/// What the runs that are compared with each other have in common.
+#[derive(Clone, Default)]
+pub(super) struct Profile<'a> {
+    /// Decides which links are slow, and how long a client waits before each request.
+    pub seed: u64,
+    /// The longest duration of the original's timers.
+    pub longest: usize,
+    pub faults: Faults,
+    /// When the clients start, and from when no link is slow.
+    pub start: usize,
+    pub calm: usize,
+    /// The instance that crashes, soon after this number of requests and responses.
+    pub crash: Option<(u64, usize)>,
+    /// All nodes of this instance restart before each request of this name.
+    pub restart: Option<(u64, String)>,
+    /// The roles that have an instance paused during each request.
+    pub pauses: Vec<u64>,
+    /// The order in which clients take turns, if they do.
+    pub serial: Option<Vec<usize>>,
+    /// Clients may retry at once.
+    pub eager: bool,
+    /// Some messages are late, and a tick may take several.
+    pub rough: bool,
+    /// See [`LENIENCE`].
+    pub lenient: bool,
+    /// The effects to record. With any, a run continues after the last response.
+    pub effects: Option<&'a Effects>,
+}
+
+impl Profile<'_> {
+    /// Prepares a world for a client that waits for all messages before each request.
+    pub fn quiescent(world: &mut World, calls: &[Call], pause: u64) -> Result<Profile<'static>, String> {
+        let longest = prepare(world, &[calls.to_vec()], pause, false)?;
+        world.scope.settled = true;
+        Ok(Profile { longest, ..Profile::default() })
+    }
+
+    /// Chooses faults for the requests of a prepared original. It can do without an instance of the `redundant` roles.
+    pub fn random(
+        base: &World,
+        longest: usize,
+        faults: Faults,
+        redundant: &[u64],
+        dice: &mut Dice,
+    ) -> Profile<'static> {
+        let (delays, nodes) = (matches!(faults, Faults::Delays | Faults::Any), base.seats.len());
+        let crash = (instance(base, dice.below(nodes) as u32), dice.within(1, 2 * base.calls[0].len() - 1));
+        let mut pauses = Vec::from_iter(redundant.iter().copied().filter(|_| dice.percent(95)));
+        // Sometimes an instance that is needed, so that the others time out.
+        if delays && redundant.is_empty() && dice.percent(25) {
+            pauses.push(role(base, dice.below(nodes) as u32));
+        }
+        let calm = if delays && pauses.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
+        let seed = dice.word();
+        let crashes = faults == Faults::Loss
+            || faults == Faults::Any && dice.percent(if pauses.is_empty() { 70 } else { 20 });
+        Profile { seed, longest, faults, calm, crash: crashes.then_some(crash), pauses, ..Profile::default() }
+    }
+}
+
+/// Prepares a world for timed runs. Returns the longest duration of its timers.
+pub(super) fn prepare(
+    world: &mut World,
+    clients: &[Vec<Call>],
+    pause: u64,
+    may_crash: bool,
+) -> Result<usize, String> {
+    let (clients, crashes, [timers, repeats, hasty]) =
+        (clients.to_vec(), u32::from(may_crash), [UNLIMITED; 3]);
+    world.again(Scope {
+        clients,
+        crashes,
+        timers,
+        repeats,
+        hasty,
+        pause,
+        histories: true,
+        ..Scope::default()
+    })?;
+    let periods =
+        (0..world.system.protocol.relations.len() as u32).filter_map(|rel| period(world, RelId(rel), &[]));
+    Ok(periods.fold(span(1000), usize::max))
+}
+
+/// One run of a prepared world. It is [complete](End::Complete) if no client waits, and [idle](End::Idle) if one waits for ever.
+pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, looked: &mut usize) -> Run {
+    Timed::run(world, profile, dice, looked).0
+}
+
+/// The roles of which the original answers these requests although one instance is paused.
+pub(super) fn redundant_roles(
+    base: &mut World,
+    calls: Vec<Call>,
+    dice: &mut Dice,
+) -> Result<Vec<u64>, String> {
+    let longest = prepare(base, &[calls], 0, false)?;
+    let replicas = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
+    let roles = BTreeSet::from_iter(replicas.map(|node| role(base, node)));
+    let is_redundant = |&role: &u64| {
+        let profile = Profile { seed: dice.word(), longest, pauses: vec![role], ..Profile::default() };
+        let (run, stalled) = Timed::run(base, &profile, dice, &mut 0);
+        !stalled && run.is_answered()
+    };
+    Ok(roles.into_iter().filter(is_redundant).collect())
+}
+
+/// Identifies the instance of a node, equally for its parts and in both protocols.
+pub(super) fn instance(world: &World, node: u32) -> u64 {
+    identify(world, node, world.seats[node as usize].instance.into())
+}
+
+fn role(world: &World, node: u32) -> u64 {
+    identify(world, node, 0)
+}
+
+fn identify(world: &World, node: u32, number: u64) -> u64 {
+    let (seat, p) = (world.seats[node as usize], &world.system.protocol);
+    hash(&[Value::str(&p.role(p.family(RoleId(seat.role.into()))).name)], number)
+}
+
+/// The duration of a timer, if the relation is one. A row may carry its own.
+fn period(world: &World, rel: RelId, row: &[Value]) -> Option<usize> {
+    let relation = world.system.protocol.relation(rel);
+    let RelationKind::Timer(timer) = &relation.kind else { return None };
+    Some(span(match timer.schedule.delays()[0] {
+        ir::Delay::Column(name) if let Some(Value::Duration(own)) = row.get(relation.carried(name)) => {
+            own.as_millis() as u64
+        }
+        _ => first_ms(&world.system.protocol, &world.system.params, timer),
+    }))
+}
+
+/// The other instances whose messages a move delivers. 0 stands for a client.
+fn senders<'a>(world: &'a World, what: &'a Move) -> impl Iterator<Item = u64> + 'a {
+    let (own, flights) = match what {
+        Move::Tick { node, flights, .. } => (instance(world, *node), &flights[..]),
+        _ => (0, &[][..]),
+    };
+    let nodes = flights.iter().map(|flight| world.messages.get(flight.message).from);
+    let sender = |from: u32| if (from as usize) < world.seats.len() { instance(world, from) } else { 0 };
+    nodes.map(sender).filter(move |from| *from != own)
+}
+
+/// The number of values, including nested ones.
+fn size(values: &[Value]) -> usize {
+    let inside = |value: &Value| match value {
+        Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => size(items),
+        Value::Option(Some(item)) => size(std::slice::from_ref(item)),
+        _ => 0,
+    };
+    values.len() + values.iter().map(inside).sum::<usize>()
+}
+
+/// The number of requests that have ended.
+fn ended(state: &State) -> usize {
+    state.clients.iter().map(|client| client.op as usize).sum()
+}
+
+/// The instances that are paused during a request.
+#[derive(Default)]
+struct Pause {
+    /// The request, and the time at which they resume even without its response.
+    request: Option<usize>,
+    until: Option<usize>,
+    paused: Vec<u64>,
+    previous: Vec<u64>,
+    /// By instance: how many of its messages others have received since the request began.
+    load: FxHashMap<u64, usize>,
+    /// Some request got no response during its pause.
+    stalled: bool,
+}
+
+impl Pause {
+    /// Pauses other instances than the last time.
+    fn begin(&mut self, world: &World, profile: &Profile<'_>, request: usize, now: usize) {
+        let busiest = |&of: &u64| {
+            let all = (0..world.seats.len() as u32).filter(|&node| role(world, node) == of);
+            let all = all.map(|node| instance(world, node)).filter(|one| !self.previous.contains(one));
+            all.max_by_key(|one| (self.load.get(one), Dice::part(profile.seed, *one).word()))
+        };
+        self.paused = profile.pauses.iter().filter_map(busiest).collect();
+        (self.request, self.until) = (Some(request), Some(now + 2 * profile.longest));
+        self.load.clear();
+    }
+
+    fn end(&mut self) {
+        if self.until.take().is_some() {
+            self.previous = std::mem::take(&mut self.paused);
+        }
+    }
+
+    fn blocks(&self, world: &World, what: &Move) -> bool {
+        let Move::Tick { node, flights, fired, .. } = what else { return false };
+        !self.paused.is_empty()
+            && flights.len() + fired.len() > 0
+            && self.paused.contains(&instance(world, *node))
+    }
+}
+
+#[derive(Default)]
+struct Timed<'a> {
+    profile: Profile<'a>,
+    /// The possible moves, and when each is due. `None` means never.
+    moves: Vec<Move>,
+    agenda: FxHashMap<Move, Option<usize>>,
+    now: usize,
+    /// When the clients' current requests were sent, and when the history last changed.
+    sent: usize,
+    changed: usize,
+    /// The number of requests and responses in the history.
+    events: usize,
+    pause: Pause,
+    /// When the crash is due, or that it waits for a message that it can lose.
+    crash_at: Option<usize>,
+    awaits_message: bool,
+    /// The request before which the instance last restarted.
+    restarted: Option<usize>,
+    /// The number of the world's facts whose size has been checked.
+    checked: usize,
+}
+
+impl Timed<'_> {
+    /// Also returns [`Pause::stalled`].
+    fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, looked: &mut usize) -> (Run, bool) {
+        if world.kept() > KEPT {
+            world.locals.forget_states();
+        }
+        let (first, none) = (world.first(), Effects::NONE);
+        let mut timed =
+            Timed { profile: profile.clone(), checked: world.facts.all().len(), ..Timed::default() };
+        timed.sent = profile.start + timed.think_time(world, 0);
+        let mut run = walk(world, first, &mut timed, profile.effects.unwrap_or(&none), dice, looked);
+        if matches!(run.end, End::Idle | End::Complete) {
+            let crashed = run.moves.iter().rposition(Move::is_fault).map_or(0, |at| at + 1);
+            run.moves.truncate(run.changed.max(crashed) + 20);
+        }
+        (run, timed.pause.stalled)
+    }
+
+    /// How long a client waits before a request.
+    fn think_time(&self, world: &World, request: usize) -> usize {
+        let mut dice = Dice::part(self.profile.seed, request as u64);
+        // Timers must see the advanced clock.
+        let pause = if world.scope.pause > 0 { 4 * HOP + span(world.scope.pause) } else { 0 };
+        pause
+            + match self.profile.pauses.is_empty() {
+                _ if world.scope.settled || self.profile.faults == Faults::None => 0,
+                true if dice.percent(40) => dice.below(self.profile.longest),
+                // Time to elect a first leader.
+                false if request == 0 && dice.percent(85) => 2 * span(1000),
+                _ => 0,
+            }
+    }
+
+    fn is_too_large(&mut self, world: &mut World, state: &State) -> bool {
+        if state.net.len() > ROWS
+            || state.locals.iter().any(|local| world.locals.key(*local).rows.len() > ROWS)
+        {
+            let last = world.history(state.history).0.iter().rposition(|operation| operation.taken);
+            let request = last.and_then(|last| world.scope.clients.iter().flatten().nth(last));
+            world.too_large.extend(request.map(|call| call.request.clone()));
+            return true;
+        }
+        let unchecked = std::mem::replace(&mut self.checked, world.facts.all().len());
+        world.facts.all()[unchecked..].iter().any(|fact| size(&fact.row) > ROWS)
+    }
+
+    /// Gives each new move its time. One variant of a tick stands for all.
+    fn plan(&mut self, world: &mut World, state: &State, dice: &mut Dice) {
+        world.brief = true;
+        world.moves(state, &mut self.moves);
+        world.brief = false;
+        let must_wait = |client: usize| {
+            self.profile.serial.as_ref().is_some_and(|order| order.get(ended(state)) != Some(&client))
+        };
+        let client = |flight: &Flight| {
+            (world.messages.get(flight.message).from as usize).checked_sub(world.seats.len())
+        };
+        let is_held = |what: &&Move| match what {
+            Move::Tick { flights, choice, .. } => {
+                *choice > 0 || flights.iter().filter_map(client).any(must_wait)
+            }
+            Move::AskAgain { client, .. } => must_wait(*client as usize),
+            _ => false,
+        };
+        let mut planned = std::mem::take(&mut self.agenda);
+        for what in self.moves.iter().filter(|what| !is_held(what)) {
+            let time = match planned.remove(what) {
+                _ if self.pause.blocks(world, what) => None,
+                Some(time) => time,
+                None if self.profile.rough && dice.percent(10) => {
+                    self.due(world, state, what, dice).map(|time| time + dice.below(10 * HOP))
+                }
+                None => self.due(world, state, what, dice),
+            };
+            self.agenda.insert(what.clone(), time);
+        }
+    }
+
+    /// When a move happens that has just become possible.
+    fn due(&self, world: &World, state: &State, what: &Move, dice: &mut Dice) -> Option<usize> {
+        let Timed { ref profile, now, sent, .. } = *self;
+        let about = |time: usize, dice: &mut Dice| Some(now + time + dice.below(time / 3 + 1));
+        let (node, flight) = match what {
+            Move::Tick { fired, .. } if !fired.is_empty() => {
+                let fact = world.facts.get(fired[0]);
+                let usual = period(world, fact.rel, &[])?;
+                return about(period(world, fact.rel, &fact.row)?.min(profile.longest.max(usual)), dice);
+            }
+            Move::Tick { node, flights, .. } if !flights.is_empty() => (*node, flights[0]),
+            Move::Tick { .. } => return Some(now),
+            // The client may have called a paused instance, and must try the others before they have caught up.
+            Move::AskAgain { .. } if !profile.pauses.is_empty() && now == sent => return Some(now + HOP),
+            Move::AskAgain { .. } if profile.eager && dice.percent(30) => return Some(now.max(sent)),
+            Move::AskAgain { .. } => return about(span(1000) + sent.saturating_sub(now), dice),
+            Move::Pause => return Some(now + 4 * HOP),
+            Move::GiveUp { client } if state.clients[*client as usize].doubt => {
+                return about(profile.longest, dice);
+            }
+            Move::GiveUp { .. } | Move::Crash { .. } => return None,
+        };
+        let Message { from, fact, .. } = *world.messages.get(flight.message);
+        let is_request = from as usize >= world.seats.len();
+        // A run in which a client goes away is undecided.
+        let is_gone = world.system.protocol.relation(world.facts.get(fact).rel).call == Some(ir::Call::Gone);
+        let percent_lost = match profile.faults {
+            _ if world.scope.settled => 100 * usize::from(!is_request),
+            Faults::None if is_gone => return None,
+            _ if is_gone => 90,
+            Faults::Loss => 75,
+            _ => 50,
+        };
+        if flight.risk && dice.percent(percent_lost) {
+            return None;
+        }
+        let earliest = if is_request {
+            sent
+        } else {
+            let link = [instance(world, from), instance(world, node)];
+            let mut own = Dice::part(profile.seed, link[0] ^ link[1].rotate_left(1));
+            if link[0] != link[1] && own.percent(25) { own.within(profile.calm / 2, profile.calm) } else { 0 }
+        };
+        Some(now.max(earliest) + 1 + dice.below(HOP))
+    }
+
+    /// Begins or ends a pause, if that is due by the time of the next move. Returns whether it did.
+    fn change_pause(&mut self, world: &World, request: usize, next: Option<usize>) -> bool {
+        let has_come = |time: &usize| next.is_none_or(|next| *time <= next);
+        if !self.profile.pauses.is_empty() && self.pause.request != Some(request) && has_come(&self.sent) {
+            self.now = self.now.max(self.sent);
+            self.pause.begin(world, &self.profile, request, self.now);
+            // Timers restart, or the instance that resumes would learn at once what it has missed. The original has no messages
+            // between the parts of an instance, so these are released.
+            self.agenda.retain(|what, _| senders(world, what).next().is_some());
+        } else if let Some(until) = self.pause.until.filter(has_come) {
+            (self.now, self.sent, self.pause.stalled) = (until, until, true);
+            self.pause.end();
+            self.agenda.retain(|_, time| time.is_some());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Restarts the profile's instance, if a move delivers the request before which it does. Returns whether it did.
+    fn restart_before(&mut self, what: &Move, world: &mut World, run: &mut Run) -> bool {
+        let (Some((victim, name)), request) = (&self.profile.restart, ended(&run.state)) else {
+            return false;
+        };
+        let is_due = *name == world.scope.clients[0][request].request
+            && senders(world, what).any(|from| from == 0)
+            && self.restarted.replace(request) != Some(request);
+        for node in (0..world.seats.len() as u32).filter(|_| is_due) {
+            if world.fates[node as usize][0] == node as usize && instance(world, node) == *victim {
+                world.crash(&mut run.state, node, None, 0);
+                run.moves.push(Move::Crash { node, lost: 0 });
+            }
+        }
+        is_due
+    }
+
+    /// Takes a move off the agenda. A tick gets any of its variants, and in a rough run perhaps the other inputs that are due.
+    fn take(&mut self, first: Move, dice: &mut Dice) -> Move {
+        self.agenda.remove(&first);
+        let Move::Tick { node, mut flights, mut fired, crash, .. } = first else { return first };
+        let variant = |other: &Move| match other {
+            Move::Tick { node: at, flights: taken, fired: rows, choice, .. } => {
+                (*at == node && *taken == flights && *rows == fired).then_some(*choice)
+            }
+            _ => None,
+        };
+        let variants = Vec::from_iter(self.moves.iter().filter_map(variant));
+        let choice = if variants.len() > 1 { *dice.pick(&variants) } else { 0 };
+        if self.profile.rough && dice.percent(30) {
+            for other in &self.moves {
+                if let Move::Tick { node: at, flights: more, fired: rows, .. } = other
+                    && *at == node
+                    && self.agenda.get(other).copied().flatten().is_some_and(|time| time <= self.now + HOP)
+                {
+                    self.agenda.remove(other);
+                    flights.extend(more);
+                    fired.extend(rows);
+                }
+            }
+            flights.sort_unstable();
+            flights.dedup();
+        }
+        Move::Tick { node, flights, fired, choice, crash }
+    }
+
+    /// Schedules the next request and the crash, after a move.
+    fn observe(&mut self, world: &World, from: &State, to: &State, dice: &mut Dice) {
+        if ended(to) != ended(from) {
+            self.sent = self.now + self.think_time(world, ended(to));
+            self.pause.end();
+            self.agenda.retain(|what, _| what.node().is_some());
+        }
+        if to.history != from.history {
+            // One tick may receive a request and respond to it.
+            let count =
+                |operation: &Operation| usize::from(operation.taken) + usize::from(operation.told.is_some());
+            let events = world.history(to.history).0.iter().map(count).sum();
+            if self.profile.crash.is_some_and(|(_, after)| (self.events + 1..=events).contains(&after))
+                && to.crashes == 0
+            {
+                let within = *dice.pick(&[HOP, 4 * HOP, 4 * HOP, span(1000)]);
+                self.awaits_message = self.profile.faults == Faults::Loss;
+                self.crash_at = (!self.awaits_message).then(|| self.now + dice.below(within));
+            }
+            (self.events, self.changed) = (events, self.now);
+        }
+        if let Some((victim, _)) = self.profile.crash.filter(|_| self.awaits_message) {
+            let may_be_lost = |flight: &Flight| {
+                let Message { from, to, .. } = *world.messages.get(flight.message);
+                (from.max(to) as usize) < world.seats.len()
+                    && (instance(world, from) == victim) != (instance(world, to) == victim)
+            };
+            if to.net.iter().any(may_be_lost) && dice.percent(35) {
+                (self.crash_at, self.awaits_message) = (Some(self.now), false);
+            }
+        }
+    }
+}
+
+impl Scheduler for Timed<'_> {
+    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Dice) -> Result<(Move, Moved), End> {
+        let clients_wait = ended(&run.state) < world.calls.iter().map(Vec::len).sum();
+        if !clients_wait && self.profile.effects.is_none_or(Effects::is_empty) {
+            return Err(End::Complete);
+        }
+        let factor = if self.profile.lenient { LENIENCE } else { 1 };
+        let first = loop {
+            if self.is_too_large(world, &run.state) || run.moves.len() >= factor * MOVES {
+                return Err(End::Stopped);
+            }
+            self.plan(world, &run.state, dice);
+            let mut next = self
+                .agenda
+                .iter()
+                .filter_map(|(what, time)| Some(((*time)?, what)))
+                .min()
+                .map(|(time, what)| (time, what.clone()));
+            if self.change_pause(world, ended(&run.state), next.as_ref().map(|(time, _)| *time)) {
+                continue;
+            }
+            if let (Some(at), Some((victim, _))) = (self.crash_at, self.profile.crash)
+                && next.as_ref().is_none_or(|(time, _)| at <= *time)
+            {
+                let hits = |what: &&Move| matches!(what, Move::Crash { node, .. } if instance(world, *node) == victim);
+                let crashes = Vec::from_iter(self.moves.iter().filter(hits));
+                (next, self.crash_at) = (Some((at, (*dice.pick(&crashes)).clone())), None);
+            }
+            // Effects may follow the last response. If they depend on how long one waits for them, rough runs of the original show that.
+            let timeout =
+                if clients_wait || self.profile.rough { factor } else { 1 } * 5 * self.profile.longest / 2;
+            let deadline = self.changed.max(self.sent).max(self.profile.calm) + timeout;
+            let (time, first) = next.filter(|(time, _)| *time < deadline).ok_or(if clients_wait {
+                End::Idle
+            } else {
+                End::Complete
+            })?;
+            self.now = self.now.max(time);
+            if !self.restart_before(&first, world, run) {
+                break first;
+            }
+        };
+        let chosen = self.take(first, dice);
+        if !self.profile.pauses.is_empty() {
+            senders(world, &chosen).for_each(|from| *self.pause.load.entry(from).or_default() += 1);
+        }
+        let moved = world.make(&run.state, &chosen).ok_or(End::Stopped)?;
+        if let Ok(to) = &moved.state {
+            self.observe(world, &run.state, to, dice);
+        }
+        Ok((chosen, moved))
+    }
+}
