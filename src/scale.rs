@@ -113,15 +113,20 @@ pub fn run(args: &Scale) -> Result {
             Some(_) if kept.is_none() && !chosen.found.plan.steps.is_empty() => {
                 // Only the user's functions differ from the first comparison, so the steps that assume something of them are suspect.
                 let steps = &chosen.derivation.steps;
-                let suspect =
-                    steps.iter().rfind(|step| !step.justification.assumptions.is_empty()).or(steps.last());
-                limits.refuted_steps.extend(suspect.map(|step| step.rewrite.clone()));
+                let suspect = steps.iter().rposition(|step| !step.justification.assumptions.is_empty());
+                choose::refute(&search, &mut limits, &chosen.derivation, suspect.unwrap_or(steps.len() - 1));
                 println!("This plan is rejected: the compiled protocols differ.");
+                if suspect.is_none() {
+                    println!("{}", compare::bug_report(&chosen.derivation));
+                }
                 continue;
             }
             Some(_) => {
-                let message = "the compiled protocols differ, so nothing is written\n  help: `--replan` searches for another plan";
-                return Err(CommandError { exit: Exit::Violation, message: message.into() });
+                let mut message = "the compiled protocols differ, so nothing is written\n  help: `--replan` searches for another plan".to_string();
+                if compare::assumptions(&chosen.derivation).next().is_none() {
+                    message += &format!("\n{}", compare::bug_report(&chosen.derivation));
+                }
+                return Err(CommandError { exit: Exit::Violation, message });
             }
         };
         stage("Measuring");

@@ -1,10 +1,11 @@
 //! Takes the best plan of a search that the comparison does not refute.
 
+use super::compare::plan_of;
 use super::{Comparison, Original};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch_dsl::ir::RoleId;
 use anabranch_rewriter::plan::search::{Found, Grant, LEAST_GAIN, Limits, Prediction, Search, Sizes};
-use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anabranch_rewriter::plan::{self, Derivation};
 use anabranch_rewriter::{Assumption, explain};
 use std::collections::BTreeSet;
 
@@ -84,21 +85,25 @@ pub fn best(
             _ if attempts == ATTEMPTS => return Err(rejected.error),
             Some(assumption) => limits.refuted_assumptions.push(*assumption),
             None if rejected.error.exit == Exit::Violation => {
-                let differs = |plan: &Plan| {
-                    plan::apply(&original.as_deployed(), plan)
+                let differs = |last: &usize| {
+                    plan::apply(&original.as_deployed(), &plan_of(&derivation, last + 1))
                         .is_ok_and(|shorter| comparison.differs(original, &shorter))
                 };
-                let steps = &found.plan.steps;
-                let first = (1..steps.len())
-                    .find(|n| differs(&Plan { steps: steps[..*n].to_vec(), ..found.plan.clone() }));
-                limits
-                    .refuted_steps
-                    .extend(steps[..first.unwrap_or(steps.len())].last().map(|step| step.rewrite.clone()));
+                let last = derivation.steps.len().saturating_sub(1);
+                let step = rejected.step.or_else(|| (0..last).find(differs)).unwrap_or(last);
+                refute(search, limits, &derivation, step);
             }
             None => return Err(rejected.error),
         }
         println!("\nThis plan is rejected: {}\nSearching for the next best plan.\n", rejected.error.message);
     }
+}
+
+/// Excludes a step of a derivation from later searches.
+pub fn refute(search: &Search<'_>, limits: &mut Limits, derivation: &Derivation, step: usize) {
+    let steps = Vec::from_iter(derivation.steps.iter().take(step + 1).map(|step| step.rewrite.clone()));
+    search.refute(&steps);
+    limits.refuted_steps.extend(steps.last().cloned());
 }
 
 /// The grants that would raise the predicted gain, each by itself and all together.

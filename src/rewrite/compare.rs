@@ -7,7 +7,7 @@ use crate::source;
 use anabranch_dsl::ir::{Constant, Protocol};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Step};
-use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, QUICK, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, Options, QUICK, of_sources};
 
 pub const UNCHECKED: &str =
     "`--check long` uses a larger scope; `--check none` writes the result without comparing it";
@@ -46,15 +46,16 @@ impl Comparison {
             return Ok("Not compared with the original protocol (`--check none`).".into());
         };
         let gaps = super::validate::local_steps(original, derivation, self.seed)?;
-        let _comparing = crate::verify::after_a_while(format!(
-            "still comparing the result with `{}`\n  this takes longer if one request causes much work, as with large params; `--check none` skips the comparison",
-            base.name
-        ));
-        super::keys::check(derivation, &original.items, &wanted)?;
-        let checked = of_sources(base, derived, &original.items, &wanted).map_err(|what| {
-            let message =
-                format!("the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}", base.name);
-            Rejected::new(Exit::Vacuous, message, None)
+        let help = "this takes longer if one request causes much work, as with large params; `--check none` skips the comparison";
+        let checked = crate::verify::with_progress(help, || {
+            super::keys::check(derivation, &original.items, &wanted)?;
+            of_sources(base, derived, &original.items, &wanted).map_err(|what| {
+                let message = format!(
+                    "the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}",
+                    base.name
+                );
+                Rejected::new(Exit::Vacuous, message, None)
+            })
         })?;
         print!("\ncompared with `{}`: {checked}", base.name);
         if !base.invariants.is_empty() {
@@ -104,7 +105,9 @@ impl Comparison {
     pub fn differs(self, original: &Original, derivation: &Derivation) -> bool {
         let compare =
             |wanted| of_sources(&original.base, &derivation.protocol, &original.items, &wanted).ok();
-        let checked = self.wanted(original, derivation, false).and_then(compare);
+        let help = "this comparison of fewer steps finds the step that is at fault";
+        let checked =
+            crate::verify::with_progress(help, || self.wanted(original, derivation, false).and_then(compare));
         checked.is_some_and(|checked| checked.judgement() == Judgement::Different)
     }
 
@@ -118,7 +121,7 @@ impl Comparison {
     }
 
     /// The result is checked with the params that it will run with. With `tell`, they are printed.
-    fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Wanted> {
+    fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Options> {
         let (base, budget) = (&original.base, self.budget()?);
         let deployed = |(name, value): (&String, &toml::Value)| -> Option<(String, Constant)> {
             let param = base.params.iter().find(|param| param.name == *name);
@@ -132,7 +135,7 @@ impl Comparison {
         let params = original.deployment.as_ref().and_then(|file| file.params());
         let defaults = params.into_iter().flatten().filter_map(deployed).collect();
         let crashes = assumes_crashes(derivation).then_some(0);
-        Some(Wanted { defaults, budget, seed: self.seed, crashes, ..Wanted::default() })
+        Some(Options { defaults, budget, seed: self.seed, crashes, ..Options::default() })
     }
 }
 

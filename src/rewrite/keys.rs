@@ -7,11 +7,11 @@ use anabranch_dsl::ir::{Column, Head, Protocol, Relation};
 use anabranch_dsl::print::reread;
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::Derivation;
-use anabranch_verifier::equivalence::check::{Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Options, of_sources};
 use anabranch_verifier::eval::Items;
 
 /// For each assumed key, a table with that key keeps all rows, and stops its node at the first violation.
-pub fn check(derivation: &Derivation, items: &Items, wanted: &Wanted) -> Result<(), Rejected> {
+pub fn check(derivation: &Derivation, items: &Items, wanted: &Options) -> Result<(), Rejected> {
     for step in &derivation.steps {
         for assumed in &step.justification.assumptions {
             let Assumption::Key { relation, columns, once, .. } = assumed else { continue };
@@ -43,7 +43,7 @@ struct Key<'a> {
 
 impl Key<'_> {
     /// Two rows of one run with the same key, in words, and whether all functions could be run.
-    fn broken(&self, text: &str, items: &Items, wanted: &Wanted) -> Result<Option<(String, bool)>, String> {
+    fn broken(&self, text: &str, items: &Items, wanted: &Options) -> Result<Option<(String, bool)>, String> {
         let Key { role, relation, columns, once } = *self;
         let parse = |text: &str| {
             anabranch_dsl::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
@@ -72,10 +72,10 @@ impl Key<'_> {
         }
         let (row, values) = (row.join(", "), values.join(", "));
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
-        let wanted = Wanted { budget: wanted.budget / 3, ..wanted.clone() };
+        let wanted = Options { budget: wanted.budget / 3, ..wanted.clone() };
         let mut had_rows = false;
         let with = |more: &str| parse(&format!("{text} {more}"));
-        let mut search = |p: Protocol, wanted: Wanted, hint: &str| {
+        let mut search = |p: Protocol, wanted: Options, hint: &str| {
             let checked = of_sources(&p, &p, items, &wanted)?;
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
@@ -97,7 +97,7 @@ impl Key<'_> {
         let mut unsure = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
             let Some(p) = p else { continue };
-            match search(p, Wanted { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"))? {
+            match search(p, Options { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"))? {
                 sure @ Some((_, true)) => return Ok(sure),
                 found => unsure = unsure.or(found),
             }
@@ -109,7 +109,7 @@ impl Key<'_> {
         let apart = " (the last column distinguishes the two occurrences: they were at two instances, which `require` can rule out, or a crash came between them)";
         let found = match once {
             true => {
-                search(with(&across)?, Wanted { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
+                search(with(&across)?, Options { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
             }
             false => search(own, wanted, hint)?,
         };

@@ -12,6 +12,7 @@ mod cost;
 pub mod diff;
 pub mod emit;
 pub mod file;
+mod footprint;
 mod local;
 mod moves;
 mod origin;

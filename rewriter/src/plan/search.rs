@@ -8,13 +8,15 @@
 use super::allocate::{self, Demand, Sharding};
 use super::auto::PARTITIONS;
 use super::cost::{Model, family, roles};
+use super::footprint::Footprint;
 use super::moves::{Key, Moves, State};
-use super::origin::{origin, tagged};
+use super::origin::{carry_out_tagged, origin, tagged};
 use super::profile::Profile;
 use super::{Plan, Rewrite, Step, apply};
 use crate::Assumption;
 use crate::routing::Routings;
 use anabranch_lang::ir::{Head, Protocol, RoleId, RuleId};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -89,7 +91,7 @@ pub struct Limits {
     pub nodes: Option<u32>,
     /// The assumptions that it may make.
     pub grants: BTreeSet<Grant>,
-    /// Steps that it must not take, because a comparison has refuted them.
+    /// Steps that it must not take with these heads. [`Search::refute`] also recognises a step whose heads have changed.
     pub refuted_steps: Vec<Rewrite>,
     /// Assumptions that a run has contradicted.
     pub refuted_assumptions: Vec<Assumption>,
@@ -164,6 +166,7 @@ pub struct Search<'a> {
     subject: &'a Subject,
     moves: Moves<'a>,
     start: Rc<State>,
+    refuted: RefCell<Vec<Footprint>>,
 }
 
 /// A state, completed by partitioning.
@@ -180,7 +183,23 @@ impl<'a> Search<'a> {
     pub fn new(subject: &'a Subject) -> Search<'a> {
         let model = Model::new(&subject.tagged, &subject.profile, &subject.sizes.instances);
         let start = State { load: model.load(&subject.tagged), p: subject.tagged.clone(), steps: Vec::new() };
-        Search { subject, moves: Moves::new(model), start: Rc::new(start) }
+        Search { subject, moves: Moves::new(model), start: Rc::new(start), refuted: RefCell::default() }
+    }
+
+    /// Excludes the last of these steps from all later results, whichever steps come before it there.
+    pub fn refute(&self, steps: &[Rewrite]) {
+        let Some((last, earlier)) = steps.split_last() else { return };
+        let then = |p: Protocol, step: &Rewrite| carry_out_tagged(&p, step).ok().map(|done| done.protocol);
+        let footprint = earlier.iter().try_fold(self.subject.tagged.clone(), then).and_then(|before| {
+            Some(Footprint::of(&self.subject.tagged, &before, &then(before.clone(), last)?, last))
+        });
+        self.refuted.borrow_mut().extend(footprint);
+    }
+
+    fn is_refuted(&self, before: &State, after: &State, step: &Rewrite) -> bool {
+        let repeats =
+            |refuted| Footprint::of(&self.subject.tagged, &before.p, &after.p, step).repeats(refuted);
+        self.refuted.borrow().iter().any(repeats)
     }
 
     /// The original as it is deployed.
@@ -200,7 +219,10 @@ impl<'a> Search<'a> {
             {
                 for state in self.moves.splits(&parent.state, role).iter() {
                     let mut new = state.steps[parent.state.steps.len()..].iter();
-                    if new.all(|(step, assumptions)| limits.permit(step, assumptions, &mut withheld)) {
+                    if new.all(|(step, assumptions)| {
+                        !self.is_refuted(&parent.state, state, step)
+                            && limits.permit(step, assumptions, &mut withheld)
+                    }) {
                         next.extend(self.complete(state.clone(), limits, &mut withheld).map(Rc::new));
                     }
                 }
@@ -276,7 +298,8 @@ impl<'a> Search<'a> {
     ) -> Option<Candidate> {
         let key = |role| {
             let keys = self.moves.keys(&state, role);
-            keys.iter().find(|key| limits.permit(&key.step, &key.assumptions, withheld)).cloned()
+            let mut keys = keys.iter().filter(|key| !self.is_refuted(&state, &state, &key.step));
+            keys.find(|key| limits.permit(&key.step, &key.assumptions, withheld)).cloned()
         };
         let mut keys: Vec<Option<Key>> = roles(&state.p).map(key).collect();
         let demands = self.demands(&state, &keys);
