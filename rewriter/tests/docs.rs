@@ -67,7 +67,7 @@ fn check(page: &str) {
             Block::Plan(text, wanted) => {
                 let plan = plan::parse(text).unwrap_or_else(|e| panic!("line {line}: {e}"));
                 let base = program.as_ref().expect("a program stands before");
-                let got = plan::apply(base, &plan);
+                let got = crate::accepted::apply(base, &plan);
                 match (got, wanted) {
                     (Ok(_), None) => applied += 1,
                     (Err(stuck), Some(item)) => {

@@ -50,7 +50,7 @@ fn plans_give_what_is_checked_in() {
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
         let base = base(folder, plan.protocol.as_deref().expect("plans here name their protocol"));
-        let derivation = plan::apply(&base, &plan).unwrap_or_else(|stuck| {
+        let derivation = crate::accepted::apply(&base, &plan).unwrap_or_else(|stuck| {
             let before = stuck.text.unwrap_or_default();
             panic!(
                 "{shown}: step {}: {}: {}\n{before}",

@@ -1,6 +1,7 @@
 //! Asymmetric decoupling.
 
 use super::*;
+use crate::accepted::{asymmetric, functional, monotone};
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

@@ -1,6 +1,7 @@
 //! Co-hashing, accepted and refused.
 
 use super::parse;
+use crate::accepted::{assuming, cohash_by};
 use anabranch_lang::ir::{Protocol, RoleId, Routing};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::cohash::*;

@@ -11,6 +11,7 @@ fn firing(p: &Protocol, role: &str) -> Vec<String> {
         if let Some((name, rewritten)) = e.fires() {
             let heads: Vec<String> = e.cut.heads.iter().map(|h| h.to_string()).collect();
             fires(Ok(rewritten.clone()));
+            crate::accepted::record(p, [anabranch_rewriter::plan::Rewrite::Split(name, e.cut.clone())]);
             out.push(format!("{name}: {}", heads.join(" ")));
         }
     }

@@ -1,6 +1,7 @@
 //! Decoupling by echoes: the collector of a round, and proxy leaders of MultiPaxos.
 
 use super::*;
+use crate::accepted::{echo, monotone};
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

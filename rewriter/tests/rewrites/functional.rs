@@ -1,6 +1,7 @@
 //! Functional decoupling: where it fires, and a program for every item that it refuses.
 
 use super::*;
+use crate::accepted::functional;
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

@@ -1,6 +1,7 @@
 //! Mutually independent decoupling.
 
 use super::*;
+use crate::accepted::independent;
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

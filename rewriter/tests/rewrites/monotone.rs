@@ -1,6 +1,7 @@
 //! Monotone decoupling: a collector of votes, and what must not be done to it.
 
 use super::*;
+use crate::accepted::monotone;
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

@@ -1,6 +1,7 @@
 //! Naming what is computed and sent.
 
 use super::*;
+use crate::accepted::{functional, naming};
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

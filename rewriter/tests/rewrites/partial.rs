@@ -1,9 +1,9 @@
 //! Partial partitioning and sealing, accepted and refused.
 
 use super::parse;
+use crate::accepted::partial;
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::Assumption;
-use anabranch_rewriter::partial::*;
 
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
 const MICRO: &str = include_str!("../../../protocols/micro/src/partial.rs");

@@ -1,5 +1,6 @@
 //! Plans as files, and carried out on the smallest programs.
 
+use crate::accepted::apply;
 use anabranch_rewriter::plan::*;
 
 const PLAN: &str = r#"protocol = "counter"

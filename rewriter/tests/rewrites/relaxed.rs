@@ -17,7 +17,7 @@ pub(crate) fn protocol(text: &str) -> Protocol {
 }
 
 fn apply(text: &str, plan: &str) -> Result<Derivation, Stuck> {
-    plan::apply(&protocol(text), &plan::parse(plan).unwrap())
+    crate::accepted::apply(&protocol(text), &plan::parse(plan).unwrap())
 }
 
 /// The result's text. The plan must have used this item.
@@ -74,6 +74,25 @@ fn a_part_with_inputs_allows_only_seeds() {
     refused(&text, (SEED, COUNT_STARTS), &plan, "independent.start", "start(_)");
     let noticed = format!("{SEED} table fresh(k: u64); fresh(k) <= new kv(k, _);");
     refused(&text, (SEED, &noticed), &plan, "independent.start", "start(_)");
+}
+
+/// `node` caches a seeded row at each start. The other part's volatile counter shows clients a restart.
+fn cached_seed() -> (String, String) {
+    let more = "request enabled() -> (on: bool) at node; request count() -> (n: u64) at node;
+        at node {
+            var cached(on: bool) = false;
+            cached(true) <+ start(_), kv(0, 1);
+            reply enabled(r, on) <~ enabled(r), cached(on);
+            var calls(n: u64) = 0;
+            on count(r), calls(n) { calls(n + 1) <+; reply count(r, n) <~; }
+        }";
+    (named("durable_seed").0 + more, split("independent", "node", "['calls', 'count']"))
+}
+
+#[test]
+fn other_rules_of_the_first_tick_may_read_a_seed() {
+    let (text, plan) = cached_seed();
+    accepted(&text, &plan, "independent.seed");
 }
 
 #[test]

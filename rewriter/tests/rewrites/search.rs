@@ -12,7 +12,11 @@ fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Fou
     let instances = auto::instances(p, &Default::default());
     let mut profile = Profile::estimate(p, &instances);
     measured(&mut profile);
-    Search::new(&Subject::new(p, profile, Sizes { instances, ..Sizes::default() })).best(limits)
+    let found = Search::new(&Subject::new(p, profile, Sizes { instances, ..Sizes::default() })).best(limits);
+    if !found.plan.steps.is_empty() {
+        crate::accepted::record(p, found.plan.steps.iter().map(|step| step.rewrite.clone()));
+    }
+    found
 }
 
 fn within(nodes: u32) -> Limits {

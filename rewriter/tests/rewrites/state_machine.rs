@@ -1,6 +1,7 @@
 //! State-machine decoupling.
 
 use super::*;
+use crate::accepted::state_machine;
 use anabranch_rewriter::*;
 
 const BASE: &str = "protocol p;

@@ -1,6 +1,7 @@
 //! Two-phase commit as shipped.
 
 use super::*;
+use crate::accepted::functional;
 use anabranch_rewriter::*;
 
 #[test]

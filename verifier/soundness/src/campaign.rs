@@ -155,8 +155,8 @@ fn scope(seed: u64, source: &Source) -> Scope {
     Scope { clients, crashes, timers, together, hasty: u32::from(d.percent(50)), ..Scope::default() }
 }
 
-/// Whether what a rewrite takes on trust covers a difference.
-fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
+/// Whether a rewrite's assumptions cover a difference. `contradicts`: the original gives two responses to one request.
+pub(crate) fn covered(assumptions: &[Assumption], contradicts: bool) -> bool {
     assumptions.iter().any(|a| match a {
         // Timers here fire whenever they may.
         Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
@@ -164,7 +164,7 @@ fn covered(assumptions: &[Assumption], compared: &Compared) -> bool {
         // It would cover any difference of a program with such a rule.
         Assumption::Late { .. } => false,
         // Which of two answers comes first.
-        Assumption::Answers { .. } => compared.contradicts.is_some(),
+        Assumption::Answers { .. } => contradicts,
         Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
         Assumption::Other(text) => !text.contains("`general`"),
     })
@@ -176,7 +176,9 @@ fn judge(found: &Rewriting, base: &Permitted, compared: &Result<Compared, String
         Ok(compared) => match compared.verdict {
             Verdict::Matched => Came::Matched,
             Verdict::NotMatched { .. } => Came::Budget,
-            Verdict::Counterexample(_) if base.breaks() || covered(&found.assumptions, compared) => {
+            Verdict::Counterexample(_)
+                if base.breaks() || covered(&found.assumptions, compared.contradicts.is_some()) =>
+            {
                 Came::Apart
             }
             Verdict::Counterexample(_) => Came::Different,

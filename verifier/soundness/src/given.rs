@@ -3,7 +3,7 @@
 
 use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
-use anabranch_verifier::equivalence::check::{Checked, Judgement, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Judgement, Options, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ pub fn programs(text: &str) -> Vec<String> {
 }
 
 /// Tries a program.
-pub fn attempt(program: &str, wanted: &Wanted) -> Tried {
+pub fn attempt(program: &str, wanted: &Options) -> Tried {
     let name = program.split([' ', ';']).nth(1).unwrap_or_default().to_string();
     let mut tried = Tried { name, ..Tried::default() };
     let base = match parse(program) {

@@ -4,7 +4,7 @@
 //! [`program`] makes programs that are near the rewrites' preconditions, since a rewriter that refuses everything
 //! proves nothing; [`pairs`] asks the rewriter for all cuts and keys of a program, alone and in compositions, and
 //! [`campaign`] compares them and says how many were accepted. [`items`] has a program for each item of each precondition, [`pinned`] those that were
-//! once accepted wrongly; [`given`] tries programs that somebody wrote.
+//! once accepted wrongly; [`given`] tries programs that somebody wrote, and [`mutants`] perturbs those of the rewriter's tests.
 //!
 //! It stands apart because the verifier knows no rewriter, and the rewriter runs nothing.
 
@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub mod campaign;
 pub mod given;
 pub mod items;
+pub mod mutants;
 pub mod pairs;
 pub mod pinned;
 pub mod program;

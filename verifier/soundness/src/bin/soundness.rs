@@ -7,13 +7,17 @@
 //! soundness pinned programs.md [words]   # what comes of the plans of a page, under titles that have these words
 //! soundness show 50007          # the program of a seed
 //! soundness try programs.txt [300000]    # every rewrite of each program of a file, compared within so many moves
+//! soundness mutants target/tmp/accepted  # all mutants of the programs that the rewriter's tests have recorded
+//! soundness mutants DIR 3/50 [20000]     # the fourth of 50 parts of them, each compared within a number of moves
 //! ```
 
 use anabranch_soundness::campaign::{Failure, Report, Table};
 use anabranch_soundness::given;
+use anabranch_soundness::mutants::{self, Campaign};
 use anabranch_soundness::pinned::{self, Outcome};
 use anabranch_soundness::program::program;
-use anabranch_verifier::equivalence::check::{QUICK, Wanted};
+use anabranch_verifier::equivalence::check::{Options, QUICK};
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -26,6 +30,17 @@ fn main() -> ExitCode {
         ["try", file] => attempt(file, QUICK),
         ["try", file, budget] if number(budget).is_some() => {
             attempt(file, number(budget).unwrap_or_default() as usize)
+        }
+        ["mutants", path, ref rest @ ..] if rest.len() <= 2 => {
+            let part = rest.first().unwrap_or(&"0/1").split_once('/');
+            let part = part.and_then(|(part, parts)| number(part).zip(number(parts)));
+            let budget = rest.get(1).map_or(Some(QUICK as u64 / 30), |budget| number(budget));
+            match part.filter(|(part, parts)| part < parts).zip(budget) {
+                Some(((part, parts), budget)) => {
+                    mutate(path, Campaign { parts, part, budget: budget as usize })
+                }
+                None => usage(),
+            }
         }
         ["pinned", page, ref title @ ..] => tell(page, &title.join(" ")),
         ["show", seed] if number(seed).is_some() => {
@@ -42,7 +57,7 @@ fn main() -> ExitCode {
 
 fn usage() -> ExitCode {
     eprintln!(
-        "soundness FIRST PROGRAMS [count] | add FILES | pinned PAGE [TITLE] | show SEED | try FILE [MOVES]"
+        "soundness FIRST PROGRAMS [count] | add FILES | pinned PAGE [TITLE] | show SEED | try FILE [MOVES] | mutants DIR [PART/PARTS [MOVES]]"
     );
     ExitCode::from(2)
 }
@@ -74,6 +89,34 @@ fn run(first: u64, programs: u64, comparing: bool) -> ExitCode {
     if report.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn mutate(path: &str, campaign: Campaign) -> ExitCode {
+    let mut total = BTreeMap::<mutants::Outcome, usize>::new();
+    let ran = mutants::programs(path.as_ref()).and_then(|files| {
+        files.iter().try_for_each(|file| {
+            let began = Instant::now();
+            let counts = campaign.run(file, &mut |wrong| println!("{wrong}"))?;
+            if !counts.is_empty() {
+                println!("{}: {counts:?}, {:.1} s", file.display(), began.elapsed().as_secs_f64());
+            }
+            counts.into_iter().for_each(|(outcome, count)| *total.entry(outcome).or_default() += count);
+            Ok(())
+        })
+    });
+    if let Err(problem) = ran {
+        eprintln!("{problem}");
+        return ExitCode::from(2);
+    }
+    println!("{} mutants: {total:?}", total.values().sum::<usize>());
+    match (total.contains_key(&mutants::Outcome::Wrong), total.contains_key(&mutants::Outcome::Matched)) {
+        (true, _) => ExitCode::FAILURE,
+        (false, true) => ExitCode::SUCCESS,
+        (false, false) => {
+            eprintln!("no mutant was compared");
+            ExitCode::from(4)
+        }
+    }
+}
+
 fn add(files: &[&str]) -> ExitCode {
     let mut table = Table::default();
     for file in files {
@@ -100,7 +143,7 @@ fn attempt(file: &str, budget: usize) -> ExitCode {
     let mut different = 0;
     for program in given::programs(&text) {
         let began = Instant::now();
-        let tried = given::attempt(&program, &Wanted { budget, ..Wanted::default() });
+        let tried = given::attempt(&program, &Options { budget, ..Options::default() });
         if let Some(mistake) = &tried.mistake {
             println!("{}: no program: {mistake}", tried.name);
             continue;
