@@ -14,14 +14,23 @@
 //!
 //! **Argument.** Such a calculation reads only variables of the prefix, and its failure cancels all rules of the block for
 //! that match. A failing `let` at the end of the prefix does the same. If it succeeds, the variable has its value.
+//!
+//! An aggregate groups by the other variables of its head, and `index()` sorts by them. Where `value` would merge groups or change
+//! their order, the head keeps its variables: `qty * price` becomes `(qty, price, value).2`.
 
 use crate::analysis::{Against, walk};
 use crate::cut::Cut;
+use crate::keys::{aggregates_of, is_untyped, outside_aggregates, takes_its_type};
 use crate::obligations::all_or_nothing;
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_lang::fresh::Names;
-use anabranch_lang::ir::{Expr, GroupId, Literal, Pattern, Protocol, Rule, Var};
+use anabranch_lang::ir::query::head_exprs;
+use anabranch_lang::ir::{
+    AggregateFn, Expr, GroupId, Head, Literal, Pattern, Protocol, RelationKind, Rule, Tokens, Var,
+};
+use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::strata::guarding;
+use quote::quote;
 use std::collections::BTreeSet;
 
 /// The rewrite's name in items and plans.
@@ -48,21 +57,28 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
         let message = format!("no `on` block of `{}` with these heads has arithmetic to hoist", cut.role);
         return Err(Against::new("cut", p.place, message).help("leave this step out"));
     }
-    let (mut out, mut names) = (p.clone(), Names::of(p));
+    let (mut out, mut names, keys) = (p.clone(), Names::of(p), Keys::of(p));
     for block in blocks {
         let is_member = |rule: &Rule| rule.on.is_some_and(|(id, _)| id == block);
         let mut values: Vec<(Expr, String)> = Vec::new();
-        for rule in p.rules.iter().filter(|rule| is_member(rule)) {
+        let members = Vec::from_iter(p.rules.iter().filter(|rule| is_member(rule)));
+        // A `let` of a variable that the block has already would compare with it.
+        let variables: BTreeSet<&str> =
+            members.iter().flat_map(|rule| &rule.body).flat_map(walk::literal_vars).collect();
+        for rule in &members {
             for guard in guarding(rule) {
                 if !cut.force {
                     can_move(rule, guard)?;
+                    has_one_type(p, &members, guard)?;
                 }
                 if values.iter().all(|(known, _)| known.tokens != guard.tokens) {
-                    values.push((guard.clone(), names.declare("value")));
+                    let name = std::iter::repeat_with(|| names.declare("value"))
+                        .find(|name| !variables.contains(&**name));
+                    values.push((guard.clone(), name.expect("numbers do not end")));
                 }
             }
         }
-        out.rules.iter_mut().filter(|rule| is_member(rule)).for_each(|rule| bind(rule, &values));
+        out.rules.iter_mut().filter(|rule| is_member(rule)).for_each(|rule| bind(&keys, rule, &values));
     }
     let heads: Vec<String> = cut.heads.iter().map(|head| format!("`{head}`")).collect();
     let evidence = Evidence {
@@ -86,7 +102,7 @@ fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Against> {
             .here("in the prefix it would be evaluated for every match")
             .help("write this rule outside the block, or use `checked_sub` and its like"));
     }
-    let is_open = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| crate::keys::takes_its_type(&e));
+    let is_open = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| takes_its_type(&e));
     if is_open || guard.vars.is_empty() {
         return Err(Against::new("types", guard.place, "the type of this calculation depends on its column")
             .here("in the prefix it has no column")
@@ -95,18 +111,62 @@ fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Against> {
     Ok(())
 }
 
+/// Equal calculations get one variable, although `256 >> x` has the type of each column that it is written to.
+fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Against> {
+    let uses = block.iter().flat_map(|rule| typed_head(p, &rule.head));
+    let types: BTreeSet<String> =
+        uses.filter(|(e, _)| e.tokens == guard.tokens).map(|(_, ty)| ty.0.to_string()).collect();
+    if types.len() > 1 && syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| is_untyped(&e)) {
+        let message = format!(
+            "this calculation has several types in its block: `{}`",
+            Vec::from_iter(types).join("`, `")
+        );
+        return Err(Against::new("types", guard.place, message)
+            .here("in the prefix it would have one")
+            .help("write the type of its numbers: `1u64`"));
+    }
+    Ok(())
+}
+
+/// The arguments of a head, each with the type of its column.
+fn typed_head<'p>(p: &'p Protocol, head: &'p Head) -> Vec<(&'p Expr, &'p Tokens)> {
+    let Some(relation) = head.relation().map(|rel| p.relation(rel)) else { return Vec::new() };
+    let types = relation.columns.iter().map(|column| &column.ty);
+    match (head, &relation.kind) {
+        (Head::Delete { args, .. }, _) => {
+            args.iter().zip(types).filter_map(|(e, ty)| Some((e.as_ref()?, ty))).collect()
+        }
+        (Head::Reply { args, .. }, RelationKind::Request(request)) => {
+            args.iter().zip(request.reply.iter().map(|column| &column.ty)).collect()
+        }
+        (Head::Refuse { error, .. }, RelationKind::Request(request)) => {
+            request.error.iter().map(|ty| (error, ty)).collect()
+        }
+        (Head::Now { args, .. } | Head::Next { args, .. } | Head::Send { args, .. }, _) => {
+            args.iter().zip(types).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 /// Binds the values at the end of a rule's prefix, and reads their variables in the rest of the rule.
-fn bind(rule: &mut Rule, values: &[(Expr, String)]) {
+fn bind(keys: &Keys<'_>, rule: &mut Rule, values: &[(Expr, String)]) {
     let Some((block, prefix)) = rule.on else { return };
-    let guards: Vec<Expr> = guarding(rule).into_iter().cloned().collect();
+    let before = rule.clone();
+    let variable = |e: &Expr| {
+        let is_guard = e.holes.is_empty() && guarding(&before).iter().any(|guard| guard.tokens == e.tokens);
+        values
+            .iter()
+            .find(|(value, _)| is_guard && value.tokens == e.tokens)
+            .map(|(_, name)| Expr::variable(name, e.place))
+    };
     let conditions = rule.body[prefix..].iter_mut().filter_map(|literal| match literal {
         Literal::If(e) => Some(e),
         _ => None,
     });
     for e in conditions.chain(walk::head_exprs_mut(&mut rule.head)) {
-        let is_guard = e.holes.is_empty() && guards.iter().any(|guard| guard.tokens == e.tokens);
-        if let Some((_, name)) = values.iter().find(|(value, _)| is_guard && value.tokens == e.tokens) {
-            *e = Expr::variable(name, e.place);
+        if let Some(variable) = variable(e) {
+            *e = variable;
         }
     }
     let binding = |(value, name): &(Expr, String)| {
@@ -114,4 +174,29 @@ fn bind(rule: &mut Rule, values: &[(Expr, String)]) {
     };
     rule.body.splice(prefix..prefix, values.iter().map(binding));
     rule.on = Some((block, prefix + values.len()));
+    if !has_same_groups(keys, &before, rule) {
+        for (e, old) in walk::head_exprs_mut(&mut rule.head).into_iter().zip(head_exprs(&before.head)) {
+            if e.tokens != old.tokens {
+                let vars = Vec::from_iter(old.vars.iter().chain(&e.vars).cloned());
+                let (parts, last) =
+                    (vars.iter().map(|name| Tokens::name(name).0), syn::Index::from(old.vars.len()));
+                *e = Expr { tokens: Tokens(quote!((#(#parts),*).#last)), vars, var: None, ..e.clone() };
+            }
+        }
+    }
+}
+
+/// Whether the head of `after` has the groups that `before` has, and numbers them alike. Its variables follow from those of `before`.
+fn has_same_groups(keys: &Keys<'_>, before: &Rule, after: &Rule) -> bool {
+    let aggregates = aggregates_of(&before.head);
+    let grouped_by =
+        |rule: &Rule| BTreeSet::from_iter(head_exprs(&rule.head).into_iter().flat_map(outside_aggregates));
+    let is_determined = || {
+        grouped_by(before)
+            .is_subset(&keys.rule(after).fixed(grouped_by(after).iter().map(String::as_str), Span::Tick))
+    };
+    let is_sorted = aggregates
+        .iter()
+        .any(|aggregate| matches!(aggregate.function, AggregateFn::Index | AggregateFn::IndexBy));
+    aggregates.is_empty() || !is_sorted && is_determined()
 }

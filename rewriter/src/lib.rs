@@ -52,6 +52,7 @@ pub mod plan;
 pub mod routing;
 pub mod split;
 pub mod state_machine;
+mod substitute;
 mod verdict;
 
 pub use asymmetric::asymmetric;

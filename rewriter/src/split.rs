@@ -44,7 +44,29 @@ pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protoc
 
 /// A protocol in the order and numbering of its canonical text, read back from it: places are those of that text.
 pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
-    anabranch_lang::driver::reread(ir).map_err(|errors| no_protocol(ir, &errors))
+    let reread = anabranch_lang::driver::reread;
+    reread(ir).or_else(|errors| reread(&with_declarable_columns(ir)).map_err(|_| no_protocol(ir, &errors)))
+}
+
+/// A relation that a rule declares names its columns after that rule's head, which may hold `true`. A declaration that a rewrite
+/// writes for it, or for its copy, needs valid and distinct names.
+fn with_declarable_columns(ir: &Protocol) -> Protocol {
+    let mut out = ir.clone();
+    for relation in
+        out.relations.iter_mut().filter(|relation| relation.columns.iter().any(|c| !is_name(&c.name)))
+    {
+        let mut taken = Vec::from_iter(relation.columns.iter().map(|column| column.name.clone()));
+        for (index, column) in
+            relation.columns.iter_mut().enumerate().filter(|(_, column)| !is_name(&column.name))
+        {
+            column.name = (index..)
+                .map(|n| format!("c{n}"))
+                .find(|name| !taken.contains(name))
+                .expect("numbers do not end");
+            taken.push(column.name.clone());
+        }
+    }
+    out
 }
 
 /// What a rewrite has made does not pass the checks of the language.

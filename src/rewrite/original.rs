@@ -80,7 +80,7 @@ impl Original {
             );
             CommandError { exit: Exit::Violation, message }
         })?;
-        let fixed = &derivation.protocol.required_names() - &self.base.required_names();
+        let fixed = derivation.fixed_params();
         for (param, written) in derivation.protocol.params.iter_mut().zip(&self.base.params) {
             if !fixed.contains(&param.name) {
                 param.default.clone_from(&written.default);

@@ -221,9 +221,9 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
         return None;
     }
     owed(&uses).ok()?;
-    let (routings, verdict) =
+    let (proposal, verdict) =
         super::infer::search(&mut uses, &super::Start { given, keys: Vec::new() }, judge);
-    verdict.ok().map(|()| routings)
+    verdict.ok().map(|()| proposal.routings)
 }
 
 /// What no key can help.

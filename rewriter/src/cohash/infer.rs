@@ -5,6 +5,7 @@
 //! if the choice turns out to be wrong, the others are tried, up to a bound. The result is a proposal: the check
 //! decides.
 
+use super::literals::Source;
 use super::uses::Uses;
 use crate::keys::{Mode, Term, Using};
 use crate::routing::{Key, Routings, closed, constant, find, is_input, is_written, over_columns, routable};
@@ -17,17 +18,26 @@ const TRIES: usize = 200;
 /// Choices made on the way: which of how many.
 type Trail = Vec<(usize, usize)>;
 
+/// Routings for the relations of a role.
+#[derive(Default)]
+pub(crate) struct Proposal {
+    /// As the rules spell their constants, which the checks compare.
+    pub routings: Routings,
+    /// As they are written into the result, where a constant needs the type of its column.
+    pub typed: Routings,
+}
+
 /// Tries proposals until one passes; else the first one's failure. `None`: no relation has such a key.
 pub(crate) fn search<E>(
     uses: &mut Uses<'_>,
     start: &Start,
     mut judge: impl FnMut(&mut Uses<'_>, &Routings) -> Result<(), E>,
-) -> (Routings, Result<(), E>) {
+) -> (Proposal, Result<(), E>) {
     let mut trail = Trail::new();
     let mut first = None;
     for _ in 0..TRIES {
         let found = propose(uses, start, &mut trail);
-        match judge(uses, &found) {
+        match judge(uses, &found.routings) {
             Ok(()) => return (found, Ok(())),
             Err(error) => {
                 first.get_or_insert((found, error));
@@ -84,9 +94,10 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
 }
 
 /// One proposal. `trail` says what to choose where there is a choice, and is prolonged by the first of each.
-fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
+fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
     let mut spread = Spread {
         routings: start.given.clone(),
+        typed: Routings::default(),
         keys: &start.keys,
         wide: false,
         using: Using::Columns,
@@ -137,9 +148,11 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Routings {
         // What needs one and cannot have it stays without, to be reported.
         if !uses.needs.contains_key(&rel) {
             routings.0.insert(rel, routing);
+            let typed = p.cause(rel).and_then(|cause| spread.typed.0.get(&cause).cloned());
+            spread.typed.0.extend(typed.map(|typed| (rel, typed)));
         }
     }
-    routings
+    Proposal { routings, typed: spread.typed }
 }
 
 /// Where senders put what needs no place.
@@ -155,6 +168,7 @@ type Settings = (bool, Using, bool);
 
 struct Spread<'t> {
     routings: Routings,
+    typed: Routings,
     keys: &'t [String],
     /// Also to heads that need no routing.
     wide: bool,
@@ -226,7 +240,7 @@ impl Spread<'_> {
             return;
         }
         let closure = &mut uses.scopes[i].closure;
-        let mut key: Option<Term> = None;
+        let mut source = None;
         for (rel, columns, _) in &parts {
             if let Some(Routing::By(e)) = self.routings.0.get(rel) {
                 let relation = p.relation(*rel);
@@ -234,14 +248,25 @@ impl Spread<'_> {
                 let columns: Vec<(&str, Term)> =
                     names.zip(columns).filter_map(|(n, t)| Some((n, (*t)?))).collect();
                 if e.vars.iter().all(|v| columns.iter().any(|(n, _)| n == v)) {
-                    key = Some(closure.over(e, &columns));
+                    let retyped =
+                        self.typed.0.get(rel).and_then(|typed| {
+                            if let Routing::By(e) = typed { Some(e.clone()) } else { None }
+                        });
+                    source = Some(Source {
+                        key: closure.over(e, &columns),
+                        relation,
+                        routing: e.clone(),
+                        retyped,
+                        columns,
+                    });
                     break;
                 }
             }
         }
-        let Some(key) = key else { return };
+        let Some(source) = source else { return };
+        let key = source.key;
         let head = uses.scopes[i].writes;
-        for (rel, columns, needed) in parts {
+        for &(rel, ref columns, needed) in &parts {
             let event = head == Some(rel) && !needed && !self.wide;
             let machine = matches!(p.relation(rel).kind, RelationKind::MachineFeed(_));
             // A head that needs none is better without: it then asks nothing of its readers.
@@ -266,16 +291,21 @@ impl Spread<'_> {
                 alternatives.extend(closure.express(key, &usable, using));
             }
             alternatives.sort_by_key(|a| !self.keys.contains(a));
-            if let Some(choice) = self.choose(alternatives.len())
-                && let Some(expr) = over_columns(relation, &alternatives[choice])
-            {
-                self.routings.0.insert(rel, Routing::By(expr));
-            } else if self.constants
-                && relation.is_event()
-                && let Some(expr) = closure.express_constant(key).as_deref().and_then(closed)
-            {
-                self.routings.0.insert(rel, Routing::By(expr));
-            }
+            let chosen = self
+                .choose(alternatives.len())
+                .and_then(|choice| over_columns(relation, &alternatives[choice]));
+            let constant = || {
+                closed(
+                    &closure
+                        .express_with_constants(key, &[])
+                        .filter(|_| self.constants && relation.is_event())?,
+                )
+            };
+            let Some(routing) = chosen.or_else(constant) else { continue };
+            // Without a routing that is right in Rust, too, the relation has none, and the check says so.
+            let Some(typed) = source.spell(p, closure, &routing, &usable) else { continue };
+            self.typed.0.extend((typed.tokens != routing.tokens).then_some((rel, Routing::By(typed))));
+            self.routings.0.insert(rel, Routing::By(routing));
         }
     }
 

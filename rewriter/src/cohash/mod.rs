@@ -37,6 +37,7 @@
 pub(crate) mod check;
 pub(crate) mod ghosts;
 pub(crate) mod infer;
+mod literals;
 pub(crate) mod near;
 pub(crate) mod ordered;
 pub(crate) mod params;
@@ -49,7 +50,7 @@ use crate::obligations::Cutting;
 use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
 use anabranch_lang::ir::{Expr, Head, Hole, Protocol, RelId, Relation, RoleId, Routing};
-use infer::Start;
+use infer::{Proposal, Start};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use uses::Uses;
@@ -84,7 +85,7 @@ pub fn assuming(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcom
         let start = start(p, &uses, key)?;
         finish(p, &mut uses, &start)
     };
-    by(p, key).or_else(|refusal| params::with_fixed(p, role, key, by).unwrap_or(Err(refusal)))
+    by(p, key).or_else(|refusal| params::with_fixed(p, role, (NAME, key), true, by).unwrap_or(Err(refusal)))
 }
 
 fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>> {
@@ -136,7 +137,7 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
         found = Some(check::check(uses, &cutting, routings)?);
         Ok(())
     };
-    let (mut routings, verdict) = infer::search(uses, start, judge);
+    let (Proposal { mut routings, typed }, verdict) = infer::search(uses, start, judge);
     verdict.map_err(|e: Box<Refusal>| e)?;
     // A durable table that no rule reads needs no routing, until its rows are to move.
     let lasting: Vec<RelId> =
@@ -151,6 +152,7 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
             }
         }
     }
+    routings.0.extend(typed.0);
     let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
     let (mut p, mut justification) = (p.clone(), found.expect("the verdict was favourable"));
     justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
@@ -160,7 +162,7 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
 /// All routings that follow from some, unchecked: of a role that is partitioned already, from those of its inputs.
 pub fn complete(p: &Protocol, role: RoleId, given: Routings) -> Routings {
     let mut uses = Uses::of(p, role);
-    infer::search(&mut uses, &Start { given, keys: Vec::new() }, |_, _| Ok::<(), ()>(())).0
+    infer::search(&mut uses, &Start { given, keys: Vec::new() }, |_, _| Ok::<(), ()>(())).0.routings
 }
 
 /// Partitions a role without asking whether that is right, for tests that must find out that it is not.
@@ -181,7 +183,7 @@ pub fn force(p: &Protocol, role: RoleId, routings: &Routings) -> Protocol {
 pub fn force_by(p: &Protocol, role: RoleId, key: &str) -> Result<Protocol, Box<Refusal>> {
     let mut uses = Uses::of(p, role);
     let start = start(p, &uses, key)?;
-    let routings = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(())).0;
+    let routings = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(())).0.routings;
     Ok(force(p, role, &routings))
 }
 
@@ -351,7 +353,7 @@ fn candidate(
 ) -> Option<Candidate> {
     let start = Start::of(p, uses, &Key::parse(p, uses.role, key))?;
     let mut found = None;
-    let (routings, verdict) = infer::search(uses, &start, |uses, routings| {
+    let (Proposal { routings, .. }, verdict) = infer::search(uses, &start, |uses, routings| {
         if let Ok(cutting) = owed {
             found = Some(check::check(uses, cutting, routings)?);
         }

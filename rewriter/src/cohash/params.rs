@@ -4,11 +4,12 @@
 //! the param: its default replaces it in the role's arithmetic and in the key, and a `require` refuses deployments with
 //! another value. In every deployment that remains, the rules compute what they computed before.
 
+use crate::substitute::{Values, substitute};
 use crate::verdict::{Evidence, Item, Outcome};
 use anabranch_lang::ir::visit::VisitMut;
 use anabranch_lang::ir::{Constant, Expr, Param, Protocol, RoleId};
 use anabranch_lang::resolve::types::INTEGERS;
-use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The item that a step establishes if it fixes params.
 pub(crate) const ITEM: &str = "param";
@@ -27,31 +28,8 @@ impl<'p> Fixed<'p> {
         Some(Fixed { param, value: value.filter(|_| INTEGERS.contains(&&*ty))? })
     }
 
-    /// Replaces the param where it is an operand. Closures and blocks may bind its name, so they are left alone.
     fn replace(&self, tokens: &TokenStream) -> TokenStream {
-        let trees = Vec::from_iter(tokens.clone());
-        let is_among = |tree: Option<&TokenTree>, signs: &str| matches!(tree, Some(TokenTree::Punct(sign)) if signs.contains(sign.as_char()));
-        if trees
-            .iter()
-            .any(|tree| is_among(Some(tree), "|") || matches!(tree, TokenTree::Ident(word) if word == "let"))
-        {
-            return tokens.clone();
-        }
-        let replaced = trees.iter().enumerate().map(|(i, tree)| {
-            let (before, after) = (i.checked_sub(1).map(|i| &trees[i]), trees.get(i + 1));
-            let is_name = !is_among(before, ".:")
-                && !is_among(after, ".:!")
-                && !matches!(after, Some(TokenTree::Group(_)));
-            let is_operand = is_name && (is_among(before, "+-*/%") || is_among(after, "+-*/%"));
-            match tree {
-                TokenTree::Ident(name) if *name == self.param.name && is_operand => self.value.clone(),
-                TokenTree::Group(group) if group.delimiter() == Delimiter::Parenthesis => {
-                    TokenTree::from(Group::new(group.delimiter(), self.replace(&group.stream()))).into()
-                }
-                other => other.clone().into(),
-            }
-        });
-        replaced.collect()
+        substitute(tokens, &Values::from([(self.param.name.clone(), self.value.clone())]), is_operand)
     }
 
     /// The condition of its `require`.
@@ -61,6 +39,23 @@ impl<'p> Fixed<'p> {
 
     fn occurs_in(&self, tokens: &TokenStream) -> bool {
         self.replace(tokens).to_string() != tokens.to_string()
+    }
+}
+
+/// Selects the operands of arithmetic outside closures and blocks, which keys are made of. Elsewhere the param stays, and has the
+/// same value.
+fn is_operand(trees: &[TokenTree], index: usize) -> bool {
+    let is_among = |tree: Option<&TokenTree>, signs: &str| matches!(tree, Some(TokenTree::Punct(sign)) if signs.contains(sign.as_char()));
+    let binds = |tree: &TokenTree| {
+        is_among(Some(tree), "|") || matches!(tree, TokenTree::Ident(word) if word == "let")
+    };
+    let (before, after) = (index.checked_sub(1).map(|index| &trees[index]), trees.get(index + 1));
+    let is_name =
+        !is_among(before, ".:") && !is_among(after, ".:!") && !matches!(after, Some(TokenTree::Group(_)));
+    match &trees[index] {
+        _ if trees.iter().any(binds) => false,
+        TokenTree::Group(group) => group.delimiter() == Delimiter::Parenthesis,
+        _ => is_name && (is_among(before, "+-*/%") || is_among(after, "+-*/%")),
     }
 }
 
@@ -114,11 +109,13 @@ pub(crate) fn fixed_by(before: &Protocol, after: &Protocol) -> Vec<String> {
         .collect()
 }
 
-/// Partitions a role with the params of the key fixed, or else with any one that helps. `None` if there is no such param.
-pub(super) fn with_fixed(
+/// Partitions a role with the params of the key fixed. If the key names none, and with `guess`, it fixes any one that helps, or
+/// else all. Returns `None` if there is no such param.
+pub(crate) fn with_fixed(
     p: &Protocol,
     role: RoleId,
-    key: &str,
+    (rewrite, key): (&'static str, &str),
+    guess: bool,
     partition: impl Fn(&Protocol, &str) -> Outcome,
 ) -> Option<Outcome> {
     let (relation, expression) = key.split_at(key.find(" by ").map_or(0, |at| at + " by ".len()));
@@ -130,7 +127,7 @@ pub(super) fn with_fixed(
         let key = format!("{relation}{}", crate::routing::spaced(&expression));
         let mut done = partition(&fix(p, role, &names), &key)?;
         done.justification.established.push(Evidence {
-            item: Item { rewrite: super::NAME, name: ITEM },
+            item: Item { rewrite, name: ITEM },
             because: format!(
                 "the routing depends on a param, so deployments require {}",
                 conditions.join(", ")
@@ -143,5 +140,6 @@ pub(super) fn with_fixed(
     if !named.is_empty() {
         return Some(attempt(&named));
     }
-    others.into_iter().map(|fixed| attempt(&[fixed])).find(Result::is_ok)
+    let choices = others.chunks(1).chain((others.len() > 1).then_some(&others[..]));
+    choices.filter(|_| guess).map(attempt).find(Result::is_ok)
 }

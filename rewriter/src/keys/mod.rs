@@ -17,7 +17,7 @@
 mod proof;
 mod terms;
 
-pub(crate) use terms::takes_its_type;
+pub(crate) use terms::{is_untyped, takes_its_type};
 
 use crate::dependencies::{Dependencies, kept};
 use anabranch_lang::ir::{
@@ -337,7 +337,7 @@ fn aggregates(e: &Expr) -> bool {
 }
 
 /// Variables of an expression outside of its aggregates.
-fn outside_aggregates(e: &Expr) -> Vec<String> {
+pub(crate) fn outside_aggregates(e: &Expr) -> Vec<String> {
     let mut out = e.vars.clone();
     for hole in &e.holes {
         if let Hole::Lookup { args, .. } = hole {

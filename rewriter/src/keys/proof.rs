@@ -149,14 +149,61 @@ impl Closure<'_> {
         found.first().map(|text| (*text).clone())
     }
 
-    /// An expression without variables whose value is `t`: a number, or a call such as `String::from("root")`.
-    pub(crate) fn express_constant(&self, t: Term) -> Option<String> {
-        let texts = self.graph.classes().flat_map(|class| {
-            let texts = class.nodes.iter().filter_map(|node| node.op.as_str().strip_prefix("const "));
-            texts.filter(|text| text.starts_with('"')).map(|text| (text, Term(class.id)))
-        });
-        // A text literal has another type than its column, so it serves only as an argument.
-        self.express_value(t, &texts.collect::<Vec<_>>(), Using::Columns).filter(|text| !text.ends_with('"'))
+    /// [`Closure::express_value`] that may also use texts, negative numbers and named constants. Its literals have no types yet.
+    pub(crate) fn express_with_constants(&self, t: Term, names: &[(&str, Term)]) -> Option<String> {
+        let constant = |node: &SymbolLang| node.op.as_str().strip_prefix("const ");
+        let is_number = |text: &&str| text.starts_with(|c: char| c.is_ascii_digit());
+        let number = |class: egg::Id| self.graph[class].nodes.iter().filter_map(constant).find(is_number);
+        // A unit variant or `None` may lack a type that nothing can give it.
+        let is_item =
+            |text: &str| text.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+        let write = |node: &SymbolLang| match (node.op.as_str(), &node.children[..]) {
+            ("unary -", [of]) => number(*of).map(|number| format!("(-{number})")),
+            _ => constant(node).filter(|text| text.starts_with('"') || is_item(text)).map(str::to_owned),
+        };
+        let open = self
+            .graph
+            .classes()
+            .filter(|class| !self.is_named(class.id, names) && number(class.id).is_none());
+        let constants = Vec::from_iter(
+            open.filter_map(|class| Some((class.nodes.iter().find_map(write)?, Term(class.id)))),
+        );
+        let all = names.iter().copied().chain(constants.iter().map(|(text, term)| (text.as_str(), *term)));
+        self.express_value(t, &Vec::from_iter(all), Using::Columns)
+    }
+
+    /// Whether a term is a constant, or is calculated from one.
+    pub(crate) fn has_constant(&self, t: Term) -> bool {
+        self.has_node(t.0, "const ")
+            || self.operands(t, &[]).into_iter().any(|class| self.has_node(class, "const "))
+    }
+
+    /// Whether a term is calculated from a variable that equals a constant and is none of `names`. An expression over `names` has
+    /// the constant in its place, without the variable's type.
+    pub(crate) fn has_constant_variable(&self, t: Term, names: &[(&str, Term)]) -> bool {
+        self.operands(t, names).into_iter().any(|class| {
+            let is_variable = self.has_node(class, "var ") || self.has_node(class, "field ");
+            is_variable && self.has_node(class, "const ") && !self.is_named(class, names)
+        })
+    }
+
+    fn is_named(&self, class: egg::Id, names: &[(&str, Term)]) -> bool {
+        names.iter().any(|(_, term)| self.equal(*term, Term(class)))
+    }
+
+    fn has_node(&self, class: egg::Id, kind: &str) -> bool {
+        self.graph[class].nodes.iter().any(|node| node.op.as_str().starts_with(kind))
+    }
+
+    /// The classes that a term is calculated from, down to `names`.
+    fn operands(&self, t: Term, names: &[(&str, Term)]) -> BTreeSet<egg::Id> {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![self.graph.find(t.0)]);
+        while let Some(class) = open.pop() {
+            let nodes = self.graph[class].nodes.iter().filter(|_| !self.is_named(class, names));
+            let children = nodes.flat_map(|node| &node.children).map(|child| self.graph.find(*child));
+            open.extend(children.filter(|child| seen.insert(*child)));
+        }
+        seen
     }
 
     /// A Rust expression over the given names whose value is `t`, the shortest one.

@@ -89,30 +89,29 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
     }
 }
 
+/// Whether only literals without a suffix give an expression its type.
+pub(crate) fn is_untyped(e: &syn::Expr) -> bool {
+    let ends_so =
+        |block: &syn::Block| matches!(block.stmts.last(), Some(syn::Stmt::Expr(e, None)) if is_untyped(e));
+    match bare(e).0 {
+        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.suffix().is_empty(),
+        syn::Expr::Unary(u) => is_untyped(&u.expr),
+        syn::Expr::Binary(b) => {
+            is_untyped(&b.left) && (is_untyped(&b.right) || matches!(b.op, syn::BinOp::Shr(_)))
+        }
+        syn::Expr::Block(b) => ends_so(&b.block),
+        syn::Expr::If(i) => ends_so(&i.then_branch) && i.else_branch.iter().all(|other| is_untyped(&other.1)),
+        syn::Expr::Match(m) => m.arms.iter().all(|arm| is_untyped(&arm.body)),
+        syn::Expr::Index(i) => {
+            matches!(bare(&i.expr).0, syn::Expr::Array(all) if all.elems.iter().all(is_untyped))
+        }
+        _ => false,
+    }
+}
+
 /// Whether Rust may take the type of an expression, or of a part of it, from the place where it stands. Then its text is no function of its
 /// variables: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` behind `routed by`.
 pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
-    /// Whether only literals without a suffix give it a value.
-    fn untyped(e: &syn::Expr) -> bool {
-        let ends_so =
-            |block: &syn::Block| matches!(block.stmts.last(), Some(syn::Stmt::Expr(e, None)) if untyped(e));
-        match bare(e).0 {
-            syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.suffix().is_empty(),
-            syn::Expr::Unary(u) => untyped(&u.expr),
-            syn::Expr::Binary(b) => {
-                untyped(&b.left) && (untyped(&b.right) || matches!(b.op, syn::BinOp::Shr(_)))
-            }
-            syn::Expr::Block(b) => ends_so(&b.block),
-            syn::Expr::If(i) => {
-                ends_so(&i.then_branch) && i.else_branch.iter().all(|other| untyped(&other.1))
-            }
-            syn::Expr::Match(m) => m.arms.iter().all(|arm| untyped(&arm.body)),
-            syn::Expr::Index(i) => {
-                matches!(bare(&i.expr).0, syn::Expr::Array(all) if all.elems.iter().all(untyped))
-            }
-            _ => false,
-        }
-    }
     const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
     const TRAITS: [&str; 7] = ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
     let is_open = |name: &syn::Ident, types: TokenStream| {
@@ -131,10 +130,10 @@ pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
                         .skip(1)
                         .any(|part| is_open(&part.ident, part.arguments.to_token_stream()))
             }
-            syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(untyped),
+            syn::Expr::MethodCall(m) if m.method == "fold" => m.args.first().is_some_and(is_untyped),
             syn::Expr::MethodCall(m) => is_open(&m.method, m.turbofish.to_token_stream()),
-            syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && untyped(&b.left),
-            syn::Expr::Unary(u) => matches!(u.op, syn::UnOp::Not(_)) && untyped(&u.expr),
+            syn::Expr::Binary(b) => matches!(b.op, syn::BinOp::Shl(_)) && is_untyped(&b.left),
+            syn::Expr::Unary(u) => matches!(u.op, syn::UnOp::Not(_)) && is_untyped(&u.expr),
             syn::Expr::Cast(c) => matches!(*c.ty, syn::Type::Infer(_)),
             _ => false,
         }

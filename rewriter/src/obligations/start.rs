@@ -7,8 +7,8 @@
 //!
 //! - **A passive part** has no inputs and no timers. It acts only on facts from the part that stays, which sends none before
 //!   its own start. That part's start is then a tick like any other, and the rewrite's argument about order covers it.
-//! - **A seed** writes a constant row, or an id into an empty table, and triggers no rule. If a crash forestalls it, the next
-//!   start writes the row before its node takes any input. In the original that second start changes nothing.
+//! - **A seed** writes a constant row, or an id into an empty table, and no rule notices when. If a crash forestalls it, the
+//!   next start writes the row before its node takes any input. In the original that second start changes nothing.
 
 use super::{Cutting, Effects, Node, Run, Ticks};
 use crate::analysis::{Against, walk};
@@ -78,17 +78,26 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
         p.rules[id.index()].head.relation().is_some_and(|head| p.relation(head).kind == RelationKind::View)
     };
     let at_start = walk::set_off(p, role, BTreeSet::from([start.rel]));
+    let followers = walk::set_off(p, role, BTreeSet::from([*rel]));
+    let follows = |read: RelId| {
+        read == *rel || followers.iter().any(|id| p.rules[id.index()].head.relation() == Some(read))
+    };
+    // A negated `new` triggers nothing, but still tells the start that wrote the row from later ones.
+    let tells_starts_apart = |m: &walk::Mention<'_>| match m.atom.map(|atom| atom.version) {
+        Some(Version::Old) => true,
+        Some(Version::New) => follows(m.rel),
+        _ => false,
+    };
     let touches = |other: &RuleId| {
         let other = &p.rules[other.index()];
-        let reads_old = |m: &walk::Mention<'_>| m.atom.is_some_and(|atom| atom.version == Version::Old);
-        other.head.relation() == Some(*rel) || walk::mentions(other).iter().any(reads_old)
+        other.head.relation() == Some(*rel) || walk::mentions(other).iter().any(tells_starts_apart)
     };
     start.rel == p.role(rule.role).start
         && is_wild(start)
         && rule.on.is_none()
         && p.relation(*rel).is_table()
         && args.iter().all(is_fixed)
-        && walk::set_off(p, role, BTreeSet::from([*rel])).iter().all(is_view)
+        && followers.iter().all(is_view)
         && !at_start.iter().filter(|other| **other != id).any(touches)
 }
 

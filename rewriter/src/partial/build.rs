@@ -212,7 +212,7 @@ impl<'d> Builder<'d> {
         for (rel, routing) in &self.d.routings.0 {
             let relation = &mut self.out.relations[rel.index()];
             if crate::routing::is_written(relation) {
-                relation.routing = Some(crate::routing::typed(routing));
+                relation.routing = Some(crate::routing::typed(self.d.typed.0.get(rel).unwrap_or(routing)));
             }
         }
         self.go = self.number(self.names.go.clone(), self.new);

@@ -1,8 +1,8 @@
 //! Which relations and rules of a role go to the sequencer, which stay with the partitions, and which are in between.
 
 use crate::analysis::walk;
+use crate::cohash::infer::{self, Proposal, Start};
 use crate::cohash::uses::{Scope, Uses};
-use crate::cohash::{infer, infer::Start};
 use crate::dependencies::Dependencies;
 use crate::keys::{Mode, Read};
 use crate::routing::{Key, Routings, is_input};
@@ -46,6 +46,8 @@ pub struct Division {
     pub stepped: BTreeSet<RelId>,
     /// Routings of the partitions' relations.
     pub routings: Routings,
+    /// See [`Proposal::typed`].
+    pub typed: Routings,
     /// What holds of all rows in the undivided protocol.
     pub known: Dependencies,
 }
@@ -58,14 +60,14 @@ impl Division {
         let known = Dependencies::of(p);
         let mut uses = Uses::of_part(p, role, &known);
         let start = Start::of(p, &uses, key)?;
-        let (routings, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
+        let routings = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(())).0.routings;
         let mut parts: BTreeSet<RelId> = p.rules_of(role).filter_map(|(_, r)| part(p, r)).collect();
         parts.retain(|r| !routings.0.contains_key(r));
-        let routings = loop {
+        let Proposal { routings, typed } = loop {
             let masked = mask(p, role, &shared, &parts, &BTreeMap::new());
             let mut uses = Uses::of_part(&masked, role, &known);
-            let Some(start) = Start::of(&masked, &uses, key) else { break Routings::default() };
-            let (routings, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
+            let Some(start) = Start::of(&masked, &uses, key) else { break Proposal::default() };
+            let (Proposal { routings, typed }, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
             let before = shared.len();
             let open = uses.needs.keys().filter(|r| !routings.0.contains_key(r) && !parts.contains(r));
             // What is aggregated over the key is no state of the sequencer.
@@ -99,7 +101,7 @@ impl Division {
             }
             shared.retain(|r| p.relation(*r).role == Some(role) && !parts.contains(r));
             if shared.len() == before {
-                break routings;
+                break Proposal { routings, typed };
             }
         };
         // Without an event of the sequencer behind it, it is no sealed answer.
@@ -117,6 +119,7 @@ impl Division {
             leads: BTreeSet::new(),
             stepped: BTreeSet::new(),
             routings,
+            typed,
             known,
         };
         d.routings.0.retain(|r, _| !d.shared.contains(r) && !d.parts.contains(r));

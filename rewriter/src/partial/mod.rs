@@ -39,8 +39,8 @@ mod build;
 mod check;
 mod divide;
 
-use crate::cohash::ghosts;
 use crate::cohash::uses::Uses;
+use crate::cohash::{ghosts, params};
 use crate::routing::Key;
 use crate::verdict::{Item, Outcome, Refusal, Rewritten};
 use anabranch_lang::diag::Diagnostic;
@@ -53,12 +53,17 @@ pub const NAME: &str = "partial";
 
 /// Partitions a role by a key, with a sequencer of the given name for what has no key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
+    let by = |p: &Protocol, key: &str| partition(p, role, key, sequencer);
+    by(p, key).or_else(|refusal| params::with_fixed(p, role, (NAME, key), false, by).unwrap_or(Err(refusal)))
+}
+
+fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     check::without_machine(p, role)?;
     let d = divide(p, role, key)?;
     // The rules that copy state are no ghosts, and may not read one.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
         let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
-        let mut done = partial(&rest.protocol, role, key, sequencer)?;
+        let mut done = partition(&rest.protocol, role, key, sequencer)?;
         done.justification.assumptions.push(rest.said);
         return Ok(done);
     }

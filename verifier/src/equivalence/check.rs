@@ -36,9 +36,10 @@ use crate::world::{Call, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{Constant, Head, Protocol, Relation, RelationKind};
+use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind};
 use anabranch_lang::print::print;
 use engine::Comparison;
+use proc_macro2::TokenStream;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -234,7 +235,11 @@ pub fn of_compiled(
         // In compiled nodes, random values depend on an expression's position, which differs between the protocols.
         Ok::<System, String>(if system.draws() { system.on_executor() } else { system })
     };
-    let two = Systems { base: system(base, params)?, derived: system(derived, params)?, late: None };
+    let (original, new) = (system(base, params)?, system(derived, params)?);
+    let fixed = fixed_params(&original.protocol, &new.protocol)
+        .filter_map(|param| new.params.get_key_value(&param.name));
+    let params = &fixed.chain(params).map(|(name, value)| (name.clone(), value.clone())).collect();
+    let two = Systems { base: system(base, params)?, derived: new, late: None };
     let both = [&*two.base.protocol, &*two.derived.protocol];
     let defaults = two.base.params.clone().into_iter().chain(two.derived.params.clone());
     let reduced = reduced(&both, defaults.filter(|(name, _)| !params.contains_key(name)).collect());
@@ -268,6 +273,33 @@ fn reduced(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeM
     large.filter_map(|(name, _)| least(&name).map(|n| (name, Value::Int(n)))).collect()
 }
 
+/// The params that only the new protocol restricts to their default, with its values. A partitioning does that to a param in its key,
+/// and takes the value from the deployment. The original is compared in that deployment.
+fn fixed_params<'p>(base: &Protocol, derived: &'p Protocol) -> impl Iterator<Item = &'p Param> {
+    let number =
+        |tokens: &TokenStream| syn::parse2::<syn::LitInt>(tokens.clone()).ok()?.base10_parse::<i128>().ok();
+    derived.params.iter().filter(move |param| {
+        let Some(Constant::Rust(default)) = &param.default else { return false };
+        let is_fixed = |p: &Protocol, n: i128| {
+            p.permits(&param.name, n) && !p.permits(&param.name, n + 1) && !p.permits(&param.name, n - 1)
+        };
+        number(&default.0)
+            .is_some_and(|n| is_fixed(derived, n) && !is_fixed(base, n) && base.permits(&param.name, n))
+    })
+}
+
+/// The original with the defaults of the [`fixed_params`].
+fn with_fixed_params(base: &Protocol, derived: &Protocol) -> Protocol {
+    let mut out = base.clone();
+    for fixed in fixed_params(base, derived) {
+        out.params
+            .iter_mut()
+            .filter(|param| param.name == fixed.name)
+            .for_each(|param| param.default.clone_from(&fixed.default));
+    }
+    out
+}
+
 /// How many readings of uninterpreted functions are tried.
 const READINGS: u64 = 5;
 
@@ -295,7 +327,7 @@ pub fn of_files(
             derived.name
         ));
     }
-    for p in [base, derived] {
+    for p in [&with_fixed_params(base, derived), derived] {
         Closed::require_exact(p, items)?;
         let layout = layout(p, &options.instances, &options.partitions);
         System::with_symbols(plain(Arc::new(p.clone()))?, items, 0, layout, &BTreeMap::new())
@@ -346,7 +378,7 @@ fn interpreted(
         }
         plain(Arc::new(p))
     };
-    let (base, derived) = (deployed(base.clone())?, deployed(derived.clone())?);
+    let (base, derived) = (deployed(with_fixed_params(base, derived))?, deployed(derived.clone())?);
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
     let all = items.requests(&base);
     let sizes = layout(&base, &options.instances, &options.partitions);

@@ -43,8 +43,10 @@ pub struct Closed {
 #[derive(Clone, Debug)]
 struct Leaf {
     tree: Tree,
-    /// The type that is asked for, and the text: for a symbol where it has no value.
+    /// The type that is asked for.
     want: Ty,
+    /// Its type as far as known, and its text: for a symbol where it has no value. The symbol is the same in a head and in a `let`.
+    ty: Ty,
     text: String,
 }
 
@@ -318,11 +320,9 @@ impl Leaves for Closed {
                 if let Ok(mut panics) = self.panics.lock() {
                     panics.insert(leaf.text.clone());
                 }
-                Some(self.reading.draw(&leaf.want, &self.reading.symbol(&leaf.text, values.to_vec())))
+                Some(self.reading.draw(&leaf.ty, &self.reading.symbol(&leaf.text, values.to_vec())))
             }
-            Err(Stop::Fault) if self.total => {
-                Some(self.reading.guess(&leaf.want, &leaf.text, values.to_vec()))
-            }
+            Err(Stop::Fault) if self.total => Some(self.reading.guess(&leaf.ty, &leaf.text, values.to_vec())),
             Err(_) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
         }
     }
@@ -427,6 +427,10 @@ impl Walk<'_> {
                 Literal::If(e) => drop(self.expr(e, &Ty::Bool)),
                 Literal::Let(p, e) => {
                     let ty = self.expr(e, &self.number(p));
+                    if let (Pattern::Var(var), Some(leaf)) = (p, self.out.exprs.get_mut(&e.leaf.0)) {
+                        leaf.ty =
+                            self.vars.get(&var.name).cloned().unwrap_or(Ty::Unknown).or(leaf.ty.clone());
+                    }
                     let tree = self.out.exprs.get(&e.leaf.0).map(|leaf| &leaf.tree);
                     if let (Pattern::Var(var), Some(Tree::Symbol(name, _, Ty::Unknown))) = (p, tree) {
                         self.origins.insert(var.name.clone(), name.clone());
@@ -496,7 +500,12 @@ impl Walk<'_> {
         }
         match self.parse(&e.tokens, want, &frame, e.place) {
             Some((tree, ty)) => {
-                let leaf = Leaf { tree, want: want.clone(), text: e.tokens.0.to_string() };
+                let leaf = Leaf {
+                    tree,
+                    want: want.clone(),
+                    ty: want.clone().or(ty.clone()),
+                    text: e.tokens.0.to_string(),
+                };
                 self.out.exprs.insert(e.leaf.0, leaf);
                 ty
             }

@@ -1,0 +1,231 @@
+//! Writes values into Rust expressions. Every rewrite that replaces a name by a constant, a param's value or another
+//! expression does so here, where Rust's scopes and the types of literals are respected.
+
+use anabranch_lang::expr::{self, Free};
+use anabranch_lang::ir::{Protocol, Tokens};
+use anabranch_lang::resolve::types::INTEGERS;
+use proc_macro2::{Group, Ident, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
+use std::collections::{BTreeMap, BTreeSet};
+use syn::parse::{ParseStream, Parser};
+use syn::visit_mut::{self, VisitMut};
+
+/// The values to write, by the names that they replace.
+pub(crate) type Values = BTreeMap<String, TokenStream>;
+
+/// Says whether the token at an index may be replaced or, if it is a group, searched.
+pub(crate) type Filter = fn(&[TokenTree], usize) -> bool;
+
+/// Replaces the occurrences of names that the filter selects, as far as they certainly mean the name from outside.
+///
+/// An occurrence stays if a closure, block or pattern has bound its name, or a name in its value. It also stays in a macro
+/// whose scopes are unknown.
+pub(crate) fn substitute(tokens: &TokenStream, values: &Values, filter: Filter) -> TokenStream {
+    let marker = |number: usize| format!("__occurrence{number}");
+    // Each occurrence is marked alone, since a marker in a pattern would change what the others mean.
+    let is_replaceable = |wanted: usize, name: &Ident| {
+        let marked = replace(tokens, values, filter, &mut 0, &mut |number, name| {
+            (number == wanted).then(|| Ident::new(&marker(number), name.span()).into_token_stream())
+        });
+        let mut needed = BTreeSet::from([name.to_string()]);
+        expr::idents(&values[&name.to_string()], &mut needed);
+        let is_it = |found: &Free| {
+            found.ident == marker(wanted) && !found.lenient && found.around.is_disjoint(&needed)
+        };
+        free(&marked).is_some_and(|names| names.iter().any(is_it))
+    };
+    replace(tokens, values, filter, &mut 0, &mut |number, name| {
+        is_replaceable(number, name).then(|| values[&name.to_string()].clone())
+    })
+}
+
+/// Replaces every free occurrence of the names. Returns `None` if one cannot be replaced.
+pub(crate) fn substitute_all(tokens: &TokenStream, values: &Values) -> Option<TokenStream> {
+    let before = free(tokens)?;
+    let is_blocked = |found: &Free| {
+        let mut needed = BTreeSet::new();
+        values.get(&found.ident.to_string()).is_some_and(|value| {
+            expr::idents(value, &mut needed);
+            found.lenient || !found.around.is_disjoint(&needed)
+        })
+    };
+    let replaced = substitute(tokens, values, |_, _| true);
+    // A field in shorthand is a free name, but no value can stand there.
+    (!before.iter().any(is_blocked) && free(&replaced).is_some()).then_some(replaced)
+}
+
+fn replace(
+    tokens: &TokenStream,
+    values: &Values,
+    filter: Filter,
+    count: &mut usize,
+    with: &mut dyn FnMut(usize, &Ident) -> Option<TokenStream>,
+) -> TokenStream {
+    let trees = Vec::from_iter(tokens.clone());
+    let each = trees.iter().enumerate().map(|(index, tree)| match tree {
+        TokenTree::Ident(name) if values.contains_key(&name.to_string()) && filter(&trees, index) => {
+            *count += 1;
+            with(*count - 1, name).unwrap_or_else(|| name.to_token_stream())
+        }
+        TokenTree::Group(group) if filter(&trees, index) => {
+            Group::new(group.delimiter(), replace(&group.stream(), values, filter, count, with))
+                .into_token_stream()
+        }
+        other => other.to_token_stream(),
+    });
+    each.collect()
+}
+
+/// The free names of an expression. Those in an unknown macro or in a format string are [lenient](Free::lenient).
+fn free(tokens: &TokenStream) -> Option<Vec<Free>> {
+    let mut parsed = syn::parse2(tokens.clone()).ok()?;
+    ExpandMacros.visit_expr_mut(&mut parsed);
+    Some(expr::free(&parsed))
+}
+
+/// Replaces macros of the standard library by expressions with the same scopes.
+struct ExpandMacros;
+
+impl VisitMut for ExpandMacros {
+    fn visit_expr_mut(&mut self, e: &mut syn::Expr) {
+        if let syn::Expr::Macro(call) = e
+            && let Some(expanded) = expand(&call.mac).and_then(|tokens| syn::parse2(tokens).ok())
+        {
+            *e = expanded;
+        }
+        visit_mut::visit_expr_mut(self, e);
+    }
+}
+
+fn expand(call: &syn::Macro) -> Option<TokenStream> {
+    let tokens = &call.tokens;
+    match &*call.path.segments.last()?.ident.to_string() {
+        "matches" => {
+            let parts = |input: ParseStream<'_>| {
+                Ok((
+                    input.parse::<syn::Expr>()?,
+                    input.parse::<syn::Token![,]>()?,
+                    input.parse::<TokenStream>()?,
+                ))
+            };
+            let (value, _, arm) = parts.parse2(tokens.clone()).ok()?;
+            let mut arm = Vec::from_iter(arm);
+            arm.pop_if(|last| matches!(last, TokenTree::Punct(comma) if comma.as_char() == ','));
+            Some(quote!(match (#value) { #(#arm)* => true }))
+        }
+        "vec" => Some(quote!([#tokens])),
+        "format" => {
+            let arguments =
+                crate::analysis::rust::arguments(call).into_iter().map(|argument| match argument {
+                    syn::Expr::Assign(named) => named.right.into_token_stream(),
+                    syn::Expr::Lit(text) => quote!(captures!(#text)),
+                    other => other.into_token_stream(),
+                });
+            Some(quote!((#(#arguments,)*)))
+        }
+        _ => None,
+    }
+}
+
+/// An expression of a column, written so that it has the column's type wherever it stands: `7` becomes `7u64`, and `"a"`
+/// becomes `String::from("a")`. Returns `None` if a literal in it cannot be given its type.
+pub(crate) fn with_type(p: &Protocol, value: &syn::Expr, ty: &Tokens) -> Option<TokenStream> {
+    typed(p, value, &syn::parse2(ty.0.clone()).ok()?, p.aliases.len())
+}
+
+/// `aliases` bounds their expansion, since an alias may have the name of what it stands for.
+fn typed(p: &Protocol, value: &syn::Expr, ty: &syn::Type, aliases: usize) -> Option<TokenStream> {
+    use syn::Expr::{Binary, Lit, Paren, Tuple, Unary};
+    let name = ty.to_token_stream().to_string();
+    if let Some(alias) = p.aliases.iter().find(|alias| alias.name == name) {
+        return typed(p, value, &syn::parse2(alias.ty.0.clone()).ok()?, aliases.checked_sub(1)?);
+    }
+    let part = |value: &syn::Expr, ty: &syn::Type| typed(p, value, ty, p.aliases.len());
+    match (value, ty) {
+        (Paren(inner), _) => part(&inner.expr, ty).map(|inner| quote!((#inner))),
+        (Lit(syn::ExprLit { lit: syn::Lit::Int(number), .. }), _) if number.suffix().is_empty() => {
+            INTEGERS.contains(&&*name).then(|| format!("{}{name}", number.base10_digits()).parse().ok())?
+        }
+        (Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. }), _) => {
+            (name == "String").then(|| quote!(String::from(#text)))
+        }
+        (Unary(syn::ExprUnary { op, expr, .. }), _) => part(expr, ty).map(|inner| quote!(#op #inner)),
+        // The right operand takes its type from the left one.
+        (Binary(syn::ExprBinary { left, op, right, .. }), _) if crate::keys::is_untyped(value) => {
+            part(left, ty).map(|left| quote!(#left #op #right))
+        }
+        (Tuple(values), syn::Type::Tuple(types)) if values.elems.len() == types.elems.len() => {
+            let parts = values.elems.iter().zip(&types.elems).map(|(value, ty)| part(value, ty));
+            let parts = parts.collect::<Option<Vec<_>>>()?;
+            Some(if let [one] = &parts[..] { quote!((#one,)) } else { quote!((#(#parts),*)) })
+        }
+        (Tuple(_), _) if has_open_literal(&value.to_token_stream()) => None,
+        _ => Some(value.to_token_stream()),
+    }
+}
+
+/// Whether there is a number without a suffix, or a text.
+fn has_open_literal(tokens: &TokenStream) -> bool {
+    let trees = Vec::from_iter(tokens.clone());
+    trees.iter().enumerate().any(|(index, tree)| match tree {
+        TokenTree::Group(group) => has_open_literal(&group.stream()),
+        TokenTree::Literal(literal) => match syn::Lit::new(literal.clone()) {
+            syn::Lit::Int(number) => {
+                number.suffix().is_empty() && !anabranch_lang::token::cursor::is_member(&trees, index)
+            }
+            _ => true,
+        },
+        _ => false,
+    })
+}
+
+/// Whether a routing compiles, and has the same hash, whichever columns its literals stand for. Integers of all types hash alike.
+pub(crate) fn needs_no_types(routing: &syn::Expr) -> bool {
+    use syn::Expr::{Binary, Paren, Tuple};
+    match routing {
+        _ if !has_open_literal(&routing.to_token_stream()) || as_i32(routing).is_some() => true,
+        Paren(inner) => needs_no_types(&inner.expr),
+        Tuple(parts) => parts.elems.iter().all(needs_no_types),
+        // A literal takes the type of the other operand. A shift has the type of its left operand alone.
+        Binary(syn::ExprBinary { left, op, right, .. }) => {
+            let is_typed = |e: &syn::Expr| !crate::keys::is_untyped(e) && needs_no_types(e);
+            let is_shift = matches!(op, syn::BinOp::Shl(_) | syn::BinOp::Shr(_));
+            let follows =
+                |e: &syn::Expr| matches!(e, syn::Expr::Lit(_)) && crate::keys::is_untyped(e) || is_typed(e);
+            is_typed(left) && follows(right) || !is_shift && follows(left) && is_typed(right)
+        }
+        _ => false,
+    }
+}
+
+/// The value of arithmetic on bare numbers, if no part of it is negative or exceeds an `i32`.
+fn as_i32(e: &syn::Expr) -> Option<i32> {
+    use syn::BinOp::{Add, BitAnd, BitOr, BitXor, Div, Mul, Rem, Shr, Sub};
+    let value = match e {
+        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(number), .. }) if number.suffix().is_empty() => {
+            number.base10_parse().ok()
+        }
+        syn::Expr::Paren(inner) => as_i32(&inner.expr),
+        // Such a number fits every integer type.
+        syn::Expr::Cast(cast) if INTEGERS.contains(&&*cast.ty.to_token_stream().to_string()) => {
+            as_i32(&cast.expr).filter(|n| *n <= i8::MAX.into())
+        }
+        syn::Expr::Binary(binary) => {
+            let (a, b) = (as_i32(&binary.left)?, as_i32(&binary.right)?);
+            match binary.op {
+                Add(_) => a.checked_add(b),
+                Sub(_) => a.checked_sub(b),
+                Mul(_) => a.checked_mul(b),
+                Div(_) => a.checked_div(b),
+                Rem(_) => a.checked_rem(b),
+                Shr(_) => a.checked_shr(b as u32),
+                BitAnd(_) => Some(a & b),
+                BitOr(_) => Some(a | b),
+                BitXor(_) => Some(a ^ b),
+                _ => None,
+            }
+        }
+        _ => None,
+    };
+    value.filter(|n| *n >= 0)
+}
