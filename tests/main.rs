@@ -13,6 +13,7 @@ mod main_job;
 mod new;
 mod pinned;
 mod releases;
+mod rewritten;
 mod scale;
 mod ssh;
 mod targets;
@@ -21,3 +22,5 @@ mod workdir;
 
 // `counterexamples/leaky.rs` was exported from a crate that has the protocol at its root.
 use exported::leaky;
+// `cases/constant_keys_scaled.rs` was written for a crate that has its original at the root.
+use rewritten::constant_keys::shard;

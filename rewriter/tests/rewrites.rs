@@ -5,6 +5,7 @@ mod cohash;
 mod cuts;
 mod dependencies;
 mod echo;
+mod expressions;
 mod functional;
 mod independent;
 mod keys;

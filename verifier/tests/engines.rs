@@ -11,3 +11,4 @@ mod explore;
 mod property;
 mod random;
 mod soundness;
+mod validation;

@@ -22,7 +22,7 @@ fn apply(text: &str, plan: &str) -> Result<Derivation, Stuck> {
 
 /// The result's text. The plan must have used this item.
 #[track_caller]
-fn accepted(text: &str, plan: &str, item: &str) -> String {
+pub(crate) fn accepted(text: &str, plan: &str, item: &str) -> String {
     let done = apply(text, plan)
         .unwrap_or_else(|stuck| panic!("{}: {}", stuck.refusal.item, stuck.refusal.diagnostic));
     let items: Vec<String> =
@@ -33,7 +33,7 @@ fn accepted(text: &str, plan: &str, item: &str) -> String {
 
 /// The refusal must point at the user's line that contains `at`.
 #[track_caller]
-fn refused(text: &str, (from, to): (&str, &str), plan: &str, item: &str, at: &str) {
+pub(crate) fn refused(text: &str, (from, to): (&str, &str), plan: &str, item: &str, at: &str) {
     assert!(text.contains(from), "{from}");
     let text = text.replace(from, to);
     let Err(stuck) = apply(&text, plan) else { panic!("accepted") };
@@ -47,11 +47,11 @@ fn refused(text: &str, (from, to): (&str, &str), plan: &str, item: &str, at: &st
     assert!(line.contains(at), "{line}");
 }
 
-fn named(name: &str) -> (String, String) {
+pub(crate) fn named(name: &str) -> (String, String) {
     (case(&format!("{name}.anabranch")), case(&format!("{name}.toml")))
 }
 
-fn split(rewrite: &str, role: &str, heads: &str) -> String {
+pub(crate) fn split(rewrite: &str, role: &str, heads: &str) -> String {
     format!("name = 's'\n[[step]]\nrewrite = '{rewrite}'\nrole = '{role}'\npart = 'other'\nmove = {heads}")
 }
 
@@ -93,6 +93,22 @@ fn cached_seed() -> (String, String) {
 fn other_rules_of_the_first_tick_may_read_a_seed() {
     let (text, plan) = cached_seed();
     accepted(&text, &plan, "independent.seed");
+}
+
+#[test]
+fn no_rule_may_tell_which_start_wrote_a_seed() {
+    let (text, plan) = cached_seed();
+    let text = text + "at node { view seeded(k: u64); seeded(k) <= kv(k, 1); }";
+    accepted(&text, &plan, "independent.seed");
+    for read in ["!new kv(0, 1)", "new kv(0, 1)", "old kv(0, 1)", "!old kv(0, 1)", "!new seeded(0)"] {
+        refused(
+            &text,
+            ("start(_), kv(0, 1)", &format!("start(_), {read}")),
+            &plan,
+            "independent.start",
+            "start(_)",
+        );
+    }
 }
 
 #[test]

@@ -112,3 +112,40 @@ fn a_refuted_step_is_not_taken_again() {
         next.plan
     );
 }
+
+#[test]
+fn a_refuted_split_is_not_taken_behind_other_steps() {
+    let p = parse(
+        "protocol counters; role s;
+        request a() -> (n: u64) at s; request b() -> (n: u64) at s; request c() -> (n: u64) at s;
+        at s {
+            var x(n: u64) = 0; var y(n: u64) = 0; var z(n: u64) = 0;
+            event turn_a(choose(r)) <= a(r); on turn_a(r), x(n) { x(n + 1) <+; reply a(r, n) <~; }
+            event turn_b(choose(r)) <= b(r); on turn_b(r), y(n) { y(n + 1) <+; reply b(r, n) <~; }
+            event turn_c(choose(r)) <= c(r); on turn_c(r), z(n) { z(n + 1) <+; reply c(r, n) <~; }
+        }",
+    );
+    let instances = auto::instances(&p, &Default::default());
+    let subject =
+        Subject::new(&p, Profile::estimate(&p, &instances), Sizes { instances, ..Sizes::default() });
+    // The numbers of counters that share a node with `x`, itself included.
+    let beside_x = |search: &Search<'_>| {
+        let scaled = anabranch_rewriter::plan::apply(&p, &search.best(&within(12)).plan).unwrap().protocol;
+        let role = |name: &str| scaled.relations.iter().find(|r| r.name == name).unwrap().role;
+        ["x", "y", "z"].into_iter().filter(|name| role(name) == role("x")).count()
+    };
+    let search = Search::new(&subject);
+    assert_eq!(beside_x(&search), 1);
+    // The same cut as the search would make, with another name, another order of heads, and behind another step.
+    let step = |part: &str, heads: &str| {
+        format!("[[step]]\nrewrite = 'independent'\nrole = 's'\npart = '{part}'\nmove = {heads}\n")
+    };
+    let plan = format!(
+        "name = 's'\n{}{}",
+        step("second", "['y', 'turn_b', 'b']"),
+        step("first", "['a', 'turn_a', 'x']")
+    );
+    let steps = anabranch_rewriter::plan::parse(&plan).unwrap().steps;
+    search.refute(&Vec::from_iter(steps.into_iter().map(|step| step.rewrite)));
+    assert_eq!(beside_x(&search), 2, "`x` stays with `z`, and `y` may still move");
+}

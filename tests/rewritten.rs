@@ -1,0 +1,121 @@
+//! What `anabranch rewrite` writes behaves as the original, and its checks say what they examined.
+
+#[path = "cases/constant_keys.rs"]
+pub mod constant_keys;
+#[path = "cases/constant_keys_scaled.rs"]
+#[rustfmt::skip] // A test compares it with the output of the command.
+mod constant_keys_scaled;
+
+use crate::workdir::Workdir;
+use anabranch::value::Value;
+use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
+use anabranch_verifier::world::Call;
+
+const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
+
+fn with(rules: &str, step: &str) -> Workdir {
+    let dir = Workdir::new();
+    dir.write("src/lib.rs", &format!("anabranch::protocol! {{ protocol p; role s; {rules} }}"));
+    dir.write("plan.toml", &format!("name = 'p_scaled'\n[[step]]\nrole = 's'\n{step}"));
+    dir
+}
+
+const REWRITE: &str = "anabranch rewrite src/lib.rs --plan plan.toml --out out";
+const VERIFY: &str = "anabranch verify out/p_scaled.rs --against src/lib.rs";
+
+#[test]
+fn hoisted_groups_are_validated_and_match() {
+    let dir = with(
+        "request order(qty: u64, price: u64) -> () at s;
+        request lines() -> (n: u64) at s;
+        at s {
+            table line(req: Req => qty: u64, price: u64);
+            line(req, qty, price) <= order(req, qty, price), if qty > 0 && price >= 100;
+            reply order(req) <~ order(req, ..);
+            event kind(req: Req, total: u64, orders: u64);
+            table seen(qty: u64);
+            on lines(req), line(o, qty, price) { kind(req, qty * price, count(o)) <=; seen(qty) <=; }
+            reply lines(req, max(n)) <~ kind(req, _, n);
+        }",
+        "rewrite = 'hoist'\nmove = ['kind']",
+    );
+    let said = dir.run(REWRITE);
+    assert!(said.contains("validated step 1 (`hoist`)"), "{said}");
+    let said = dir.run(&format!("{VERIFY} --ask 'order(1, 200)' --ask 'order(2, 100)' --ask 'lines()'"));
+    assert!(said.starts_with("matched"), "{said}");
+    let said = dir.run(&format!("{REWRITE} --check none"));
+    assert!(!said.contains("validat"), "{said}");
+}
+
+#[test]
+fn an_uninterpreted_value_is_the_same_in_a_head_and_in_a_let() {
+    let dir = with(
+        "request f(a: String, b: String) -> (y: String) at s;
+        request last() -> (y: String) at s;
+        at s {
+            table g(x: String);
+            on f(req, a, b) { g(a + &b) <=; reply f(req, a + \"!\") <~; }
+            reply last(req, max(x)) <~ last(req), g(x);
+        }",
+        "rewrite = 'functional'\npart = 'other'\nmove = ['f']",
+    );
+    let said = dir.run(REWRITE);
+    assert!(said.contains("matched"), "{said}");
+}
+
+#[test]
+fn a_param_is_fixed_to_its_deployed_value() {
+    for require in ["", "require width > 0;"] {
+        let rules = "request add(t: u64) -> () at s;
+            request seen(t: u64) -> (yes: bool) at s;
+            at s {
+                table slot(b: u64 => yes: bool);
+                slot(t / width, true) <= add(_, t);
+                reply add(req) <~ add(req, _);
+                reply seen(req, slot[t / width].is_some()) <~ seen(req, t);
+            }";
+        let dir = with(
+            &format!("param width: u64 = 100; {require} {rules}"),
+            "rewrite = 'cohash'\nkey = 'add by t / width'",
+        );
+        dir.write("deployment.toml", "protocol = 'p'\n[params]\nwidth = 10\n[roles.s]\ninstances = 1\n");
+        let said = dir.run(&format!("{REWRITE} --deployment deployment.toml"));
+        assert!(said.contains("validated step 1 (fixing `width`)"), "{said}");
+        let scaled = dir.read("out/p_scaled.rs");
+        assert!(
+            scaled.contains("param width: u64 = 10;") && scaled.contains("require width == 10u64;"),
+            "{scaled}"
+        );
+        let said = dir.run(&format!("{VERIFY} --max-states 20000"));
+        assert!(said.starts_with("matched"), "{said}");
+    }
+}
+
+#[test]
+fn auto_keeps_a_node_whole_that_tells_its_starts_apart() {
+    let command = format!("anabranch rewrite {CASES}/seed_retried.anabranch --auto");
+    Workdir::new().fails(&command, "no plan raises the throughput of `seed_retried`");
+}
+
+#[test]
+fn compiled_requests_for_a_constant_key_reach_its_partition() {
+    let dir = Workdir::new();
+    dir.run(&format!("cp {CASES}/constant_keys.* .; anabranch rewrite constant_keys.rs --plan constant_keys.plan.toml --check none --out ."));
+    assert_eq!(dir.read("constant_keys_scaled.rs"), include_str!("cases/constant_keys_scaled.rs"));
+
+    let (base, scaled) =
+        (constant_keys::constant_keys::protocol(), constant_keys_scaled::constant_keys_scaled::protocol());
+    let call = |request: &str, args| Call { request: request.into(), at: 0, args };
+    for asks in [
+        vec![call("put", vec![Value::Int(7), Value::Int(1)]), call("motd", vec![])],
+        vec![call("put_large", vec![Value::Int(5_000_000_000), Value::Int(1)]), call("get_large", vec![])],
+        vec![
+            call("put_named", vec![Value::Str("motd".into()), Value::Int(1), Value::Int(1)]),
+            call("get_named", vec![]),
+        ],
+    ] {
+        let options = Options { asks, budget: 20_000, ..Options::default() };
+        let checked = of_compiled(base, scaled, &Default::default(), &options).unwrap();
+        assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
+    }
+}
