@@ -65,7 +65,8 @@ fn an_uninterpreted_value_is_the_same_in_a_head_and_in_a_let() {
 
 #[test]
 fn a_param_is_fixed_to_its_deployed_value() {
-    for require in ["", "require width > 0;"] {
+    for require in ["", "require width > 0;", "require width == 10 || width == 100;", "require width == 10;"]
+    {
         let rules = "request add(t: u64) -> () at s;
             request seen(t: u64) -> (yes: bool) at s;
             at s {

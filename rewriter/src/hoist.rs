@@ -15,20 +15,19 @@
 //! **Argument.** Such a calculation reads only variables of the prefix, and its failure cancels all rules of the block for
 //! that match. A failing `let` at the end of the prefix does the same. If it succeeds, the variable has its value.
 //!
-//! An aggregate groups by the other variables of its head, and `index()` sorts by them. Where `value` would merge groups or change
-//! their order, the head keeps its variables: `qty * price` becomes `(qty, price, value).2`.
+//! An aggregate groups by the other variables of its head. Where `value` might merge groups, the head keeps its variables:
+//! `qty * price` becomes `(qty, price, value).2`.
+
+mod groups;
 
 use crate::analysis::{Against, walk};
 use crate::cut::Cut;
-use crate::keys::{aggregates_of, is_untyped, outside_aggregates, takes_its_type};
+use crate::keys::{is_untyped, takes_its_type};
 use crate::obligations::all_or_nothing;
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::query::head_exprs;
-use anabranch_lang::ir::{
-    AggregateFn, Expr, GroupId, Head, Literal, Pattern, Protocol, RelationKind, Rule, Tokens, Var,
-};
-use anabranch_lang::keys::{Keys, Span};
+use anabranch_lang::ir::{Expr, GroupId, Head, Literal, Pattern, Protocol, RelationKind, Rule, Tokens, Var};
 use anabranch_lang::strata::guarding;
 use quote::quote;
 use std::collections::BTreeSet;
@@ -57,7 +56,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
         let message = format!("no `on` block of `{}` with these heads has arithmetic to hoist", cut.role);
         return Err(Against::new("cut", p.place, message).help("leave this step out"));
     }
-    let (mut out, mut names, keys) = (p.clone(), Names::of(p), Keys::of(p));
+    let (mut out, mut names) = (p.clone(), Names::of(p));
     for block in blocks {
         let is_member = |rule: &Rule| rule.on.is_some_and(|(id, _)| id == block);
         let mut values: Vec<(Expr, String)> = Vec::new();
@@ -78,7 +77,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
                 }
             }
         }
-        out.rules.iter_mut().filter(|rule| is_member(rule)).for_each(|rule| bind(&keys, rule, &values));
+        out.rules.iter_mut().filter(|rule| is_member(rule)).for_each(|rule| bind(p, rule, &values));
     }
     let heads: Vec<String> = cut.heads.iter().map(|head| format!("`{head}`")).collect();
     let evidence = Evidence {
@@ -102,8 +101,8 @@ fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Against> {
             .here("in the prefix it would be evaluated for every match")
             .help("write this rule outside the block, or use `checked_sub` and its like"));
     }
-    let is_open = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| takes_its_type(&e));
-    if is_open || guard.vars.is_empty() {
+    let takes_type = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| takes_its_type(&e));
+    if takes_type || guard.vars.is_empty() {
         return Err(Against::new("types", guard.place, "the type of this calculation depends on its column")
             .here("in the prefix it has no column")
             .help("write the type of its numbers: `1u64`"));
@@ -116,7 +115,7 @@ fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Again
     let uses = block.iter().flat_map(|rule| typed_head(p, &rule.head));
     let types: BTreeSet<String> =
         uses.filter(|(e, _)| e.tokens == guard.tokens).map(|(_, ty)| ty.0.to_string()).collect();
-    if types.len() > 1 && syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| is_untyped(&e)) {
+    if types.len() > 1 && syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| is_open(&e)) {
         let message = format!(
             "this calculation has several types in its block: `{}`",
             Vec::from_iter(types).join("`, `")
@@ -150,7 +149,7 @@ fn typed_head<'p>(p: &'p Protocol, head: &'p Head) -> Vec<(&'p Expr, &'p Tokens)
 }
 
 /// Binds the values at the end of a rule's prefix, and reads their variables in the rest of the rule.
-fn bind(keys: &Keys<'_>, rule: &mut Rule, values: &[(Expr, String)]) {
+fn bind(p: &Protocol, rule: &mut Rule, values: &[(Expr, String)]) {
     let Some((block, prefix)) = rule.on else { return };
     let before = rule.clone();
     let variable = |e: &Expr| {
@@ -174,7 +173,7 @@ fn bind(keys: &Keys<'_>, rule: &mut Rule, values: &[(Expr, String)]) {
     };
     rule.body.splice(prefix..prefix, values.iter().map(binding));
     rule.on = Some((block, prefix + values.len()));
-    if !has_same_groups(keys, &before, rule) {
+    if !groups::are_same(p, &before, rule) {
         for (e, old) in walk::head_exprs_mut(&mut rule.head).into_iter().zip(head_exprs(&before.head)) {
             if e.tokens != old.tokens {
                 let vars = Vec::from_iter(old.vars.iter().chain(&e.vars).cloned());
@@ -186,17 +185,18 @@ fn bind(keys: &Keys<'_>, rule: &mut Rule, values: &[(Expr, String)]) {
     }
 }
 
-/// Whether the head of `after` has the groups that `before` has, and numbers them alike. Its variables follow from those of `before`.
-fn has_same_groups(keys: &Keys<'_>, before: &Rule, after: &Rule) -> bool {
-    let aggregates = aggregates_of(&before.head);
-    let grouped_by =
-        |rule: &Rule| BTreeSet::from_iter(head_exprs(&rule.head).into_iter().flat_map(outside_aggregates));
-    let is_determined = || {
-        grouped_by(before)
-            .is_subset(&keys.rule(after).fixed(grouped_by(after).iter().map(String::as_str), Span::Tick))
-    };
-    let is_sorted = aggregates
-        .iter()
-        .any(|aggregate| matches!(aggregate.function, AggregateFn::Index | AggregateFn::IndexBy));
-    aggregates.is_empty() || !is_sorted && is_determined()
+/// Whether an expression leaves its type, or that of a part, to its column.
+fn is_open(e: &syn::Expr) -> bool {
+    match e {
+        syn::Expr::Paren(inner) => is_open(&inner.expr),
+        syn::Expr::Tuple(parts) => parts.elems.iter().any(is_open),
+        syn::Expr::Array(items) => items.elems.iter().all(is_open),
+        syn::Expr::Path(name) => name.path.is_ident("None"),
+        syn::Expr::Call(call) => match &*call.func {
+            syn::Expr::Path(name) if name.path.is_ident("Some") => call.args.iter().any(is_open),
+            syn::Expr::Path(name) => name.path.is_ident("Ok") || name.path.is_ident("Err"),
+            _ => false,
+        },
+        _ => is_untyped(e),
+    }
 }

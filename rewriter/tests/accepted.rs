@@ -13,6 +13,9 @@ use std::path::Path;
 pub(crate) fn record(program: &Protocol, steps: impl IntoIterator<Item = Rewrite>) {
     let steps = steps.into_iter().map(|rewrite| Step { rewrite, place: 0..0 }).collect();
     let plan = Plan { name: format!("{}_scaled", program.name), steps, ..Plan::default() };
+    if plan.steps.is_empty() {
+        return;
+    }
     let texts = [("anabranch", print(program)), ("toml", plan::file::write(&plan))];
     let mut hasher = DefaultHasher::new();
     texts.hash(&mut hasher);

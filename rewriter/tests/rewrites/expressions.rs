@@ -26,7 +26,7 @@ fn assert_has(text: &str, part: &str) {
 
 #[test]
 fn hoist_keeps_the_groups_of_an_aggregate() {
-    for aggregate in ["count(o)", "sum(qty)", "choose(price)", "index()"] {
+    for aggregate in ["count(o)", "sum(qty)", "choose(price)", "index() + count(o)"] {
         let scaled = accepted(&ORDERS.replace("count(o)", aggregate), HOIST, "hoist.unconditional");
         assert_has(&scaled, &format!("kind(req, (qty, price, value).2, {aggregate})"));
     }
@@ -36,6 +36,10 @@ fn hoist_keeps_the_groups_of_an_aggregate() {
 fn hoist_writes_the_variable_alone_where_the_groups_stay() {
     let plain = ORDERS.replace("count(o)", "1");
     assert_has(&accepted(&plain, HOIST, "hoist.unconditional"), "kind(req, value, 1)");
+    let numbered = ORDERS.replace("count(o)", "index()");
+    assert_has(&accepted(&numbered, HOIST, "hoist.unconditional"), "kind(req, value, index())");
+    let sum = ORDERS.replace("qty * price", "qty + 1");
+    assert_has(&accepted(&sum, HOIST, "hoist.unconditional"), "kind(req, value, count(o))");
     // The key of `line` determines `qty` and `price`.
     let by_key = ORDERS.replace("kind(req, qty * price, count(o))", "kind(o, qty * price, count(req))");
     assert_has(&accepted(&by_key, HOIST, "hoist.unconditional"), "kind(o, value, count(req))");
@@ -52,6 +56,8 @@ fn hoist_refuses_a_calculation_with_two_types() {
     let text = ORDERS.replace("qty * price", "256 >> qty").replace("seen(qty) <=", "seen(256 >> qty) <=");
     accepted(&text, HOIST, "hoist.unconditional");
     refused(&text, ("seen(qty: u64)", "seen(qty: u16)"), HOIST, "hoist.types", "256 >> qty");
+    let text = text.replace("256 >> qty", "(qty + 1, 1)").replace("total: u64", "total: (u64, u8)");
+    refused(&text, ("seen(qty: u64)", "seen(qty: (u64, u16))"), HOIST, "hoist.types", "(qty + 1, 1)");
 }
 
 const BUCKETS: &str = "protocol buckets; role s; param width: u64 = 2;

@@ -13,9 +13,7 @@ fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Fou
     let mut profile = Profile::estimate(p, &instances);
     measured(&mut profile);
     let found = Search::new(&Subject::new(p, profile, Sizes { instances, ..Sizes::default() })).best(limits);
-    if !found.plan.steps.is_empty() {
-        crate::accepted::record(p, found.plan.steps.iter().map(|step| step.rewrite.clone()));
-    }
+    crate::accepted::record(p, found.plan.steps.iter().map(|step| step.rewrite.clone()));
     found
 }
 

@@ -36,10 +36,9 @@ use crate::world::{Call, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind};
+use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, Tokens};
 use anabranch_lang::print::print;
 use engine::Comparison;
-use proc_macro2::TokenStream;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -273,18 +272,16 @@ fn reduced(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeM
     large.filter_map(|(name, _)| least(&name).map(|n| (name, Value::Int(n)))).collect()
 }
 
-/// The params that only the new protocol restricts to their default, with its values. A partitioning does that to a param in its key,
-/// and takes the value from the deployment. The original is compared in that deployment.
+/// The params of the new protocol that a `require` of its own fixes at their defaults, as in `width == 10u64`. A partitioning does
+/// that to a param in its key, and takes the value from the deployment. The original is compared in that deployment.
 fn fixed_params<'p>(base: &Protocol, derived: &'p Protocol) -> impl Iterator<Item = &'p Param> {
-    let number =
-        |tokens: &TokenStream| syn::parse2::<syn::LitInt>(tokens.clone()).ok()?.base10_parse::<i128>().ok();
+    let text = |tokens: &Tokens| tokens.0.to_string().replace([' ', '_'], "");
     derived.params.iter().filter(move |param| {
         let Some(Constant::Rust(default)) = &param.default else { return false };
-        let is_fixed = |p: &Protocol, n: i128| {
-            p.permits(&param.name, n) && !p.permits(&param.name, n + 1) && !p.permits(&param.name, n - 1)
-        };
-        number(&default.0)
-            .is_some_and(|n| is_fixed(derived, n) && !is_fixed(base, n) && base.permits(&param.name, n))
+        let (name, ty) = (param.name.replace('_', ""), text(&param.ty));
+        let condition = format!("{name}=={}{ty}", text(default).trim_end_matches(&ty));
+        let is_in = |p: &Protocol| p.requires.iter().any(|require| text(&require.tokens) == condition);
+        is_in(derived) && !is_in(base)
     })
 }
 

@@ -445,10 +445,13 @@ impl Walk<'_> {
         }
     }
 
-    /// The type of a pattern, if it is a variable that is known to be an integer.
+    /// The type of a pattern, if it is a variable that is known to be an integer or a tuple. Literals take their types from it.
     fn number(&self, pattern: &Pattern) -> Ty {
         let Pattern::Var(var) = pattern else { return Ty::Unknown };
-        self.vars.get(&var.name).and_then(Ty::width).map_or(Ty::Unknown, Ty::Int)
+        match self.vars.get(&var.name) {
+            Some(tuple @ Ty::Tuple(_)) => tuple.clone(),
+            other => other.and_then(Ty::width).map_or(Ty::Unknown, Ty::Int),
+        }
     }
 
     fn bind(&mut self, name: &str, ty: &Ty) {

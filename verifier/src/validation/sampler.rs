@@ -122,7 +122,10 @@ impl<'a> Sampler<'a> {
     /// Some rows whose keys differ from each other, and from those of the `stored` rows.
     fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, dice: &mut Dice) -> BTreeSet<Row> {
         let columns = &self.relations[&rel];
-        let key = self.protocol.relation(rel).key.unwrap_or(columns.len());
+        let relation = self.protocol.relation(rel);
+        // A client sends one list of arguments with each `Req`.
+        let is_request = matches!(relation.kind, RelationKind::Request(_));
+        let key = if is_request { 1 } else { relation.key.unwrap_or(columns.len()) };
         let mut rows = BTreeSet::<Row>::new();
         for _ in 0..dice.within(1, ROWS) {
             let row = Vec::from_iter(columns.iter().map(|column| self.value(column, dice)));

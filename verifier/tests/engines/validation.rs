@@ -68,3 +68,21 @@ fn a_rule_that_never_fires_is_reported() {
     let found = of(&text, &[("t / width", "t / 3u64")]);
     assert!(matches!(&found, Validation::Incomplete(why) if why.contains("never fired")), "{found:?}");
 }
+
+#[test]
+fn a_request_has_one_list_of_arguments() {
+    let text = "protocol sums; role s;
+        request add(x: u64, y: u64) -> (sum: u64, n: u64) at s;
+        at s { reply add(req, x + y, count()) <~ add(req, x, y); }";
+    let found = of(text, &[("x + y", "value"), ("add(req, x, y);", "add(req, x, y), let value = x + y;")]);
+    assert!(matches!(found, Validation::Same(_)), "{found:?}");
+}
+
+#[test]
+fn literals_in_a_bound_tuple_have_the_types_of_their_columns() {
+    let text = "protocol pairs; role s; message m(x: u64) to s;
+        at s { table t(pair: (u64, u8)); t((x + 1, 200 + 100)) <= m(x); }";
+    let found =
+        of(text, &[("t((x + 1, 200 + 100)) <= m(x)", "t(value) <= m(x), let value = (x + 1, 200 + 100)")]);
+    assert!(!matches!(found, Validation::Different(_)), "{found:?}");
+}
