@@ -7,7 +7,7 @@ pub mod constant_keys;
 mod constant_keys_scaled;
 
 use crate::workdir::Workdir;
-use anabranch::value::Value;
+use anabranch::core::value::Value;
 use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
 use anabranch_verifier::world::Call;
 
@@ -80,7 +80,8 @@ fn a_param_is_fixed_to_its_deployed_value() {
             "rewrite = 'cohash'\nkey = 'add by t / width'",
         );
         dir.write("deployment.toml", "protocol = 'p'\n[params]\nwidth = 10\n[roles.s]\ninstances = 1\n");
-        let said = dir.run(&format!("{REWRITE} --deployment deployment.toml"));
+        dir.write("Cargo.toml", "[package]\nname = 'p'\n");
+        let said = dir.run(REWRITE);
         assert!(said.contains("validated step 1 (fixing `width`)"), "{said}");
         let scaled = dir.read("out/p_scaled.rs");
         assert!(
