@@ -22,7 +22,7 @@ pub struct Checked {
     pub named: bool,
     /// Stages that options have switched off.
     pub left_out: Option<&'static str>,
-    /// See [`System::unmodelled`].
+    /// See [`System::unmodelled`](crate::world::System::unmodelled).
     pub unmodelled: Vec<&'static str>,
     /// The most requests in a script.
     pub longest: usize,
