@@ -32,6 +32,18 @@ fn copies(protocol: &Protocol) -> Option<TokenStream> {
         .then(|| quote!(fn copies(&self) -> &'static [__core::node::CopyInfo] { &[#(#infos),*] }))
 }
 
+/// The methods of a sharded protocol, and its check of the layout.
+fn sharded(protocol: &Protocol) -> Option<(TokenStream, TokenStream)> {
+    let per_shard =
+        (0u16..).zip(&protocol.relations).filter(|(_, r)| protocol.is_per_shard(r)).map(|(tag, _)| tag);
+    let methods = quote! {
+        fn is_sharded(&self) -> bool { true }
+        fn per_shard_requests(&self) -> &'static [u16] { &[#(#per_shard),*] }
+    };
+    let check = quote!(__core::code::check_shards(self.roles(), __layout, &mut __problems););
+    protocol.is_sharded().then_some((methods, check))
+}
+
 /// Addresses and aliases, for the module's top.
 pub fn types(protocol: &Protocol) -> TokenStream {
     let addresses = protocol.roles.iter().enumerate().map(|(i, role)| {
@@ -138,7 +150,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             }
             None => quote!(None),
         };
-        let route = super::routing::request(r);
+        let route = super::routing::request(r, protocol.is_sharded());
         let (args, reply) = (columns(r.columns[1..].iter()), columns(request.reply.iter()));
         let error = match &request.error {
             Some(ty) => {
@@ -274,7 +286,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
     });
-    let copies = copies(protocol);
+    let (copies, (sharded, check_shards)) = (copies(protocol), sharded(protocol).unzip());
     quote! {
         struct __Descriptor;
         impl __core::node::Protocol for __Descriptor {
@@ -294,6 +306,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             fn calls(&self) -> ::std::vec::Vec<__core::node::CallInfo> { ::std::vec![#(#calls),*] }
             fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
             #copies
+            #sharded
             fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
             fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }
             fn check(
@@ -306,6 +319,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
                 if __layout.roles.len() != #role_count {
                     __problems.push(::std::format!("the layout has {} roles, the protocol {}", __layout.roles.len(), #role_count));
                 }
+                #check_shards
                 #(#checks)*
                 if !__problems.is_empty() { return __problems; }
                 #(let Some(#names) = #names else { return __problems };)*

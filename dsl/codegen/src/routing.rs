@@ -51,18 +51,26 @@ impl Cx<'_> {
     fn call(&self, rel: RelId, columns: &[TokenStream], [plain, routed, every]: [&str; 3]) -> Call {
         let message = self.protocol.relation(rel);
         match &message.routing {
+            None if self.protocol.is_sharded() => {
+                (quote!(), format_ident!("{routed}"), quote!(u64::from(self.__partition),))
+            }
             None => (quote!(), format_ident!("{plain}"), quote!()),
             Some(Routing::All) => (quote!(), format_ident!("{every}"), quote!()),
             Some(routing) => {
-                let value = value(routing, message, columns);
+                let value = value(routing, message, columns, &quote!());
                 (quote!(let __by: u64 = #value;), format_ident!("{routed}"), quote!(__by,))
             }
         }
     }
 }
 
-/// What a row routes by, as `u64`, given references to its columns.
-fn value(routing: &Routing, relation: &Relation, columns: &[TokenStream]) -> TokenStream {
+/// What a row routes by, as `u64`, given references to its columns. `check` may look at a computed key, `__value`.
+fn value(
+    routing: &Routing,
+    relation: &Relation,
+    columns: &[TokenStream],
+    check: &TokenStream,
+) -> TokenStream {
     let (e, number) = match routing {
         Routing::By(e) => (e, false),
         Routing::To(e) => (e, true),
@@ -90,7 +98,7 @@ fn value(routing: &Routing, relation: &Relation, columns: &[TokenStream]) -> Tok
     match number {
         true => quote!('__by: { #(#binds)* let __number: u64 = { #tokens }; __number }),
         false => {
-            quote!('__by: { #(#binds)* let __value = { #tokens }; u64::from(__core::data::Data::route(&__value)) })
+            quote!('__by: { #(#binds)* let __value = { #tokens }; #check u64::from(__core::data::Data::route(&__value)) })
         }
     }
 }
@@ -119,14 +127,21 @@ pub fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
     super::storage::tuple(parts)
 }
 
-/// A request's routing as `Option<RequestRoute>`.
-pub fn request(relation: &Relation) -> TokenStream {
+/// A request's routing as `Option<RequestRoute>`. In a sharded protocol, a computed key of `None` has no route.
+pub fn request(relation: &Relation, is_sharded: bool) -> TokenStream {
     let Some(routing) = &relation.routing else { return quote!(None) };
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
     let types = relation.columns.iter().map(|c| &c.ty.0).skip(1);
     let (first, rest) = names.split_first().expect("a request has its `req`");
     let columns: Vec<_> = names.iter().map(|name| quote!((&#name))).collect();
-    let value = value(routing, relation, &columns);
+    let check = is_sharded.then(|| {
+        quote! {{
+            #[allow(unused_imports)]
+            use __core::code::AnyKey as _;
+            if __core::code::Key(&__value).is_missing() { return None; }
+        }}
+    });
+    let value = value(routing, relation, &columns, &quote!(#check));
     quote!(Some({
         fn __route(#first: __core::id::Req, __input: &mut __core::wire::Reader<'_>) -> Option<u64> {
             #(let #rest = <#types as __core::data::Data>::decode(__input).ok()?;)*
@@ -146,7 +161,7 @@ pub fn table(relation: &Relation) -> TokenStream {
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
     let types = relation.columns.iter().map(|c| &c.ty.0);
     let (columns, at): (Vec<_>, Vec<_>) = names.iter().enumerate().map(|(i, n)| (quote!((&#n)), i)).unzip();
-    let (value, n) = (value(routing, relation, &columns), names.len());
+    let (value, n) = (value(routing, relation, &columns, &quote!()), names.len());
     quote!(__core::node::TableRouting::By({
         fn __route(__row: &__core::value::Value) -> Option<u64> {
             let __items = __core::code::items(__row, #n)?;

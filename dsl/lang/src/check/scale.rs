@@ -9,6 +9,9 @@ use proc_macro2::Span;
 
 /// Reports contradictions between roles and what is said of their inputs and tables.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    if p.is_sharded() {
+        return sharded(p, errors);
+    }
     for (i, role) in p.roles.iter().enumerate() {
         families(p, RoleId(i as u32), role, errors);
     }
@@ -77,9 +80,51 @@ fn families(p: &Protocol, id: RoleId, role: &Role, errors: &mut Vec<Diagnostic>)
     }
 }
 
-/// Messages and requests.
-fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
-    let (name, to) = (&relation.name, &role.name);
+/// In a `sharded` protocol only requests are routed, and nothing ties the partitions of an instance together.
+fn sharded(p: &Protocol, errors: &mut Vec<Diagnostic>) {
+    for role in p.roles.iter().filter(|role| role.shares_fate || role.held || role.sequencer) {
+        let message =
+            format!("`{}` depends on its other parts, which a sharded protocol does not support", role.name);
+        errors.push(Diagnostic::error("part", role.place.0, message).help(
+            "remove `shares fate`, `held` and `sequencer`, or shard the protocol that was not rewritten",
+        ));
+    }
+    for relation in p.relations.iter().filter(|relation| relation.call.is_none()) {
+        let (Some(role), name) = (relation.role.map(|role| p.role(role)), &relation.name) else { continue };
+        let mut error = |at: Span, message: String, help: &str| {
+            errors.push(Diagnostic::error("routing", at, message).help(help));
+        };
+        match (&relation.kind, &relation.routing) {
+            (RelationKind::Request(_), None | Some(Routing::All)) => error(
+                relation.place.0,
+                format!("the protocol is sharded: say which shard takes `{name}`"),
+                "write `routed by` and its key, or `routed to` and an argument with the shard's number",
+            ),
+            (RelationKind::Request(_), Some(Routing::By(e) | Routing::To(e))) => {
+                if e.vars.contains(&relation.columns[0].name) {
+                    let message =
+                        format!("`{name}` cannot be routed by its `Req`, which depends on the shard");
+                    error(place(e), message, "route it by its arguments");
+                }
+            }
+            (_, Some(_)) => error(
+                relation.place.0,
+                format!("`{name}` is routed, but messages and rows stay within their shard"),
+                "remove the routing",
+            ),
+            _ if relation.delivery.ordered => error(
+                relation.place.0,
+                format!("`{name}` is `ordered`, which a sharded protocol does not support"),
+                "shard the protocol that was not rewritten",
+            ),
+            (RelationKind::Message, None) => delivery(relation, errors),
+            (_, None) => table(relation, role, errors),
+        }
+    }
+}
+
+fn delivery(relation: &Relation, errors: &mut Vec<Diagnostic>) {
+    let name = &relation.name;
     let Delivery { once, ordered, logged, sealed } = relation.delivery;
     let units = [(ordered, "ordered"), (logged, "logged"), (sealed, "sealed")];
     if let (true, Some((_, word))) = (once, units.iter().find(|(said, _)| *said)) {
@@ -92,6 +137,12 @@ fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
             .help("remove `once`"),
         );
     }
+}
+
+/// Messages and requests.
+fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
+    let (name, to) = (&relation.name, &role.name);
+    delivery(relation, errors);
     match (&relation.routing, role.partitioned) {
         (None, true) => {
             let column = relation.columns.first().map_or("column", |c| c.name.as_str());

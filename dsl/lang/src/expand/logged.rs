@@ -63,12 +63,12 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
         let Carried { arguments: carried, typed, .. } =
             Carried::of(p, m, [source, &sent], &mut names, &mut uses);
         let lane = names.clone().variable("p");
-        let lane =
-            if p.role(receiver).partitioned { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
+        let has_lanes = p.role(receiver).partitioned && !p.is_sharded();
+        let lane = if has_lanes { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
         // Folders know the tables by this name, so nothing else in the program has a part in it.
         let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
         taken.insert(called.clone());
-        lanes.extend(p.role(receiver).partitioned.then(|| format!("{called}_kept")));
+        lanes.extend(has_lanes.then(|| format!("{called}_kept")));
         if sender == receiver && m.routing != Some(Routing::All) {
             let all = std::mem::replace(&mut sent, names.declare(&format!("{arrived}_away")));
             uses.push(format!(
@@ -79,13 +79,23 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
             "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
         ));
     }
-    let (mut out, origins) =
-        with_modules_traced(&out, &[include_str!("logged.anabranch"), ROUTED].concat(), &uses)?;
+    // Within a shard, an instance is one node.
+    let word = |piece: &'static str| match piece.strip_prefix("partition") {
+        Some(end) if p.is_sharded() && !end.starts_with(is_in_name) => format!("0u64{end}"),
+        _ => piece.to_owned(),
+    };
+    let modules: String =
+        include_str!("logged.anabranch").split_inclusive(|c| !is_in_name(c)).map(word).collect();
+    let (mut out, origins) = with_modules_traced(&out, &(modules + ROUTED), &uses)?;
     // What was kept before the receiver was partitioned is for its only partition.
     for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
         kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
     }
     Ok((out, Origins::identity(p).then(&origins)))
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
 }
 
 #[cfg(test)]

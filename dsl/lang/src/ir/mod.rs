@@ -10,6 +10,7 @@ mod instances;
 mod number;
 mod origin;
 pub mod query;
+mod sharded;
 pub mod summary;
 pub mod visit;
 

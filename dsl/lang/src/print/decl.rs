@@ -88,7 +88,7 @@ impl super::Printer<'_> {
             out += &format!(" of {}", self.ir.role(whole).name);
         }
         let words = [
-            (role.partitioned, "partitioned"),
+            (role.partitioned && !self.ir.is_sharded(), "partitioned"),
             (role.shares_fate, "shares fate"),
             (role.held, "held"),
             (role.sequencer, "sequencer"),

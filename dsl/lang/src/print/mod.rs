@@ -82,7 +82,10 @@ impl<'a> Printer<'a> {
         let none: &[String] = &[];
         self.statement(&ir.docs, fixed(&format!("protocol {}", ir.name)), ";");
         self.section(ir.uses.iter().map(|u| (none, self.use_(&u.0))).collect());
-        self.section(ir.roles.iter().map(|r| (&r.docs[..], self.role(r))).collect());
+        let sharded = ir.is_sharded().then(|| (none, fixed("sharded")));
+        self.section(
+            sharded.into_iter().chain(ir.roles.iter().map(|r| (&r.docs[..], self.role(r)))).collect(),
+        );
         self.section(ir.params.iter().map(|p| (none, self.param(p))).collect());
         self.section(ir.aliases.iter().map(|a| (none, self.alias(a))).collect());
         let requires =

@@ -125,9 +125,13 @@ impl Resolver {
     /// Rules, timers' rows, invariants and `require`.
     fn bodies(&mut self, ast: &ast::Protocol, errors: &mut Vec<Diagnostic>) {
         for item in &ast.items {
-            if let Item::Require(raw) = item {
-                let expr = self.rules(errors).still(None, raw);
-                self.protocol.requires.extend(expr);
+            match item {
+                Item::Require(raw) if raw.is_empty() => self.protocol.declare_sharded(),
+                Item::Require(raw) => {
+                    let expr = self.rules(errors).still(None, raw);
+                    self.protocol.requires.extend(expr);
+                }
+                _ => {}
             }
         }
         for item in &ast.items {

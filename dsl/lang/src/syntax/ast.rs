@@ -29,7 +29,7 @@ pub enum Item {
     Role(Role),
     /// `param p: T = d;`
     Param(Ident, Raw, Option<Constant>),
-    /// `require e;`
+    /// `require condition;`. Without a condition it is `sharded;`, which requires equal numbers of partitions.
     Require(Raw),
     /// Any declared relation.
     Relation(Box<Relation>),

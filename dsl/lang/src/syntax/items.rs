@@ -104,6 +104,7 @@ fn item(
         "type" if named => alias(&mut c, inside),
         "role" if named => role(docs, &mut c, inside),
         "param" if named => param(&mut c, inside),
+        "sharded" if !inside && tokens.len() == 1 => Ok(Item::Require(Raw::new(&[], c.span()))),
         "require" if !inside => {
             c.bump();
             if c.is_empty() {

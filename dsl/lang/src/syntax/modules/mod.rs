@@ -149,9 +149,10 @@ pub(crate) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
 
 /// A module does not know whether its roles are partitioned: what it says of routing counts where they are.
 pub(crate) fn unroute(used: &[Used], p: &mut Protocol) {
-    let mut changed = false;
+    let (mut changed, is_sharded) = (false, p.is_sharded());
     for relation in p.relations.iter_mut().filter(|r| r.routing.is_some()) {
-        let whole = relation.role.is_some_and(|role| !p.roles[role.index()].partitioned);
+        let stays_in_shard = is_sharded && !matches!(relation.kind, crate::ir::RelationKind::Request(_));
+        let whole = relation.role.is_some_and(|role| stays_in_shard || !p.roles[role.index()].partitioned);
         let place = relation.place.0;
         let of = |u: &Used| {
             within(place, u.body.unwrap_or(u.at)) || u.arguments.iter().any(|(at, _)| within(place, *at))
