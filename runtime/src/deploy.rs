@@ -310,6 +310,13 @@ impl Deployment {
         problems.extend(
             self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
         );
+        if protocol.is_sharded() && self.durability == Durability::Speculative {
+            problems.push(
+                "a sharded protocol cannot use speculative durability, which makes all nodes depend on each other\n  \
+                 help: write `durability = \"group-commit\"`"
+                    .into(),
+            );
+        }
         for (role, info) in self.roles.iter().zip(protocol.role_infos()) {
             let name = &role.name;
             if role.durability.is_some() && self.durability != Durability::Speculative {

@@ -320,8 +320,8 @@ impl Driver {
             calling: setting.calling,
         };
         let (name, incarnation) = (config.names[config.me as usize].clone(), config.incarnation);
-        let peers = (0..config.names.len() as u32).filter(|&node| node != config.me).map(NodeIndex).collect();
         let host = Host::new(config, node, world, Duration::ZERO)?;
+        let peers = host.peers().collect();
         shared.ready.store(host.is_ready(), Ordering::Release);
         Ok(Driver {
             host,

@@ -7,7 +7,7 @@ use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority, fate_of};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority, fate_of, shard_of, shards};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -148,7 +148,7 @@ impl<'a> Survey<'a> {
             let running: Vec<NodeIndex> = self.present().filter(|&node| self.runs(node)).collect();
             let pairs = running.iter().flat_map(|&one| running.iter().map(move |&other| (one, other)));
             let mut all = true;
-            for (one, other) in pairs.filter(|(one, other)| one != other) {
+            for (one, other) in pairs.filter(|(one, other)| one != other && self.share_shard(*one, *other)) {
                 let name = self.deployment.node_name(other);
                 let mut peers = self.stats(one).into_iter().flat_map(|stats| &stats.peers);
                 if peers.any(|peer| {
@@ -227,7 +227,7 @@ impl<'a> Survey<'a> {
         }
         self.watch();
         let fellows: Vec<NodeIndex> =
-            self.instance(node).into_iter().flat_map(|part| self.fellows(part)).collect();
+            self.parts(node).into_iter().flat_map(|part| self.fellows(part)).collect();
         let layout = self.deployment.layout();
         let counts = |other: &NodeIndex| {
             members.zip(layout.seat(*other)).is_none_or(|(members, seat)| members.contains(&seat.instance))
@@ -286,7 +286,7 @@ impl<'a> Survey<'a> {
         let troubles = stats.troubles();
         let troubled = |with: &str| troubles.iter().any(|trouble| trouble.with == with);
         let others: Vec<NodeIndex> =
-            self.present().filter(|&other| ![node, without].contains(&other) && self.runs(other)).collect();
+            self.peers(node).filter(|&other| other != without && self.runs(other)).collect();
         let cut = |&&other: &&NodeIndex| {
             troubled(&self.deployment.node_name(other))
                 || self.is_unheard(node, other)
@@ -310,7 +310,7 @@ impl<'a> Survey<'a> {
 
     /// The others that are out of reach.
     fn away(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        self.present().filter(|&other| other != node && !self.runs(other)).collect()
+        self.peers(node).filter(|&other| !self.runs(other)).collect()
     }
 
     fn alone(&self, node: NodeIndex) -> String {
@@ -332,6 +332,22 @@ impl<'a> Survey<'a> {
         (0..self.deployment.layout().nodes()).filter(|&node| !self.directory.is_absent(node)).map(NodeIndex)
     }
 
+    /// Whether two nodes are in one shard, as all are unless the protocol is sharded. Only then do they hear of each other.
+    pub fn share_shard(&self, one: NodeIndex, other: NodeIndex) -> bool {
+        let shards = shards(self.protocol, &self.deployment.layout());
+        shard_of(one, shards) == shard_of(other, shards)
+    }
+
+    /// The other nodes that are present in a node's shard.
+    fn peers(&self, node: NodeIndex) -> impl Iterator<Item = NodeIndex> {
+        self.present().filter(move |&other| other != node && self.share_shard(node, other))
+    }
+
+    /// The nodes of a node's [instance](Survey::instance) in its shard.
+    fn parts(&self, node: NodeIndex) -> Vec<NodeIndex> {
+        self.instance(node).into_iter().filter(|&other| self.share_shard(node, other)).collect()
+    }
+
     fn address(&self, node: NodeIndex) -> Option<SocketAddr> {
         self.deployment.addresses().map(|all| all[node.0 as usize])
     }
@@ -348,8 +364,9 @@ impl<'a> Survey<'a> {
 
     /// Fails as [`Survey::change`] would before it changes anything: for whoever has to do something else first.
     pub fn check(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
-        if !self.present().any(|other| other != node && self.runs(other)) {
-            let mut errors = self.answers.iter().filter(|(other, _)| **other != node);
+        if !self.peers(node).any(|other| self.runs(other)) {
+            let mut errors =
+                self.answers.iter().filter(|(other, _)| **other != node && self.share_shard(node, **other));
             let error = errors.find_map(|(_, answer)| answer.as_ref().err());
             return Err(ChangeError::Unheard(
                 error.map_or("there is no other node".into(), AskError::to_string),
@@ -436,7 +453,7 @@ impl<'a> Survey<'a> {
             stays = fellows.iter().copied().find(|&other| self.works(other, node) && self.writes(other));
             stays.ok_or_else(|| ChangeError::Impossible(self.alone(node)))?;
         }
-        let mut deciders: Vec<NodeIndex> = self.present().filter(|&other| other != node).collect();
+        let mut deciders: Vec<NodeIndex> = self.peers(node).collect();
         if retires {
             deciders.retain(|other| speculates[other.0 as usize]);
             deciders.insert(0, node);
@@ -466,7 +483,8 @@ impl<'a> Survey<'a> {
         let before = self.directory.version(node.0);
         let until = Instant::now() + patience;
         let mut known = false;
-        for (other, answer) in self.answers.into_iter().filter(|(other, _)| *other != node) {
+        let peers = BTreeSet::from_iter(self.peers(node));
+        for (other, answer) in self.answers.into_iter().filter(|(other, _)| peers.contains(other)) {
             let Ok((mut control, _)) = answer else { continue };
             loop {
                 match control.directory().map(|heard| heard.entry(node.0)) {
@@ -541,7 +559,7 @@ impl<'a> Survey<'a> {
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
         let heard = peers
             .any(|peer| peer.node == name && peer.connected && peer.silent_ms < ANSWER.as_millis() as u64);
-        let is_whole = |other| self.instance(other).into_iter().all(|part| self.runs(part));
+        let is_whole = |other| self.parts(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
                 Err(self.alone(node))

@@ -458,6 +458,9 @@ fn check(
         );
     }
     let number = number as u16;
+    if protocol.is_sharded() {
+        return impossible("the number of shards cannot change once a deployment has data".into());
+    }
     let machines: Vec<String> = protocol
         .tables()
         .iter()

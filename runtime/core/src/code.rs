@@ -88,6 +88,37 @@ impl<A: Address> Instances<A> {
     }
 }
 
+/// The computed key of a request to a sharded protocol. Its inherent method applies to options, and [`AnyKey`] to all else.
+pub struct Key<'a, T>(pub &'a T);
+
+impl<T> Key<'_, Option<T>> {
+    /// Whether the request has no key.
+    pub fn is_missing(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+/// See [`Key`].
+pub trait AnyKey {
+    /// A value that is no option is a key.
+    fn is_missing(&self) -> bool {
+        false
+    }
+}
+impl<T> AnyKey for Key<'_, T> {}
+
+/// Each role of a sharded protocol has one partition for each shard.
+pub fn check_shards(roles: &[&str], layout: &Layout, problems: &mut Vec<String>) {
+    let mut sizes = roles.iter().zip(layout.roles.iter().map(|role| role.partitions));
+    let Some((first, shards)) = sizes.next() else { return };
+    problems.extend(sizes.find(|(_, partitions)| *partitions != shards).map(|(other, partitions)| {
+        format!(
+            "the protocol is sharded, but `{first}` has {shards} partitions and `{other}` has {partitions}\n  \
+             help: set `partitions` of every role to the number of shards"
+        )
+    }));
+}
+
 /// Where messages to a role go.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
@@ -101,6 +132,10 @@ impl Route {
     pub fn new(layout: &Layout, role: u16) -> Route {
         let size = layout.roles[usize::from(role)];
         Route { first: layout.first(role), instances: size.instances, partitions: size.partitions }
+    }
+    /// The number of nodes of each instance.
+    pub fn partitions(self) -> u32 {
+        self.partitions
     }
     /// The node of an instance; `None` if there is no such instance.
     #[inline]

@@ -25,6 +25,13 @@ pub trait Machine: Clone + Default + Send + 'static {
     fn knows(_command: &Self::Command) -> bool {
         true
     }
+    /// The key by which a sharded protocol routes a command. A command's output must depend only on commands with the same key, and
+    /// not on slots. `None` means that the command has no single key; a sharded protocol then does not accept it.
+    ///
+    /// The key decides where data is stored, so it must not change while a deployment has data.
+    fn key(_command: &Self::Command) -> Option<Bytes> {
+        None
+    }
     /// The whole state.
     fn save(&self) -> Bytes;
     /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, from a
@@ -47,6 +54,11 @@ pub trait Machine: Clone + Default + Send + 'static {
     }
 }
 
+/// [`Machine::key`], for routings, which have no trait in scope.
+pub fn key<M: Machine>(command: &M::Command) -> Option<Bytes> {
+    M::key(command)
+}
+
 /// See [`Machine::pieces`].
 pub trait Pieces: Iterator<Item = Bytes> + Clone + Send + 'static {}
 impl<I: Iterator<Item = Bytes> + Clone + Send + 'static> Pieces for I {}
@@ -67,6 +79,10 @@ pub trait ErasedMachine: Send {
     fn apply(&mut self, slot: u64, command: &Value) -> Option<Value>;
     /// What a command gives that changes nothing; `None` for others.
     fn ask(&self, command: &Value) -> Option<Value>;
+    /// A command's [key](Machine::key); `None` also if the value has another type.
+    fn key(&self, _command: &Value) -> Option<Bytes> {
+        None
+    }
     /// The whole state.
     fn save(&self) -> Bytes;
     /// Replaces the state; false if the bytes are not an image.
@@ -84,6 +100,9 @@ impl<M: Machine> ErasedMachine for Erased<M> {
     }
     fn ask(&self, command: &Value) -> Option<Value> {
         Some(self.0.ask(&M::Command::from_value(command)?)?.to_value())
+    }
+    fn key(&self, command: &Value) -> Option<Bytes> {
+        M::key(&M::Command::from_value(command)?)
     }
     fn save(&self) -> Bytes {
         self.0.save()

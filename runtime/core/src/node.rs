@@ -323,6 +323,11 @@ pub trait Node: Send {
     /// Draws no ids up to this count: a copy of the node, which went on from here and is given up, has drawn them.
     fn skip_ids(&mut self, _upto: u64) {}
 
+    /// The number of [shards](Protocol::is_sharded) in its deployment.
+    fn shards(&self) -> u32 {
+        1
+    }
+
     /// A copy that goes its own way: for explorers.
     fn fork(&self) -> Box<dyn Node>;
     /// The rows of a state relation of this role, sorted, each a tuple; `None` for an unknown name.
@@ -375,6 +380,14 @@ pub trait Protocol: Send + Sync {
         let plain = RoleInfo { whole: None, partitioned: false, shares_fate: false };
         vec![plain; self.roles().len()]
     }
+    /// Whether it is declared `sharded`. The partitions with one number then form a *shard*: an independent copy of the protocol.
+    fn is_sharded(&self) -> bool {
+        false
+    }
+    /// The tags of the requests of a sharded protocol that name their shard, instead of having a key.
+    fn per_shard_requests(&self) -> &'static [u16] {
+        &[]
+    }
     /// Durable state that one part copies to another.
     fn copies(&self) -> &'static [CopyInfo] {
         &[]
@@ -424,6 +437,17 @@ pub struct RoleInfo {
     pub partitioned: bool,
     /// Whether its nodes restart together with those of the other parts of their instance that share fate.
     pub shares_fate: bool,
+}
+
+/// The number of shards of a deployment; 1 unless the protocol [is sharded](Protocol::is_sharded).
+pub fn shards(protocol: &dyn Protocol, layout: &Layout) -> u32 {
+    layout.roles.first().filter(|_| protocol.is_sharded()).map_or(1, |role| role.partitions.max(1))
+}
+
+/// The shard of a node. Every instance has one node in each shard, and they are numbered consecutively.
+#[inline]
+pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
+    if shards > 1 { node.0 % shards } else { 0 }
 }
 
 /// Whether the protocol asks for a majority of a role's instances, or of the role's that it is a part of.
@@ -486,7 +510,7 @@ mod fate {
 }
 
 /// What a request is routed by ([`partition_of`]), from its identity and its encoded arguments. `None` if the arguments
-/// are malformed.
+/// are malformed, or if a request to a sharded protocol has no key.
 pub type RequestRoute = fn(Req, &mut Reader<'_>) -> Option<u64>;
 
 /// What a row (a tuple) is routed by ([`partition_of`]). `None` if the row does not fit the table.
@@ -777,6 +801,12 @@ macro_rules! as_said_by {
         }
         fn role_infos(&$this) -> Vec<RoleInfo> {
             $to.role_infos()
+        }
+        fn is_sharded(&$this) -> bool {
+            $to.is_sharded()
+        }
+        fn per_shard_requests(&$this) -> &'static [u16] {
+            $to.per_shard_requests()
         }
         fn copies(&$this) -> &'static [CopyInfo] {
             $to.copies()

@@ -199,6 +199,10 @@ impl<M: Machine> Machine for Sessions<M> {
         Some(outcome.map(|outcome| (*req, outcome)))
     }
 
+    fn key(command: &Self::Command) -> Option<Bytes> {
+        M::key(&command.as_ref()?.1)
+    }
+
     fn knows(command: &Self::Command) -> bool {
         command.as_ref().is_none_or(|(_, command)| M::knows(command))
     }

@@ -131,11 +131,11 @@ impl Client {
         let names = StableHasher::of_text(0, &core.deployment.node_names().join(" "));
         let (session, numbering) = (core.client.session(), [core.client.layout_hash(), names]);
         let task = Task {
+            held: (0..core.client.windows()).map(|_| VecDeque::new()).collect(),
             core,
             queue,
             ready,
             waiting: FxHashMap::default(),
-            held: VecDeque::new(),
             expire_at: Duration::ZERO,
             barriers: FxHashMap::default(),
             token: 0,
@@ -198,7 +198,8 @@ impl Client {
         self
     }
 
-    /// The session's number: `Req::session` of all its requests.
+    /// The session's number: `Req::session` of all its requests. Each further shard of a sharded protocol has
+    /// [another one](anabranch_core::host::client::shard_session).
     pub fn session(&self) -> u64 {
         self.session
     }
@@ -301,8 +302,8 @@ struct Task {
     queue: mpsc::Receiver<Ask>,
     ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     waiting: FxHashMap<u64, oneshot::Sender<Result<Bytes, CallError<Bytes>>>>,
-    /// Calls that wait while the client [is far ahead](anabranch_core::host::client::Client::is_far_ahead), and until when.
-    held: VecDeque<(Duration, Call)>,
+    /// By window: calls that wait while it [is full](anabranch_core::host::client::Client::is_window_full), and until when.
+    held: Vec<VecDeque<(Duration, Call)>>,
     expire_at: Duration,
     barriers: FxHashMap<u64, oneshot::Sender<bool>>,
     token: u64,
@@ -334,7 +335,7 @@ impl Task {
                     let _ = answer.send(certain);
                 }
             }
-            if self.closed && self.core.client.open() == 0 && self.held.is_empty() {
+            if self.closed && self.core.client.open() == 0 && self.held.iter().all(VecDeque::is_empty) {
                 return self.core.client.bye(now);
             }
             let mut pause = self.core.client.next_alarm().saturating_sub(now);
@@ -363,22 +364,24 @@ impl Task {
             }
             !is_given_up
         });
-        for (until, call) in std::mem::take(&mut self.held) {
-            if until > now {
-                self.held.push_back((until, call));
-            } else {
-                let why = "it waited behind a much earlier request that has no response";
-                let _ = call.answer.send(Err(CallError::NotSent(why.into())));
+        for held in &mut self.held {
+            for (until, call) in std::mem::take(held) {
+                if until > now {
+                    held.push_back((until, call));
+                } else {
+                    let why = "it waited behind a much earlier request that has no response";
+                    let _ = call.answer.send(Err(CallError::NotSent(why.into())));
+                }
             }
         }
     }
 
-    /// Submits calls in the order in which they came. Whether there were any. Each has all of its time again: in a long queue none would have
+    /// Submits a window's calls in the order in which they came. Whether there were any. Each has all of its time again: in a long queue none would have
     /// enough left for an answer.
-    fn submit(&mut self, now: Duration) -> bool {
+    fn submit(&mut self, window: usize, now: Duration) -> bool {
         let before = self.token;
-        while !self.core.client.is_far_ahead()
-            && let Some((_, call)) = self.held.pop_front()
+        while !self.core.client.is_window_full(window)
+            && let Some((_, call)) = self.held[window].pop_front()
         {
             self.token += 1;
             self.waiting.insert(self.token, call.answer);
@@ -394,7 +397,10 @@ impl Task {
     /// Takes calls and lets sockets work; ready if anything happened.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = self.core.now();
-        let (mut busy, mut dropped) = (self.submit(now), false);
+        let (mut busy, mut dropped) = (false, false);
+        for window in 0..self.held.len() {
+            busy |= self.submit(window, now);
+        }
         while !self.closed && self.ready.is_none() {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
@@ -414,8 +420,9 @@ impl Task {
                     if std::mem::take(&mut dropped) {
                         self.abandon();
                     }
-                    self.held.push_back((now.saturating_add(call.timeout), call));
-                    busy |= self.submit(now);
+                    let window = self.core.client.window_for(call.tag, &call.args);
+                    self.held[window].push_back((now.saturating_add(call.timeout), call));
+                    busy |= self.submit(window, now);
                 }
                 Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {

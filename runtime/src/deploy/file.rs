@@ -629,7 +629,7 @@ impl Parser<'_> {
         let file = text.strip_prefix("log://").filter(|file| !file.is_empty());
         let problem = match file {
             None => format!("{text:?} is no storage"),
-            Some(_) if protocol.name() == "log" => {
+            Some(_) if ["log", "log_sharded"].contains(&protocol.name()) => {
                 "the log service keeps its own data directories on local disks, not in another log service"
                     .to_string()
             }

@@ -3,31 +3,35 @@
 //! The loop around it (tokio or mio) dials what [`Client::dials`] asks for, says which sockets are ready, and
 //! calls [`Client::flush`] before it waits. Requests are numbered one after the other while any is open, and kept in a window
 //! indexed by number, so that a completion is found without hashing.
+//!
+//! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a stalled shard
+//! delays only its own keys, and no two shards see the same `Req`.
 
 mod alarms;
 mod late;
 mod speculate;
 mod take;
+mod window;
 
 use super::conn::{Conn, Sock};
 use super::take::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;
-use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of};
+use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of, shard_of, shards};
 use crate::session::directory::Directory;
 use crate::session::frame::{Cause, Header, Kind, Tail};
 use crate::session::hello::{self, Refusal, Who};
 use crate::session::stream::Stream;
 use crate::session::version::Version;
-use crate::sessions::{REMEMBERED, REMEMBERED_FOR};
+use crate::sessions::REMEMBERED_FOR;
 use crate::wire::Reader;
-use alarms::{Alarm, Alarms};
-use std::collections::VecDeque;
+use alarms::Alarm;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
+use window::{Ticket, Window};
 
 const SILENT: Duration = Duration::from_secs(5);
 /// A request that may be repeated goes to another instance after this time without an answer, or after four times what
@@ -122,6 +126,8 @@ struct RequestKind {
     watched: bool,
     by: bool,
     route: Option<RequestRoute>,
+    /// Its route is the number of a shard.
+    is_per_shard: bool,
 }
 
 struct Pending {
@@ -156,7 +162,7 @@ pub struct Client<S> {
     layout_hash: u64,
     directory: Directory,
     frame_bytes: usize,
-    session: u64,
+    is_sharded: bool,
     /// How often it has greeted.
     greetings: u64,
     /// One request in so many is traced; 0: none.
@@ -165,21 +171,12 @@ pub struct Client<S> {
     kinds: Vec<Option<RequestKind>>,
     /// By node number; only those that a client talks to.
     remotes: Vec<Option<Remote<S>>>,
-    /// The window of requests: the first has number `first`.
-    pending: VecDeque<Option<Pending>>,
-    first: u64,
+    /// By shard.
+    windows: Vec<Window>,
     /// How long after 1970 time began, if numbers follow the time.
     epoch: Option<Duration>,
     numbers_tell_time: bool,
-    /// They do, and are more than [`MOST_LAG_US`] behind it.
-    lags: bool,
     open: usize,
-    /// How long answers take, on average of late.
-    usual_ns: u64,
-    alarms: Alarms,
-    /// By role: the instance that last seemed to be in charge.
-    preferred: Vec<u32>,
-    turn: u32,
     /// Requests that have ended since this was emptied.
     pub done: Vec<Completion>,
     /// If it speculates.
@@ -193,6 +190,11 @@ pub struct Client<S> {
 
 /// Longer than anybody waits, and short enough to be added to any clock.
 const FOR_EVER: Duration = Duration::from_hours(100 * 365 * 24);
+
+/// The session of a client's requests to a shard. That of shard 0 is the client's own.
+pub fn shard_session(session: u64, shard: u32) -> u64 {
+    session ^ u64::from(shard) << 32
+}
 
 /// Enough for [`FOR_EVER`].
 fn nanos(time: Duration) -> u64 {
@@ -291,32 +293,29 @@ impl<S: Sock> Client<S> {
                 watched: r.gone.is_some(),
                 by: r.by.is_some(),
                 route: r.route,
+                is_per_shard: protocol.per_shard_requests().contains(&r.tag),
             });
         }
+        // The turn is such that instance 0 is next.
+        let window =
+            |shard| Window::new(shard_session(session, shard), vec![0; layout.roles.len()], u32::MAX);
         Client {
             deployment,
             version: Version::new(protocol, Who::Client(session)),
             layout_hash: hello::layout_hash(&layout),
-            preferred: vec![0; layout.roles.len()],
+            windows: (0..shards(protocol, &layout)).map(window).collect(),
             layout,
             directory: Directory::default(),
             frame_bytes,
-            session,
+            is_sharded: protocol.is_sharded(),
             greetings: 0,
             traced: 0,
             kinds,
             remotes,
-            pending: VecDeque::new(),
-            first: 1,
             epoch: None,
             numbers_tell_time: super::clock::numbers_tell_time(protocol)
                 && protocol.requests().iter().any(|request| request.resend),
-            lags: false,
             open: 0,
-            usual_ns: 0,
-            alarms: Alarms::default(),
-            // So that instance 0 is next.
-            turn: u32::MAX,
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -331,28 +330,25 @@ impl<S: Sock> Client<S> {
             let absent = known.absent;
             Remote { absent, ..Remote::new(known.name.clone(), Duration::ZERO) }
         };
+        let window = |(shard, known): (u32, &Window)| {
+            Window::new(shard_session(session, shard), known.preferred.clone(), known.turn)
+        };
         Client {
             deployment: self.deployment,
             version: self.version.clone(),
             layout: self.layout.clone(),
             layout_hash: self.layout_hash,
             frame_bytes: self.frame_bytes,
-            session,
+            is_sharded: self.is_sharded,
             greetings: 0,
             traced: self.traced,
             directory: self.directory.clone(),
             kinds: self.kinds.clone(),
             remotes: self.remotes.iter().map(|known| known.as_ref().map(remote)).collect(),
-            pending: VecDeque::new(),
-            first: 1,
             epoch: None,
             numbers_tell_time: self.numbers_tell_time,
-            lags: false,
             open: 0,
-            usual_ns: 0,
-            alarms: Alarms::default(),
-            preferred: self.preferred.clone(),
-            turn: self.turn,
+            windows: (0..).zip(&self.windows).map(window).collect(),
             done: Vec::new(),
             thread: None,
             passed: Vec::new(),
@@ -363,8 +359,16 @@ impl<S: Sock> Client<S> {
 
     /// Begins with these instances, by role, and not with the first ones.
     pub fn begin_with(&mut self, instances: Vec<u32>) {
-        self.turn = instances.iter().sum();
-        self.preferred = instances;
+        for window in &mut self.windows {
+            (window.turn, window.preferred) = (instances.iter().sum(), instances.clone());
+        }
+    }
+
+    /// Uses one session for all shards, so that requests have the `Req`s that they would have without shards. Call it before the
+    /// client connects.
+    #[doc(hidden)]
+    pub fn share_session(&mut self) {
+        self.windows.truncate(1);
     }
 
     /// Lets nodes be of other versions, by fingerprint, as far as they know the requests of this one.
@@ -385,7 +389,7 @@ impl<S: Sock> Client<S> {
                 self.lost(seat as usize, now);
             }
             // They go to another instance, or wait again.
-            waiting.into_iter().for_each(|number| self.retry_at(number, now));
+            waiting.into_iter().for_each(|number| self.retry_at(self.ticket(seat, number), now));
         }
     }
 
@@ -405,9 +409,9 @@ impl<S: Sock> Client<S> {
         self.epoch = Some(epoch);
     }
 
-    /// The session's number.
+    /// The session's number. Further shards have [sessions of their own](shard_session).
     pub fn session(&self) -> u64 {
-        self.session
+        self.windows[0].session
     }
 
     /// Stands for how the nodes are numbered.
@@ -423,12 +427,25 @@ impl<S: Sock> Client<S> {
     /// Whether no more may be submitted: an old request that is repeated would be so far behind that replicas take it for forgotten. Or
     /// numbers have to catch up with the time, which would put all open requests that far behind.
     pub fn is_far_ahead(&self) -> bool {
-        self.lags && !self.pending.is_empty()
-            || self.pending.len() as u64 >= REMEMBERED
-                && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend)
+        self.windows.iter().any(Window::is_far_ahead)
     }
 
-    /// The same, or requests for some node would only pile up here.
+    /// The number of windows: one for each shard.
+    pub fn windows(&self) -> usize {
+        self.windows.len()
+    }
+
+    /// The window that a request will be in.
+    pub fn window_for(&self, tag: u16, args: &[u8]) -> usize {
+        if self.windows.len() > 1 { self.shard(tag, args).unwrap_or(0) as usize } else { 0 }
+    }
+
+    /// [`Client::is_far_ahead`] for one window. Requests for the others may still be submitted.
+    pub fn is_window_full(&self, window: usize) -> bool {
+        self.windows[window].is_far_ahead()
+    }
+
+    /// Whether it [is far ahead](Client::is_far_ahead), or requests for some node would only pile up here.
     pub fn clogged(&self) -> bool {
         self.is_far_ahead() || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
     }
@@ -489,9 +506,13 @@ impl<S: Sock> Client<S> {
         let mut dials = Vec::new();
         let is_due = |remote: &Remote<S>| remote.dial_at.is_some_and(|at| at <= now);
         // Whoever is connected says who has joined.
-        let told = self.remotes.iter().flatten().any(|remote| remote.phase == Phase::Up && !remote.absent);
-        for (i, remote) in self.remotes.iter_mut().enumerate() {
-            let Some(remote) = remote.as_mut().filter(|remote| is_due(remote)) else { continue };
+        let tells = |remote: &Remote<S>| remote.phase == Phase::Up && !remote.absent;
+        for i in 0..self.remotes.len() {
+            if !self.remotes[i].as_ref().is_some_and(is_due) {
+                continue;
+            }
+            let told = self.remotes_of(self.window_of(i as u32)).any(tells);
+            let remote = self.remote(i as u32);
             remote.dial_at = (remote.absent && told).then_some(now + SPARE_PAUSE);
             if remote.dial_at.is_none() {
                 dials.push(i);
@@ -570,11 +591,19 @@ impl<S: Sock> Client<S> {
             self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
             return;
         }
-        if let (Some(epoch), true) = (self.epoch, self.pending.is_empty()) {
-            (self.first, self.lags) = (self.first.max((epoch + now).as_micros() as u64), false);
+        let shard = match self.is_sharded.then(|| self.shard(tag, &args)).transpose() {
+            Ok(shard) => shard,
+            Err(why) => return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) }),
+        };
+        // The nodes of the first instance have the numbers of their shards.
+        let index = shard.map_or(0, |shard| self.window_of(shard));
+        let window = &mut self.windows[index];
+        if let (Some(epoch), true) = (self.epoch, window.pending.is_empty()) {
+            (window.first, window.lags) = (window.first.max((epoch + now).as_micros() as u64), false);
         }
-        let number = self.next_number();
-        let Some(partition) = self.partition(tag, number, &args) else {
+        let (number, preferred) = (window.next_number(), window.preferred[usize::from(role)]);
+        let ticket = Ticket { window: index, number };
+        let Some(partition) = shard.or_else(|| self.partition(tag, ticket, &args)) else {
             let why = "the arguments do not fit the request".to_string();
             return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
         };
@@ -588,9 +617,9 @@ impl<S: Sock> Client<S> {
                 );
                 return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
             }
-            To::Leader => self.first_up(role, partition, self.preferred[usize::from(role)], now),
+            To::Leader => self.first_up(role, partition, preferred, now),
             _ if resend => {
-                let last = self.node(role, self.preferred[usize::from(role)], partition);
+                let last = self.node(role, preferred, partition);
                 if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition, now) }
             }
             _ => self.next_up(role, partition, now),
@@ -605,7 +634,7 @@ impl<S: Sock> Client<S> {
         let sent = remote.takes() && remote.waiting.is_empty() && !traced && self.thread.is_none();
         if sent {
             self.remote(node).stream.headed(&[], false);
-            self.write(number, tag, node, &args);
+            self.write(ticket, tag, node, &args);
         }
         let fresh = Pending {
             token,
@@ -623,44 +652,73 @@ impl<S: Sock> Client<S> {
             deadline,
             retry_at: None,
         };
-        self.queue(fresh);
+        self.windows[index].queue(fresh);
         if resend {
-            self.repeat_later(number, now);
+            self.repeat_later(ticket, now);
         }
         if !sent {
-            self.send(number);
+            self.send(ticket);
         }
     }
 
     /// Has a request repeated if its answer is late. A long one may take longer, and costs more to repeat.
-    fn repeat_later(&mut self, number: u64, now: Duration) {
-        let usual_ns = self.usual_ns;
-        let Some(pending) = self.pending_mut(number) else { return };
+    fn repeat_later(&mut self, ticket: Ticket, now: Duration) {
+        let usual_ns = self.windows[ticket.window].usual_ns;
+        let Some(pending) = self.pending_mut(ticket) else { return };
         // Multiplying a `Duration` costs a division.
         let travel = (nanos(PER_BYTE) * pending.args.len() as u64)
             .min(nanos(pending.deadline.saturating_sub(now)) / 2);
         let patience = nanos(RETRY_AFTER).max(4 * usual_ns) << pending.repeats.min(4);
-        self.retry_at(number, now + Duration::from_nanos(patience.max(travel)));
+        self.retry_at(ticket, now + Duration::from_nanos(patience.max(travel)));
     }
 
-    /// The number of the next request.
-    fn next_number(&self) -> u64 {
-        self.first + self.pending.len() as u64
+    /// The window of the requests that go to a node.
+    #[inline]
+    fn window_of(&self, node: u32) -> usize {
+        shard_of(NodeIndex(node), self.windows.len() as u32) as usize
     }
 
-    /// Gives a request the next number.
-    #[inline(always)]
-    fn queue(&mut self, pending: Pending) {
-        self.alarms.push((pending.deadline, self.next_number(), Alarm::Deadline));
-        self.pending.push_back(Some(pending));
+    /// The request that a node knows by this number.
+    #[inline]
+    fn ticket(&self, node: u32, number: u64) -> Ticket {
+        Ticket { window: self.window_of(node), number }
+    }
+
+    /// The requests of a window, completed ones included.
+    fn tickets(&self, window: usize) -> impl Iterator<Item = Ticket> + use<S> {
+        let numbers = self.windows[window].first..self.windows[window].next_number();
+        numbers.map(move |number| Ticket { window, number })
+    }
+
+    /// The same for all windows.
+    fn all_tickets(&self) -> impl Iterator<Item = Ticket> + use<S> {
+        Vec::from_iter((0..self.windows.len()).map(|window| self.tickets(window))).into_iter().flatten()
+    }
+
+    /// The nodes that the requests of a window go to.
+    fn remotes_of(&self, window: usize) -> impl Iterator<Item = &Remote<S>> {
+        self.remotes.iter().skip(window).step_by(self.windows.len()).flatten()
+    }
+
+    /// The shard that takes a request of a sharded protocol, or why there is none.
+    fn shard(&self, tag: u16, args: &[u8]) -> Result<u32, String> {
+        let kind = self.kinds[usize::from(tag)].as_ref().expect("a known request");
+        let shards = self.layout.roles[usize::from(kind.role)].partitions;
+        match kind.route.and_then(|route| route(Req { session: 0, number: 0 }, &mut Reader::new(args))) {
+            None => Err("the request has no key (see `Machine::key`), so no shard takes it".into()),
+            Some(shard) if kind.is_per_shard && shard >= shards.into() => {
+                Err(format!("there is no shard {shard}: the deployment has {shards}, counted from 0"))
+            }
+            Some(route) => Ok(partition_of(route, shards)),
+        }
     }
 
     /// The partition that takes a request, at whichever instance; `None` if the arguments are malformed.
-    fn partition(&self, tag: u16, number: u64, args: &[u8]) -> Option<u32> {
+    fn partition(&self, tag: u16, Ticket { window, number }: Ticket, args: &[u8]) -> Option<u32> {
         let kind = self.kinds[usize::from(tag)].as_ref().expect("a known request");
         let Some(by) = kind.route else { return Some(0) };
         let partitions = self.layout.roles[usize::from(kind.role)].partitions;
-        let by = by(Req { session: self.session, number }, &mut Reader::new(args))?;
+        let by = by(Req { session: self.windows[window].session, number }, &mut Reader::new(args))?;
         Some(partition_of(by, partitions))
     }
 
@@ -670,8 +728,10 @@ impl<S: Sock> Client<S> {
 
     /// The instances in turn, as far as they are there.
     fn next_up(&mut self, role: u16, partition: u32, now: Duration) -> u32 {
-        self.turn = self.turn.wrapping_add(1);
-        self.first_up(role, partition, self.turn, now)
+        let window = self.window_of(partition);
+        let turn = self.windows[window].turn.wrapping_add(1);
+        self.windows[window].turn = turn;
+        self.first_up(role, partition, turn, now)
     }
 
     /// From an instance on, the first that is heard; or else connected; or else has a seat.
@@ -695,51 +755,53 @@ impl<S: Sock> Client<S> {
         self.remotes[node as usize].as_mut().expect("clients know the nodes that take requests")
     }
 
-    fn pending_mut(&mut self, number: u64) -> Option<&mut Pending> {
-        let at = number.checked_sub(self.first)?;
-        self.pending.get_mut(at as usize)?.as_mut()
+    #[inline(always)]
+    fn pending_mut(&mut self, ticket: Ticket) -> Option<&mut Pending> {
+        self.windows[ticket.window].slot(ticket.number)?.as_mut()
     }
 
     /// Sends a request that keeps its arguments, or lets it wait for its node.
-    fn send(&mut self, number: u64) {
-        let Some(pending) = self.pending_mut(number) else { return };
+    fn send(&mut self, ticket @ Ticket { window, number }: Ticket) {
+        let session = self.windows[window].session;
+        let Some(pending) = self.pending_mut(ticket) else { return };
         let (node, tag, traced, tries) = (pending.node, pending.tag, pending.traced, pending.tries);
         let args = pending.args.clone();
         let remote = self.remote(node);
         if !remote.takes() || !remote.waiting.is_empty() {
             return remote.waiting.push(number);
         }
-        let cause = traced
-            .map(|first| Cause { trace: u128::from(self.session) << 64 | u128::from(first.get()), span: 0 });
+        let cause =
+            traced.map(|first| Cause { trace: u128::from(session) << 64 | u128::from(first.get()), span: 0 });
         let Some(head) = self.head(node, cause) else {
             let name = &self.remote(node).name;
             let why = format!(
                 "{name} does not accept speculative requests: wait for a barrier before you send it a request"
             );
             let outcome = if tries == 0 { CallError::NotSent(why) } else { CallError::Unknown(why) };
-            return self.complete(number, Err(outcome));
+            return self.complete(ticket, Err(outcome));
         };
         if let Some(thread) = &mut self.thread {
             // It was redirected from there, and is to be watched on.
             thread.unsure.remove(&(number, node));
         }
         self.remote(node).stream.headed(&head, false);
-        self.write(number, tag, node, &args);
-        self.pending_mut(number).expect("seen above").sent = true;
+        self.write(ticket, tag, node, &args);
+        self.pending_mut(ticket).expect("seen above").sent = true;
     }
 
     /// Sends what waits for a node, as far as it takes that.
     fn send_waiting(&mut self, node: u32) {
         for number in std::mem::take(&mut self.remote(node).waiting) {
-            if self.pending_mut(number).is_some_and(|p| p.node == node && !p.sent) {
-                self.send(number);
+            let ticket = self.ticket(node, number);
+            if self.pending_mut(ticket).is_some_and(|p| p.node == node && !p.sent) {
+                self.send(ticket);
             }
         }
     }
 
     #[inline]
-    fn write(&mut self, number: u64, tag: u16, node: u32, args: &Bytes) {
-        let (low, soft) = (self.first, FRAME.min(self.frame_bytes));
+    fn write(&mut self, Ticket { window, number }: Ticket, tag: u16, node: u32, args: &Bytes) {
+        let (low, soft) = (self.windows[window].first, FRAME.min(self.frame_bytes));
         let remote = self.remote(node);
         let stream = &mut remote.stream;
         if stream.open_len() > 0 && stream.open_len() + args.len() + 64 > soft {
@@ -762,23 +824,24 @@ impl<S: Sock> Client<S> {
     }
 
     #[inline(always)]
-    fn complete(&mut self, number: u64, outcome: Result<Bytes, CallError<Bytes>>) {
-        let Some(&mut Pending { token, watched, .. }) = self.pending_mut(number) else { return };
+    fn complete(&mut self, ticket: Ticket, outcome: Result<Bytes, CallError<Bytes>>) {
+        let Some(&mut Pending { token, watched, .. }) = self.pending_mut(ticket) else { return };
         if watched {
             self.tell(
-                number,
+                ticket,
                 if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) { HEARD } else { LEFT },
             );
         }
-        self.pending[(number - self.first) as usize] = None;
-        self.advance_window();
+        let window = &mut self.windows[ticket.window];
+        window.pending[(ticket.number - window.first) as usize] = None;
+        window.advance();
         self.open -= 1;
         self.done.push(Completion { token, outcome });
     }
 
     /// Tells the node that watches a request what became of it. The word follows the request, also over another connection.
-    fn tell(&mut self, number: u64, word: u16) {
-        let Some(node) = self.pending_mut(number).filter(|p| p.watched && p.sent).map(|p| p.node) else {
+    fn tell(&mut self, ticket @ Ticket { number, .. }: Ticket, word: u16) {
+        let Some(node) = self.pending_mut(ticket).filter(|p| p.watched && p.sent).map(|p| p.node) else {
             return;
         };
         let thread = self.thread.as_mut().filter(|_| word == HEARD);
@@ -793,7 +856,7 @@ impl<S: Sock> Client<S> {
         if self.remote(node).boot.is_some() {
             // It rests on nothing, and is not traced.
             self.remote(node).stream.headed(&[], false);
-            self.write(number, word, node, &Bytes::new());
+            self.write(self.ticket(node, number), word, node, &Bytes::new());
             // A node takes a frame whole, and is to hear this before what follows.
             if word == LEFT {
                 self.remote(node).stream.close(false);
@@ -803,26 +866,10 @@ impl<S: Sock> Client<S> {
 
     /// Gives up the watched requests for whose tokens nobody waits any more.
     pub fn abandon(&mut self, unwanted: impl Fn(u64) -> bool) {
-        for number in self.first..self.next_number() {
-            if self.pending_mut(number).is_some_and(|p| p.watched && unwanted(p.token)) {
-                self.complete(number, Err(CallError::Unknown("nobody waits for it".into())));
+        for ticket in self.all_tickets() {
+            if self.pending_mut(ticket).is_some_and(|p| p.watched && unwanted(p.token)) {
+                self.complete(ticket, Err(CallError::Unknown("nobody waits for it".into())));
             }
-        }
-    }
-
-    /// Ends what was asked under a number: no answer to it counts any more.
-    fn take_out(&mut self, number: u64) -> Option<Pending> {
-        let at = number.checked_sub(self.first)?;
-        let pending = self.pending.get_mut(at as usize)?.take()?;
-        self.advance_window();
-        Some(pending)
-    }
-
-    #[inline]
-    fn advance_window(&mut self) {
-        while let Some(None) = self.pending.front() {
-            self.pending.pop_front();
-            self.first += 1;
         }
     }
 

@@ -180,7 +180,7 @@ impl<O: Outside> Host<O> {
             Who::Node(from) => {
                 // Earlier versions greet with all that they know of their seat.
                 let seat = hello.seat.greeting(from);
-                if from == config.me || from as usize >= self.peers.len() {
+                if from == config.me || self.peers.get(from as usize).is_none_or(|peer| peer.foreign) {
                     return Err(Refusal::Malformed);
                 }
                 if from < config.me || seat.entry(from) > config.directory.entry(from) {

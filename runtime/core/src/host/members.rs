@@ -82,10 +82,13 @@ impl<O: Outside> Host<O> {
         for seat in changed {
             match seat == me {
                 true => left = self.config.directory.is_absent(me),
+                false if self.peers[seat as usize].foreign => {}
                 false => self.reseat(seat, now),
             }
         }
-        for (peer, state) in (0..).zip(&mut self.peers).filter(|(_, state)| state.link.is_none()) {
+        for (peer, state) in
+            (0..).zip(&mut self.peers).filter(|(_, state)| state.link.is_none() && !state.foreign)
+        {
             state.dial_at = state.dial_at.or(self.config.dials(peer).then_some(now));
         }
         self.ready |= self.has_met_all();

@@ -50,7 +50,8 @@ pub use trace::{Input, Span};
 
 use crate::id::Req;
 use crate::node::{
-    Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow, fate_of, votes,
+    Batch, Broken, Layout, Node, NodeIndex, Outbox, Protocol, Seat, TickArgs, TimerRow, fate_of, shard_of,
+    votes,
 };
 use crate::session::Fate;
 use crate::session::directory::Directory;
@@ -442,8 +443,10 @@ struct Peer {
     backoff: Duration,
     /// Why the two have not talked since they last did, if one of them has said why.
     refusal: Option<String>,
-    /// Its seat is empty.
+    /// Its member slot is empty, or it is `foreign`.
     absent: bool,
+    /// It belongs to another shard, so the two nodes never connect.
+    foreign: bool,
     /// How far its clock was ahead of this node's when they last met, if it said so.
     ahead_ms: Option<i64>,
 }
@@ -646,10 +649,13 @@ impl<O: Outside> Host<O> {
         now: Duration,
     ) -> Result<Host<O>, O::Error> {
         let (me, nodes) = (config.me, config.names.len() as u32);
+        let shard = |number| shard_of(NodeIndex(number), node.shards());
         let peer = |peer: u32| {
-            let absent = config.directory.is_absent(peer);
+            let foreign = shard(peer) != shard(me);
+            let absent = foreign || config.directory.is_absent(peer);
             let life = config.met.get(&peer).copied().unwrap_or_default();
-            Peer { dial_at: config.dials(peer).then_some(now), absent, life, ..Peer::default() }
+            let dial_at = (!foreign && config.dials(peer)).then_some(now);
+            Peer { dial_at, absent, foreign, life, ..Peer::default() }
         };
         let peers: Vec<Peer> = (0..nodes).map(peer).collect();
         let alone = (0..nodes).all(|peer| peer == me || peers[peer as usize].absent);
@@ -1045,6 +1051,12 @@ impl<O: Outside> Host<O> {
     fn connection(&self, peer: u32) -> Option<&Link<O::Sock>> {
         let number = self.peers[peer as usize].link?;
         self.links[number].as_deref().filter(|link| link.with == With::Node(peer))
+    }
+
+    /// The other nodes that this one may connect to: all of its shard.
+    pub fn peers(&self) -> impl Iterator<Item = NodeIndex> {
+        let others = (0..).zip(&self.peers).filter(|(node, peer)| *node != self.config.me && !peer.foreign);
+        others.map(|(node, _)| NodeIndex(node))
     }
 
     /// What another node is to this one.

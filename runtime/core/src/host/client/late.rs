@@ -1,6 +1,6 @@
 //! What does not come: broken connections, dead nodes, deadlines, retries.
 
-use super::{Alarm, CallError, Client, LEFT, Pending, Phase, Remote, SILENT};
+use super::{Alarm, CallError, Client, LEFT, Pending, Phase, Remote, SILENT, Ticket};
 use crate::host::conn::Sock;
 use crate::node::NodeIndex;
 use std::time::Duration;
@@ -39,36 +39,46 @@ impl<S: Sock> Client<S> {
     /// No answer is to be expected to some of the requests that were sent to a node.
     fn cut_off(&mut self, node: usize, now: Duration, which: impl Fn(&Pending) -> bool) {
         let name = self.remote(node as u32).name.clone();
-        for number in self.first..self.first + self.pending.len() as u64 {
-            let Some(pending) = self.pending_mut(number) else { continue };
+        for ticket in self.tickets(self.window_of(node as u32)) {
+            let Some(pending) = self.pending_mut(ticket) else { continue };
             if pending.node != node as u32 || !pending.sent || !which(pending) {
                 continue;
             }
             if pending.resend {
-                self.retry_at(number, now);
+                self.retry_at(ticket, now);
             } else {
                 let why = format!("the connection to {name} broke before a response arrived");
-                self.complete(number, Err(CallError::Unknown(why)));
+                self.complete(ticket, Err(CallError::Unknown(why)));
             }
         }
     }
 
-    /// Deadlines, retries, signs of life. Call it when [`Client::next_alarm`] has come.
-    pub fn alarms(&mut self, now: Duration) {
-        while let Some(first @ (at, number, alarm)) = self.alarms.first() {
+    /// The deadlines and retries of a window.
+    #[inline]
+    fn window_alarms(&mut self, window: usize, now: Duration) {
+        while let Some(first @ (at, number, alarm)) = self.windows[window].alarms.first() {
+            let ticket = Ticket { window, number };
             let meant = |p: &mut Pending| alarm == Alarm::Deadline || p.retry_at == Some(at);
-            let stale = !self.pending_mut(number).is_some_and(meant);
+            let stale = !self.pending_mut(ticket).is_some_and(meant);
             if !stale && at > now {
                 break;
             }
-            self.alarms.remove(first, self.first);
+            let oldest = self.windows[window].first;
+            self.windows[window].alarms.remove(first, oldest);
             if stale {
                 continue;
             }
             match alarm {
-                Alarm::Deadline => self.expire(number),
-                Alarm::Retry => self.retry(number, now),
+                Alarm::Deadline => self.expire(ticket),
+                Alarm::Retry => self.retry(ticket, now),
             }
+        }
+    }
+
+    /// Deadlines, retries, heartbeats. Call it when [`Client::next_alarm`] has come.
+    pub fn alarms(&mut self, now: Duration) {
+        for window in 0..self.windows.len() {
+            self.window_alarms(window, now);
         }
         if now < self.house_at {
             return;
@@ -78,11 +88,14 @@ impl<S: Sock> Client<S> {
         self.ask_barriers();
         let time =
             self.epoch.filter(|_| self.numbers_tell_time).map_or(0, |epoch| (epoch + now).as_micros() as u64);
-        self.lags = self.next_number() + super::MOST_LAG_US < time;
+        for window in &mut self.windows {
+            window.lags = window.next_number() + super::MOST_LAG_US < time;
+        }
         for node in 0..self.remotes.len() {
+            let oldest = self.windows[self.window_of(node as u32)].first;
             let Some(remote) = &mut self.remotes[node] else { continue };
             // It may be down for weeks.
-            remote.waiting.retain(|number| *number >= self.first);
+            remote.waiting.retain(|number| *number >= oldest);
             let Some(conn) = &mut remote.conn else { continue };
             if now.saturating_sub(conn.last_heard) > SILENT {
                 remote.problem = Some("silent for too long".into());
@@ -104,26 +117,28 @@ impl<S: Sock> Client<S> {
     /// A node has missed a sign of life: what was sent there for the first time is repeated now. Its patience went by what answers took, and
     /// those were late for the same reason, perhaps.
     fn hasten(&mut self, node: u32, now: Duration) {
-        for number in self.first..self.next_number() {
-            if self.pending_mut(number).is_some_and(|p| p.node == node && p.resend && p.sent && p.tries == 0)
+        for ticket in self.tickets(self.window_of(node)) {
+            if self.pending_mut(ticket).is_some_and(|p| p.node == node && p.resend && p.sent && p.tries == 0)
             {
-                self.retry_at(number, now);
+                self.retry_at(ticket, now);
             }
         }
     }
 
-    fn expire(&mut self, number: u64) {
-        let Some(pending) = self.pending_mut(number) else { return };
+    fn expire(&mut self, ticket: Ticket) {
+        let Some(pending) = self.pending_mut(ticket) else { return };
         let (tries, node) = (pending.tries, pending.node);
         // Whoever redirects a request that may not be repeated has not done it.
         let perhaps_done = pending.sent || pending.resend && tries > 0;
         if !pending.resend {
             let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
             let role = usize::from(seat.role);
-            self.preferred[role] = (seat.instance + 1) % self.layout.roles[role].instances;
+            self.windows[ticket.window].preferred[role] =
+                (seat.instance + 1) % self.layout.roles[role].instances;
         }
         // Another node than the one that was asked may have had the answer.
-        let away = self.remotes.iter().flatten().filter(|remote| remote.phase != Phase::Up && !remote.absent);
+        let away =
+            self.remotes_of(ticket.window).filter(|remote| remote.phase != Phase::Up && !remote.absent);
         let away: Vec<&str> = away.map(|remote| &remote.name[..]).collect();
         let several = away.len() > 1;
         let away =
@@ -153,18 +168,18 @@ impl<S: Sock> Client<S> {
                 CallError::NotSent(format!("{name} could not be reached: {problem}{away}"))
             }
         };
-        self.complete(number, Err(outcome));
+        self.complete(ticket, Err(outcome));
     }
 
     /// Has a request repeated at a time, and not at another that was meant before.
-    pub(super) fn retry_at(&mut self, number: u64, at: Duration) {
-        let Some(pending) = self.pending_mut(number) else { return };
+    pub(super) fn retry_at(&mut self, ticket: Ticket, at: Duration) {
+        let Some(pending) = self.pending_mut(ticket) else { return };
         pending.retry_at = Some(at);
-        self.alarms.push((at, number, Alarm::Retry));
+        self.windows[ticket.window].alarms.push((at, ticket.number, Alarm::Retry));
     }
 
-    fn retry(&mut self, number: u64, now: Duration) {
-        let Some(pending) = self.pending_mut(number) else { return };
+    fn retry(&mut self, ticket: Ticket, now: Duration) {
+        let Some(pending) = self.pending_mut(ticket) else { return };
         let (tag, was_sent, node, named) = (pending.tag, pending.sent, pending.node, pending.named);
         if was_sent && !pending.resend {
             return;
@@ -180,22 +195,22 @@ impl<S: Sock> Client<S> {
             let stays = kind.by || named == Some(seat.instance);
             let next = if stays { node } else { others.clone().find(up).unwrap_or(node) };
             if next != node {
-                self.tell(number, LEFT);
+                self.tell(ticket, LEFT);
             }
-            let pending = self.pending_mut(number).expect("seen above");
+            let pending = self.pending_mut(ticket).expect("seen above");
             pending.node = next;
             pending.tries += u32::from(was_sent);
             pending.repeats += u32::from(was_sent);
             pending.sent = false;
         }
-        self.send(number);
-        self.repeat_later(number, now);
+        self.send(ticket);
+        self.repeat_later(ticket, now);
     }
 
     /// When [`Client::alarms`] must be called next, or [`Client::dials`].
     pub fn next_alarm(&self) -> Duration {
         let mut at = self.house_at;
-        if let Some((alarm, ..)) = self.alarms.first() {
+        for (alarm, ..) in self.windows.iter().filter_map(|window| window.alarms.first()) {
             at = at.min(alarm);
         }
         for remote in self.remotes.iter().flatten() {

@@ -160,9 +160,9 @@ impl<S: Sock> Client<S> {
         for (number, node) in std::mem::take(&mut thread.unsure).into_keys() {
             self.tell_node(node, number, LEFT);
         }
-        for number in self.first..self.next_number() {
+        for ticket in self.all_tickets() {
             let why = "an earlier response was rolled back".to_string();
-            self.complete(number, Err(CallError::Unknown(why)));
+            self.complete(ticket, Err(CallError::Unknown(why)));
         }
     }
 

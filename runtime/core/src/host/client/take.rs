@@ -1,6 +1,8 @@
 //! What nodes say to a client: handshakes, answers, redirects.
 
-use super::{ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, nanos};
+use super::{
+    ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, Ticket, nanos,
+};
 use crate::host::conn::{Fill, Sock};
 use crate::node::NodeIndex;
 use crate::session::attach;
@@ -15,6 +17,7 @@ use std::time::Duration;
 impl<S: Sock> Client<S> {
     /// A node's socket is ready.
     pub fn ready(&mut self, node: usize, now: Duration) {
+        let session = self.windows[self.window_of(node as u32)].session;
         let Some(remote) = &mut self.remotes[node] else { return };
         let Some(conn) = &mut remote.conn else { return };
         if remote.phase == Phase::Dialled {
@@ -28,10 +31,10 @@ impl<S: Sock> Client<S> {
                         at: 0,
                         seat: Default::default(),
                         extent: Default::default(),
-                        from: Who::Client(self.session),
+                        from: Who::Client(session),
                         to: node as u32,
                         incarnation: 0,
-                        boot: self.session,
+                        boot: session,
                         peer_boot: remote.boot.unwrap_or(0),
                         received: remote.stream.received(),
                     };
@@ -121,7 +124,8 @@ impl<S: Sock> Client<S> {
                             if let Some(payload) = remote.stream.whole(&header, payload) {
                                 let payload = payload.into_owned();
                                 self.rests_on(node, rests);
-                                self.replies(&payload, now).map_err(|e| e.to_string())?;
+                                self.replies(self.window_of(node as u32), &payload, now)
+                                    .map_err(|e| e.to_string())?;
                             }
                         }
                         Accept::Duplicate => {}
@@ -149,7 +153,7 @@ impl<S: Sock> Client<S> {
     }
 
     fn welcomed(&mut self, node: usize, welcome: Welcome, now: Duration) -> Result<(), String> {
-        let session = self.session;
+        let session = self.windows[self.window_of(node as u32)].session;
         let remote = self.remotes[node].as_mut().expect("it answered");
         if remote.last_boot.is_some_and(|boot| boot != welcome.boot) {
             if welcome.incarnation <= remote.incarnation {
@@ -181,33 +185,35 @@ impl<S: Sock> Client<S> {
     }
 
     /// Number, tag, kind, length and content of each answer.
-    fn replies(&mut self, payload: &[u8], now: Duration) -> Result<(), WireError> {
+    fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
         let mut input = Reader::new(payload);
         while !input.rest().is_empty() {
             let number = u64::from_le_bytes(input.take(8)?.try_into().expect("eight bytes"));
+            let ticket = Ticket { window, number };
             let _tag = input.take(2)?;
             let kind = input.take(1)?[0];
             let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
             let content = input.take_bytes(len as usize)?;
             match kind {
                 0 => {
-                    if let Some(pending) = self.pending_mut(number) {
+                    if let Some(pending) = self.pending_mut(ticket) {
                         let (tag, node, tries) = (pending.tag, pending.node, pending.tries);
                         let took = nanos(now).saturating_sub(nanos(pending.since));
-                        self.usual_ns = (7 * self.usual_ns + took) / 8;
+                        let usual_ns = &mut self.windows[window].usual_ns;
+                        *usual_ns = (7 * *usual_ns + took) / 8;
                         if tries > 0 {
                             // Whoever it went to last seems to be in charge.
                             self.prefer(tag, node);
                         }
                     }
-                    self.complete(number, Ok(content));
+                    self.complete(ticket, Ok(content));
                 }
-                1 => self.complete(number, Err(CallError::Refused(content))),
+                1 => self.complete(ticket, Err(CallError::Refused(content))),
                 2 => {
                     let instance = u32::from_le_bytes(
                         content[..].try_into().map_err(|_| WireError::Invalid("redirect"))?,
                     );
-                    self.redirected(number, instance, now);
+                    self.redirected(ticket, instance, now);
                 }
                 _ => return Err(WireError::Invalid("answer")),
             }
@@ -219,27 +225,30 @@ impl<S: Sock> Client<S> {
         let role = self.kinds[usize::from(tag)].as_ref().expect("a known request").role;
         let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
         if seat.role == role {
-            self.preferred[usize::from(role)] = seat.instance;
+            let window = self.window_of(node);
+            self.windows[window].preferred[usize::from(role)] = seat.instance;
         }
     }
 
     /// A request that may be repeated goes on under its number: a late answer to it is still one. Any other ends here
     /// and is asked anew, so that however often a redirect comes, from whomever, it is followed once.
-    fn redirected(&mut self, mut number: u64, instance: u32, now: Duration) {
-        let Some(pending) = self.pending_mut(number) else { return };
+    fn redirected(&mut self, mut ticket: Ticket, instance: u32, now: Duration) {
+        let Some(pending) = self.pending_mut(ticket) else { return };
         let (tag, asked, resend) = (pending.tag, pending.node, pending.resend);
-        self.tell(number, HEARD);
+        self.tell(ticket, HEARD);
         if !resend {
-            let pending = self.take_out(number).expect("seen above");
-            number = self.next_number();
-            self.queue(pending);
+            let window = &mut self.windows[ticket.window];
+            let pending = window.slot(ticket.number).and_then(Option::take).expect("seen above");
+            window.advance();
+            ticket.number = window.next_number();
+            window.queue(pending);
         }
-        let args = self.pending_mut(number).expect("queued").args.clone();
+        let args = self.pending_mut(ticket).expect("queued").args.clone();
         let role = self.kinds[usize::from(tag)].as_ref().expect("a known request").role;
         let last = self.layout.roles[usize::from(role)].instances - 1;
-        let partition = self.partition(tag, number, &args).expect("they fitted before");
+        let partition = self.partition(tag, ticket, &args).expect("they fitted before");
         let node = self.node(role, instance.min(last), partition);
-        let pending = self.pending_mut(number).expect("queued");
+        let pending = self.pending_mut(ticket).expect("queued");
         (pending.node, pending.sent) = (node, false);
         pending.tries += 1;
         // Whoever redirects may not have noticed yet that the other one is dead.
@@ -247,8 +256,8 @@ impl<S: Sock> Client<S> {
             pending.tries > QUICK_REDIRECTS || node == asked || self.remote(node).phase != Phase::Up;
         self.prefer(tag, node);
         match patient {
-            true => self.retry_at(number, now + REDIRECT_PAUSE),
-            false => self.send(number),
+            true => self.retry_at(ticket, now + REDIRECT_PAUSE),
+            false => self.send(ticket),
         }
     }
 }

@@ -1,0 +1,68 @@
+//! The requests of one session. A client has one window, or one for each shard of a sharded protocol.
+
+use super::Pending;
+use super::alarms::{Alarm, Alarms};
+use crate::sessions::REMEMBERED;
+use std::collections::VecDeque;
+
+/// Identifies a request within its client.
+#[derive(Clone, Copy)]
+pub(super) struct Ticket {
+    pub window: usize,
+    pub number: u64,
+}
+
+pub(super) struct Window {
+    pub session: u64,
+    /// The first has number `first`.
+    pub pending: VecDeque<Option<Pending>>,
+    pub first: u64,
+    /// Whether numbers tell the time, and are more than [`MOST_LAG_US`](super::MOST_LAG_US) behind it.
+    pub lags: bool,
+    /// The moving average of the response time.
+    pub usual_ns: u64,
+    pub alarms: Alarms,
+    /// By role: the instance that last seemed to be the leader.
+    pub preferred: Vec<u32>,
+    pub turn: u32,
+}
+
+impl Window {
+    pub fn new(session: u64, preferred: Vec<u32>, turn: u32) -> Window {
+        let (pending, alarms) = Default::default();
+        Window { session, pending, first: 1, lags: false, usual_ns: 0, alarms, preferred, turn }
+    }
+
+    pub fn next_number(&self) -> u64 {
+        self.first + self.pending.len() as u64
+    }
+
+    /// Gives a request the next number.
+    #[inline(always)]
+    pub fn queue(&mut self, pending: Pending) {
+        self.alarms.push((pending.deadline, self.next_number(), Alarm::Deadline));
+        self.pending.push_back(Some(pending));
+    }
+
+    #[inline(always)]
+    pub fn slot(&mut self, number: u64) -> Option<&mut Option<Pending>> {
+        self.pending.get_mut(number.checked_sub(self.first)? as usize)
+    }
+
+    /// Drops the completed requests at the front.
+    #[inline]
+    pub fn advance(&mut self) {
+        while let Some(None) = self.pending.front() {
+            self.pending.pop_front();
+            self.first += 1;
+        }
+    }
+
+    /// See [`Client::is_far_ahead`](super::Client::is_far_ahead).
+    #[inline]
+    pub fn is_far_ahead(&self) -> bool {
+        self.lags && !self.pending.is_empty()
+            || self.pending.len() as u64 >= REMEMBERED
+                && self.pending.front().and_then(Option::as_ref).is_some_and(|oldest| oldest.resend)
+    }
+}
