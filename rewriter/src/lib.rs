@@ -21,8 +21,8 @@
 //!
 //! Decoupling moves some rules of a role into a part ([`Cut`]): [`independent()`], [`functional()`], [`monotone()`],
 //! [`echo()`], [`in_order()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`] and [`hoist`].
-//! The result is an ordinary protocol,
-//! whose source locations are those of its canonical text. Each rewrite checks all of its preconditions again.
+//! Partitioning divides a role by a key ([`cohash`], [`partial`]), and [`shard`] runs copies of the whole protocol.
+//! The result is an ordinary protocol, whose source locations are those of its canonical text. Each rewrite checks all of its preconditions again.
 //!
 //! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
 //! This crate runs nothing: `anabranch-verifier` compares a result with its original in a bounded scope.
@@ -50,6 +50,7 @@ mod obligations;
 pub mod partial;
 pub mod plan;
 pub mod routing;
+pub mod shard;
 pub mod split;
 pub mod state_machine;
 mod substitute;

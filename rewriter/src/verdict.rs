@@ -110,6 +110,24 @@ pub enum Assumption {
     Other(String),
 }
 
+const COMMUTE: &str = "requests with different keys commute";
+
+impl Assumption {
+    /// What [`shard`](crate::shard) assumes of a key. It is [`Assumption::Other`], because a new variant would break programs that match on
+    /// this type.
+    pub fn commute(key: &str) -> Assumption {
+        Assumption::Other(format!(
+            "{COMMUTE}, where the key is {key}: the original is linearizable, and a response depends only on requests with the same key. \
+             Shards also crash separately, and each has its own clocks"
+        ))
+    }
+
+    /// Whether it is an [`Assumption::commute`].
+    pub fn is_commute(&self) -> bool {
+        matches!(self, Assumption::Other(text) if text.starts_with(COMMUTE))
+    }
+}
+
 impl fmt::Display for Assumption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,5 +1,5 @@
-//! What is checked in is what the plans give: every `*.plan.toml` under `protocols` and `benches/paper` is applied to the
-//! protocol of that name in its folder and compared with the `.rs` and `.toml` beside it. `ANABRANCH_UPDATE=1` writes them.
+//! What is checked in is what the plans give: every `*.plan.toml` under `protocols`, `benches/paper` and `examples/raft` is applied to the
+//! protocol of that name in its crate and compared with the `.rs` and `.toml` beside it. `ANABRANCH_UPDATE=1` writes them.
 
 use anabranch_rewriter::plan;
 use std::fs;
@@ -41,6 +41,7 @@ fn plans_give_what_is_checked_in() {
     let mut all = Vec::new();
     files(&root, &mut all);
     files(&root.join("../benches/paper/src"), &mut all);
+    files(&root.join("../examples/raft/tests"), &mut all);
     let plans: Vec<&PathBuf> = all.iter().filter(|p| p.to_string_lossy().ends_with(".plan.toml")).collect();
     assert!(!plans.is_empty());
     let mut stale = Vec::new();
@@ -49,7 +50,10 @@ fn plans_give_what_is_checked_in() {
         let shown = path.file_name().expect("a file").to_string_lossy();
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
-        let base = base(folder, plan.protocol.as_deref().expect("plans here name their protocol"));
+        let base = base(
+            &folder.with_file_name("src"),
+            plan.protocol.as_deref().expect("plans here name their protocol"),
+        );
         let derivation = crate::accepted::apply(&base, &plan).unwrap_or_else(|stuck| {
             let before = stuck.text.unwrap_or_default();
             panic!(

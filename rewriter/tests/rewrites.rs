@@ -16,6 +16,7 @@ mod partial;
 mod plan;
 mod relaxed;
 mod search;
+mod shard;
 mod state_machine;
 mod two_pc;
 

@@ -2,8 +2,8 @@
 
 use super::origin::in_source;
 use super::{Plan, Rewrite};
-use crate::analysis::fate;
-use crate::{Justification, Moved, Outcome, Refusal, cohash, cuts, hoist, naming, partial};
+use crate::analysis::{Against, fate};
+use crate::{Justification, Moved, Outcome, Refusal, cohash, cuts, hoist, naming, partial, shard};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
 use anabranch_lang::keys::{Keys, Span};
@@ -37,11 +37,13 @@ impl fmt::Display for Derivation {
             }
         }
         let p = &self.protocol;
+        let divided = if p.is_sharded() { " (sharded)" } else { " (partitioned)" };
         let role = |role: &Role| {
             let part = role.part_of.map_or(String::new(), |whole| format!(" of {}", p.role(whole).name));
-            format!("{}{part}{}", role.name, if role.partitioned { " (partitioned)" } else { "" })
+            format!("{}{part}{}", role.name, if role.partitioned { divided } else { "" })
         };
         let roles: Vec<String> = p.roles.iter().map(role).collect();
+        shard::consequences(p).iter().try_for_each(|sentence| writeln!(f, "   {sentence}"))?;
         writeln!(f, "{}: {}", p.name, roles.join(", "))
     }
 }
@@ -77,6 +79,14 @@ pub struct Stuck {
 /// The first step that is refused, with the rule that prevents it.
 pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
     let written: Vec<Rewrite> = plan.steps.iter().map(|step| step.rewrite.clone()).collect();
+    // The comparison of sharded protocols has no faults, so it would not test the other steps.
+    if let Some(step) =
+        written.iter().position(|step| step.name() == shard::NAME).filter(|_| written.len() > 1)
+    {
+        let against = Against::new("whole", base.place, "`shard` must be the only step of its plan")
+            .help("remove the other steps: more shards gain more than they would");
+        return Err(Stuck { step, text: None, refusal: against.refuse(shard::NAME) });
+    }
     let (steps, mut protocol) = in_turn(base, &written).or_else(|stuck| {
         let hoists = hoists(base, &written[..=stuck.step]);
         let all = [&hoists[..], &written].concat();
@@ -121,7 +131,7 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
 fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     let heads = steps.iter().flat_map(|step| match step {
         Rewrite::Naming(naming) => vec![naming.head.clone()],
-        Rewrite::Split(name, cut) if *name != hoist::NAME => {
+        Rewrite::Split(name, cut) if ![hoist::NAME, shard::NAME].contains(name) => {
             cut.heads.iter().map(|h| h.head.clone()).collect()
         }
         _ => Vec::new(),
@@ -137,6 +147,14 @@ fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
 
 /// Carries out one rewrite.
 pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
+    if p.is_sharded() {
+        let against = Against::new("whole", p.place, format!("`{}` is already sharded", p.name));
+        return Err(against.help("give its deployment more shards instead").refuse(rewrite.name()));
+    }
+    // No rule changes, so nothing below applies. In particular, responses stay `early`.
+    if let Some(wanted) = shard::Shard::of(rewrite) {
+        return shard::shard(p, &wanted);
+    }
     let mut done = match rewrite {
         Rewrite::Naming(wanted) => naming(p, wanted),
         // It separates no rules, so nothing below applies.

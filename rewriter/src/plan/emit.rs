@@ -5,6 +5,7 @@
 use super::auto::PARTITIONS;
 use super::{Derivation, Plan};
 use crate::Assumption;
+use anabranch_lang::ir::{Protocol, Role};
 use anabranch_lang::print::print_macro;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -44,6 +45,14 @@ pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
                 line(&text);
             }
         }
+    }
+    let consequences = crate::shard::consequences(&derivation.protocol);
+    if !consequences.is_empty() {
+        ["", "What sharding changes:", ""].into_iter().for_each(&mut line);
+        consequences
+            .iter()
+            .flat_map(|sentence| wrapped(&format!("- {sentence}"), 2))
+            .for_each(|text| line(&text));
     }
     if let Some(checked) = checked {
         line("");
@@ -88,7 +97,6 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
         false => "durability = \"off\"\n".into(),
     });
-    let planned = |role: &str| plan.roles.get(role).copied().unwrap_or_default();
     let instances = instances(derivation, plan);
     for role in &protocol.roles {
         let _ = match role.part_of {
@@ -97,7 +105,7 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
             Some(_) => continue,
         };
         if role.partitioned {
-            let _ = writeln!(out, "partitions = {}", planned(&role.name).partitions.unwrap_or(PARTITIONS));
+            let _ = writeln!(out, "partitions = {}", partitions(protocol, plan, role));
         }
     }
     let open: Vec<_> = protocol.params.iter().filter(|param| param.default.is_none()).collect();
@@ -114,4 +122,10 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
 pub fn instances(derivation: &Derivation, plan: &Plan) -> std::collections::BTreeMap<String, u32> {
     let planned = |role| plan.roles.get(&derivation.protocol.role(role).name)?.instances;
     derivation.protocol.permitted_instances(&Default::default(), |role| planned(role).unwrap_or(1))
+}
+
+/// The partitions of each instance of a role in the [`deployment`]. All roles of a sharded protocol have the same number.
+pub fn partitions(p: &Protocol, plan: &Plan, role: &Role) -> u32 {
+    let mut sizes = plan.roles.iter().filter(|(name, _)| p.is_sharded() || **name == role.name);
+    if role.partitioned { sizes.find_map(|(_, size)| size.partitions).unwrap_or(PARTITIONS) } else { 1 }
 }

@@ -40,10 +40,20 @@
 //! instances = 3
 //! partitions = 5
 //! ```
+//!
+//! `shard` is the only step of its plan. The `partitions` of any role give the number of shards.
+//!
+//! ```toml
+//! [[step]]
+//! rewrite = "shard"
+//! key = "log"                       # an argument of the requests; or "kv.key", for the commands of `machine kv`
+//! per_shard = ["stats"]             # requests without the key, which get a shard as their last argument
+//! ```
 
 use super::{Plan, Rewrite, Size, Step};
 use crate::cohash::Assume;
 use crate::cuts::{self, Costs};
+use crate::shard::{self, Shard};
 use crate::{Cut, Naming};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -112,6 +122,7 @@ struct RawStep {
     sequencer: Option<Spanned<String>>,
     general: Option<Spanned<bool>>,
     assume: Option<Spanned<Vec<Spanned<String>>>>,
+    per_shard: Option<Spanned<Vec<String>>>,
 }
 
 /// All rewrites, in words.
@@ -119,7 +130,7 @@ fn rewrites() -> String {
     let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
     let all: Vec<String> =
         ["`naming`".into(), "`hoist`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
-    format!("{} or `partial`", all.join(", "))
+    format!("{}, `partial` or `shard`", all.join(", "))
 }
 
 /// Reads a plan.
@@ -159,6 +170,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
         "hoist" => &["role", "move"],
         "cohash" => &["role", "key", "assume"],
         "partial" => &["role", "key", "sequencer"],
+        shard::NAME => &["key", "per_shard"],
         _ if matches!(split, Some((.., Costs::Time))) => &["role", "part", "move", "general"],
         _ if split.is_some() => &["role", "part", "move"],
         other => {
@@ -178,6 +190,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
         ("sequencer", raw.sequencer.as_ref().map(Spanned::span)),
         ("general", raw.general.as_ref().map(Spanned::span)),
         ("assume", raw.assume.as_ref().map(Spanned::span)),
+        ("per_shard", raw.per_shard.as_ref().map(Spanned::span)),
     ];
     for (name, span) in given {
         if let Some(span) = span
@@ -195,6 +208,10 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             )
         })
     };
+    if kind == shard::NAME {
+        let per_shard = raw.per_shard.map(Spanned::into_inner).unwrap_or_default();
+        return Ok(Step { rewrite: Shard { key: need(raw.key, "key")?, per_shard }.into(), place });
+    }
     let role = need(raw.role, "role")?;
     let rewrite = match kind {
         "naming" => Rewrite::Naming(Naming {
@@ -258,12 +275,15 @@ pub fn write(plan: &Plan) -> String {
     let _ = writeln!(out, "name = {}", quote(&plan.name));
     for step in &plan.steps {
         let rewrite = &step.rewrite;
-        let _ = writeln!(
-            out,
-            "\n[[step]]\nrewrite = {}\nrole = {}",
-            quote(rewrite.name()),
-            quote(rewrite.role())
-        );
+        let _ = writeln!(out, "\n[[step]]\nrewrite = {}", quote(rewrite.name()));
+        if let Some(Shard { key, per_shard }) = Shard::of(rewrite) {
+            let _ = writeln!(out, "key = {}", quote(&key));
+            if !per_shard.is_empty() {
+                let _ = writeln!(out, "per_shard = {}", toml::Value::from(per_shard));
+            }
+            continue;
+        }
+        let _ = writeln!(out, "role = {}", quote(rewrite.role()));
         match rewrite {
             Rewrite::Naming(naming) => {
                 let _ = writeln!(out, "head = {}", quote(&naming.head));

@@ -64,7 +64,7 @@ pub enum Rewrite {
     /// Gives what rules send an event of its own.
     Naming(crate::Naming),
     /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]). The name
-    /// [`crate::hoist::NAME`] only prepares the cut.
+    /// [`crate::hoist::NAME`] only prepares the cut, and [`crate::shard::NAME`] stands for a [`Shard`](crate::shard::Shard).
     Split(&'static str, crate::Cut),
     /// Partitions a role by a key.
     Cohash {
@@ -105,7 +105,7 @@ impl Rewrite {
             Rewrite::Partial { .. } => "partial",
         }
     }
-    /// The role that it changes.
+    /// The role that it changes; empty for `shard`, which changes all.
     pub fn role(&self) -> &str {
         match self {
             Rewrite::Naming(naming) => &naming.role,

@@ -4,6 +4,10 @@
 //! dividing the budget among the roles. Only roles that then limit the throughput, and cannot be partitioned, are split
 //! further: partitions share all of a role's work, while a split adds messages. The asymmetric rewrite is never chosen,
 //! because responses would wait for a further round trip.
+//!
+//! Sharding the whole protocol is a separate candidate, since it excludes all other steps.
+
+mod shards;
 
 use super::allocate::{self, Demand, Sharding};
 use super::auto::PARTITIONS;
@@ -43,17 +47,30 @@ pub enum Grant {
     Clocks,
     /// Partitions may crash separately.
     Crashes,
+    /// Requests with different keys commute, so the protocol may be [sharded](crate::shard).
+    Commute,
 }
 
 impl Grant {
     /// All of them, with the words that `--assume` takes.
-    pub const ALL: [(Grant, &'static str); 5] = [
+    pub const ALL: [(Grant, &'static str); 6] = [
         (Grant::Keys, "keys"),
         (Grant::Timers, "timers"),
         (Grant::Forget, "forget"),
         (Grant::Clocks, "clocks"),
         (Grant::Crashes, "crashes"),
+        (Grant::Commute, "commute"),
     ];
+
+    /// The grants that the words of `--assume` give. Shards share no fate or clock, so `commute` includes `crashes` and `clocks`.
+    pub fn named(words: &[String]) -> BTreeSet<Grant> {
+        let given = Grant::ALL.into_iter().filter(|(_, word)| words.iter().any(|given| given == word));
+        let included = |(grant, _)| match grant {
+            Grant::Commute => vec![grant, Grant::Clocks, Grant::Crashes],
+            _ => vec![grant],
+        };
+        given.flat_map(included).collect()
+    }
 
     /// The grant that an assumption needs, if any.
     pub fn of(assumption: &Assumption) -> Option<Grant> {
@@ -63,7 +80,7 @@ impl Grant {
             Assumption::Late { .. } => Some(Grant::Forget),
             Assumption::Clocks { .. } => Some(Grant::Clocks),
             Assumption::Crashes { .. } => Some(Grant::Crashes),
-            _ => None,
+            _ => assumption.is_commute().then_some(Grant::Commute),
         }
     }
 
@@ -204,11 +221,22 @@ impl<'a> Search<'a> {
 
     /// The original as it is deployed.
     pub fn original(&self) -> Prediction {
-        self.prediction(&self.unchanged())
+        match self.subject.base.is_sharded() {
+            true => self.with_shards(&self.subject.base, self.deployed_shards()),
+            false => self.prediction(&self.unchanged()),
+        }
     }
 
     /// The best plan within the limits.
     pub fn best(&self, limits: &Limits) -> Found {
+        self.or_sharded(self.best_by_role(limits), limits)
+    }
+
+    /// The best plan that splits and partitions single roles.
+    fn best_by_role(&self, limits: &Limits) -> Found {
+        if self.subject.base.is_sharded() {
+            return self.unchanged_found(BTreeSet::new());
+        }
         let mut withheld = BTreeSet::new();
         let mut all = Vec::from_iter(self.complete(self.start.clone(), limits, &mut withheld).map(Rc::new));
         let (mut beam, mut idle_rounds) = (all.clone(), 0);
@@ -251,15 +279,25 @@ impl<'a> Search<'a> {
                 assumptions.iter().filter_map(Grant::of).all(|grant| limits.grants.contains(&grant));
             is_granted.then(|| (plan, self.prediction(candidate), assumptions))
         });
-        let unchanged = || (self.plan(&self.unchanged()), self.original(), BTreeSet::new());
-        let (plan, prediction, assumptions) = accepted.next().unwrap_or_else(unchanged);
-        Found { plan, prediction, assumptions, withheld }
+        match accepted.next() {
+            Some((plan, prediction, assumptions)) => Found { plan, prediction, assumptions, withheld },
+            None => self.unchanged_found(withheld),
+        }
+    }
+
+    fn unchanged_found(&self, withheld: BTreeSet<BTreeSet<Grant>>) -> Found {
+        let (plan, prediction) = (self.plan(&self.unchanged()), self.original());
+        Found { plan, prediction, assumptions: BTreeSet::new(), withheld }
     }
 
     /// What is expected of a plan: with its own numbers of partitions, then with the best numbers for each budget that is large
     /// enough. `None` if the model cannot follow the plan.
     pub fn predict(&self, plan: &Plan, budgets: &[u32]) -> Option<(Prediction, Vec<Prediction>)> {
-        let steps = apply(&self.subject.base, plan).ok()?.steps.into_iter().map(|step| step.rewrite);
+        let derivation = apply(&self.subject.base, plan).ok()?;
+        if derivation.protocol.is_sharded() {
+            return Some(self.predict_shards(&derivation.protocol, plan, budgets));
+        }
+        let steps = derivation.steps.into_iter().map(|step| step.rewrite);
         let (partitionings, splits): (Vec<Rewrite>, Vec<Rewrite>) =
             steps.partition(|step| matches!(step, Rewrite::Cohash { .. } | Rewrite::Partial { .. }));
         let state = Rc::new(self.moves.after(&self.start, &splits)?);
@@ -335,7 +373,7 @@ impl<'a> Search<'a> {
             }
         }
         let demand = |(role, peers): (RoleId, BTreeMap<usize, u32>)| {
-            let as_written = p.role(role).partitioned.then(|| {
+            let as_written = (p.role(role).partitioned && !p.is_sharded()).then(|| {
                 let routings = Routings::written(p, role);
                 let commonest = state.load.commonest(model, p, routings.0.iter().map(|(rel, by)| (*rel, by)));
                 Sharding { commonest, steps_ns: None, is_built: true }
@@ -399,7 +437,9 @@ impl Limits {
     ) -> bool {
         // A part's name depends on the steps before it.
         let is_same = |refuted: &Rewrite| match (refuted, step) {
-            (Rewrite::Split(a, one), Rewrite::Split(b, other)) => a == b && one.heads == other.heads,
+            (Rewrite::Split(a, one), Rewrite::Split(b, other)) if *a != crate::shard::NAME => {
+                a == b && one.heads == other.heads
+            }
             _ => refuted == step,
         };
         if self.refuted_steps.iter().any(is_same)

@@ -1,0 +1,103 @@
+//! The candidate that shards the whole protocol.
+//!
+//! Every node of the busiest shard does the original's work for that shard's share of the requests.
+
+use super::{Candidate, Found, LEAST_GAIN, Limits, Prediction, Search};
+use crate::plan::auto::PARTITIONS;
+use crate::plan::moves::SKEWED;
+use crate::plan::{Plan, Rewrite, Step, emit};
+use crate::shard::{self, Shard};
+use anabranch_lang::ir::{Protocol, RelId, Relation, RelationKind, Routing};
+
+/// A key is not compared with later ones if its most frequent value has less than this share.
+const SPREADS: f64 = 0.2;
+
+impl Search<'_> {
+    /// Replaces a result by a sharded protocol, if that is permitted and clearly better.
+    pub(super) fn or_sharded(&self, mut found: Found, limits: &Limits) -> Found {
+        let base = &self.subject.base;
+        let shards = limits.nodes.map_or(PARTITIONS, |budget| budget / self.one_shard().nodes.max(1));
+        // A protocol that is sharded already needs no step.
+        let mut options = Vec::from_iter(base.is_sharded().then(|| (None, Vec::new(), base.clone())));
+        for step in shard::candidates(base).iter().map(|key| Shard::by(key)) {
+            let Ok(done) = shard::shard(base, &step) else { continue };
+            options.push((Some(Rewrite::from(step)), done.justification.assumptions, done.protocol));
+        }
+        options.retain(|(.., sharded)| self.hottest(sharded) < SKEWED);
+        options.sort_by(|a, b| self.hottest(&a.2).max(SPREADS).total_cmp(&self.hottest(&b.2).max(SPREADS)));
+        for (step, assumptions, sharded) in options {
+            let prediction = self.with_shards(&sharded, shards.max(1));
+            if prediction.gain >= LEAST_GAIN * found.prediction.gain
+                && step.iter().all(|step| limits.permit(step, &assumptions, &mut found.withheld))
+            {
+                let mut plan = self.plan(&self.unchanged());
+                plan.name = format!("{}_sharded", base.name);
+                plan.steps = step.into_iter().map(|rewrite| Step { rewrite, place: 0..0 }).collect();
+                for role in &base.roles {
+                    plan.roles.entry(role.name.clone()).or_default().partitions = Some(shards);
+                }
+                return Found { plan, prediction, assumptions: assumptions.into_iter().collect(), ..found };
+            }
+        }
+        found
+    }
+
+    /// [`Search::predict`] for a plan whose result is `sharded`.
+    pub(super) fn predict_shards(
+        &self,
+        sharded: &Protocol,
+        plan: &Plan,
+        budgets: &[u32],
+    ) -> (Prediction, Vec<Prediction>) {
+        let planned = sharded.roles.first().map_or(1, |role| emit::partitions(sharded, plan, role));
+        let each = self.one_shard().nodes.max(1);
+        let others = budgets
+            .iter()
+            .filter(|budget| **budget >= each)
+            .map(|budget| self.with_shards(sharded, budget / each));
+        (self.with_shards(sharded, planned), others.collect())
+    }
+
+    pub(super) fn deployed_shards(&self) -> u32 {
+        self.subject
+            .sizes
+            .partitions
+            .values()
+            .copied()
+            .max()
+            .filter(|_| self.subject.base.is_sharded())
+            .unwrap_or(1)
+    }
+
+    /// What is expected of a number of shards.
+    pub(super) fn with_shards(&self, sharded: &Protocol, shards: u32) -> Prediction {
+        let hottest = self.hottest(sharded);
+        let share = |shards: u32| hottest + (1.0 - hottest) / f64::from(shards);
+        let mut prediction = self.one_shard();
+        for role in &mut prediction.roles {
+            (role.ns, role.partitions) = (role.ns * share(shards), Some(shards));
+        }
+        let (gain, nodes) =
+            (share(self.deployed_shards()) / share(shards), prediction.nodes.saturating_mul(shards));
+        Prediction { gain, nodes, ..prediction }
+    }
+
+    fn one_shard(&self) -> Prediction {
+        let Candidate { state, keys, demands, partitions, .. } = self.unchanged();
+        self.prediction(&Candidate::new(state, keys, demands, vec![1; partitions.len()]))
+    }
+
+    /// The share of the requests that have the most frequent key.
+    fn hottest(&self, sharded: &Protocol) -> f64 {
+        let is_keyed = |(_, r): &(RelId, &Relation)| {
+            matches!((&r.kind, &r.routing), (RelationKind::Request(_), Some(Routing::By(_))))
+        };
+        // Sharding keeps the numbers of the relations.
+        let routings = (0..).map(RelId).zip(&sharded.relations).filter(is_keyed);
+        let routings = Vec::from_iter(routings.filter_map(|(id, r)| Some((id, r.routing.as_ref()?))));
+        match routings.iter().any(|(_, routing)| matches!(routing, Routing::By(e) if e.var.is_none())) {
+            true => self.subject.profile.hottest_command_key(),
+            false => self.start.load.commonest(&self.moves.model, &self.start.p, routings.into_iter()),
+        }
+    }
+}
