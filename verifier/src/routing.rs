@@ -48,7 +48,7 @@ pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
     protocol.roles.iter().map(info).collect()
 }
 
-/// The nodes that take a message to an instance; none if there is no such instance.
+/// The nodes that take a message to an instance; none if there is no such instance. In a sharded protocol, that is for a sender in shard 0.
 pub fn receivers(
     protocol: &Protocol,
     leaves: &dyn Leaves,

@@ -243,7 +243,8 @@ impl Scaled {
         };
         let plans = texts.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".plan.toml"));
         // What assumes that keys crash apart differs from its base without any fault.
-        let scaled = plans.filter(|(_, text)| !text.contains("\nassume")).map(|(_, text)| {
+        let assumes = |text: &str| text.contains("\nassume") || text.contains("rewrite = \"shard\"");
+        let scaled = plans.filter(|(_, text)| !assumes(text)).map(|(_, text)| {
             let (base, items) = protocol(&said(text, "protocol"));
             Scaled { base, items, derived: protocol(&said(text, "name")).0 }
         });

@@ -10,6 +10,7 @@ mod logged;
 mod modules;
 mod pictures;
 mod reach;
+mod sharded;
 mod side_by_side;
 mod sim;
 mod sources;

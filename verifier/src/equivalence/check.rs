@@ -4,6 +4,8 @@
 //! Arguments come from the [workload generator](crate::workload): the program's constants and their neighbours, few enough that
 //! keys meet, and parts of earlier responses. Each script has one [reading](crate::eval::symbol) of the uninterpreted functions.
 //!
+//! A sharded protocol has stages of its own: `shards` if it is compiled, and only sequential requests from source.
+//!
 //! The budget counts moves and ticks, not time, so a verdict is the same on every machine.
 //!
 //! If no run was complete, or no request got a response, the verdict is *vacuous*. With limited timers the original may leave any
@@ -16,6 +18,7 @@ mod lockstep;
 mod order;
 mod report;
 mod result;
+mod shards;
 mod stages;
 
 pub use result::{Checked, Evidence, Judgement};
@@ -155,7 +158,9 @@ pub fn check(
     checked.unsent = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
     checked.events = derived.relations.iter().filter(|r| is_effect(r)).map(|r| r.name.clone()).collect();
     checked.expects_concurrency = !checked.named && options.clients != Some(1) && options.requests != Some(1);
-    if !checked.named {
+    if derived.is_sharded() {
+        (checked.sharded, checked.expects_concurrency) = (Some(result::ShardCoverage::of(&derived)), false);
+    } else if !checked.named {
         let names = || requests.all.iter().map(|request| &request.name);
         checked.unmet =
             names().flat_map(|a| names().map(move |b| (a.min(b).clone(), a.max(b).clone()))).collect();
@@ -225,6 +230,11 @@ pub fn of_compiled(
     params: &BTreeMap<String, Value>,
     options: &Options,
 ) -> Result<Checked, String> {
+    if derived.is_sharded() {
+        let rules = [rules_of(base, params)?, rules_of(derived, params)?];
+        fits(&rules[0], &rules[1], options)?;
+        return shards::compare([base, derived], rules.each_ref(), params, options);
+    }
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
         let (mut params, declared) = (params.clone(), descriptor.params());
         params.retain(|name, _| declared.iter().any(|param| param.name == name));
@@ -318,7 +328,11 @@ pub fn of_files(
         };
         Vec::from_iter(p.relations.iter().filter_map(types))
     });
-    if let Some((name, _)) = ours.iter().find(|request| !theirs.contains(request)) {
+    let is_per_shard =
+        |name: &String| derived.relations.iter().any(|r| r.name == *name && derived.is_per_shard(r));
+    if let Some((name, _)) =
+        ours.iter().find(|request| !theirs.contains(request) && !is_per_shard(&request.0))
+    {
         return Err(format!(
             "`{}` has no request `{name}` with the same types as in the original protocol",
             derived.name
@@ -377,7 +391,16 @@ fn interpreted(
     };
     let (base, derived) = (deployed(with_fixed_params(base, derived))?, deployed(derived.clone())?);
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
-    let all = items.requests(&base);
+    if let Some(machine) = base.machines.first().filter(|_| derived.is_sharded()) {
+        return Err(format!(
+            "only compiled code shows whether the keys of the state machine `{}` are independent",
+            machine.name
+        ));
+    }
+    let mut all = items.requests(&base);
+    all.retain(|request| {
+        !derived.relations.iter().any(|r| r.name == request.name && derived.is_per_shard(r))
+    });
     let sizes = layout(&base, &options.instances, &options.partitions);
     let mut constants = Constants::of(&base).and(&derived);
     [&base, &derived].into_iter().flat_map(|p| items.used_by(p)).for_each(|body| constants.tokens(body));

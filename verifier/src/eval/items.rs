@@ -85,6 +85,11 @@ impl Items {
         out
     }
 
+    /// Whether a type has a method; `None` if the type is not declared in these files.
+    pub fn has_method(&self, ty: &str, method: &str) -> Option<bool> {
+        self.types.contains_key(ty).then(|| self.texts.contains_key(&format!("{ty}::{method}")))
+    }
+
     /// Adds those of another file.
     pub fn add_file(&mut self, text: &str) {
         syn::parse_file(&anabranch_core::saved::normalize(text))

@@ -5,6 +5,9 @@
 //! property means the same before and after a rewrite. Positive atoms are joined in order, look up their rows by
 //! the columns that are bound so far, and negated ones are asked last, of all nodes that fit.
 //!
+//! In a sharded protocol a body is joined within each shard. A `never` or `sometimes` holds if it does in any shard. An `eventually`
+//! must hold in every shard that has received a request.
+//!
 //! [`Properties::check`] looks at whole states; [`Monitor`] is told of changes and looks only at what
 //! a new row can complete. When an `eventually` must hold is for the caller to say: only he knows of faults
 //! and time. Omitted: look-ups in properties, which the language does not have.

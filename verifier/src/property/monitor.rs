@@ -39,6 +39,10 @@ pub struct Monitor<'p> {
     open: BTreeMap<RelId, Vec<(usize, u64, &'p Atom)>>,
     /// Nodes of whose rows it has not been told yet.
     untold: BTreeSet<usize>,
+    /// The shards that have received a request.
+    used_shards: BTreeSet<u32>,
+    /// By `eventually` and shard: how it has held there, as [`Monitor::holding`] counts that.
+    by_shard: BTreeMap<(usize, u32), Witness>,
 }
 
 impl<'p> Monitor<'p> {
@@ -67,6 +71,8 @@ impl<'p> Monitor<'p> {
             holding: BTreeSet::new(),
             matched: vec![0; properties.len()],
             open,
+            used_shards: BTreeSet::new(),
+            by_shard: BTreeMap::new(),
         };
         monitor.begins_with(|_| Facts::new());
         monitor
@@ -101,9 +107,50 @@ impl<'p> Monitor<'p> {
         self.calm = true;
         let eventually = |i: &usize| matches!(self.properties.of(*i).1, PropertyKind::Eventually { .. });
         let judged = (0..self.properties.len()).filter(eventually).filter(|i| !self.lacks_nodes(*i));
-        let held: Vec<_> = judged.filter_map(|i| Some((i, self.holds(i)?))).collect();
+        let (judged, mut by_shard) = (Vec::from_iter(judged), std::mem::take(&mut self.by_shard));
+        let witness = |i| match self.properties.shards() {
+            1 => self.holds(i),
+            _ => self.in_all_shards(i, true, &self.states(), &mut by_shard),
+        };
+        let held: Vec<_> = judged
+            .iter()
+            .copied()
+            .zip(judged.iter().copied().map(witness))
+            .filter_map(|(i, w)| Some((i, w?)))
+            .collect();
+        self.by_shard = by_shard;
         self.holding = held.iter().map(|(i, _)| *i).collect();
         self.held.extend(held);
+    }
+
+    /// A node has received a request.
+    pub(crate) fn requested(&mut self, node: usize) {
+        self.used_shards.insert(self.seats[node].partition);
+    }
+
+    /// How an `eventually` of a sharded protocol holds, if it does in every shard that is used: now, or else at any time so far.
+    fn in_all_shards(
+        &self,
+        property: usize,
+        now: bool,
+        states: &[NodeState<'_>],
+        by_shard: &mut BTreeMap<(usize, u32), Witness>,
+    ) -> Option<Witness> {
+        let is_used = |shard: &u32| self.used_shards.is_empty() || self.used_shards.contains(shard);
+        let shards = Vec::from_iter((0..self.properties.shards()).filter(is_used));
+        for &shard in &shards {
+            match self.properties.holds_in(shard, property, states) {
+                Some(witness) => _ = by_shard.insert((property, shard), witness),
+                None if now => _ = by_shard.remove(&(property, shard)),
+                None => {}
+            }
+        }
+        shards
+            .iter()
+            .map(|shard| by_shard.get(&(property, *shard)))
+            .collect::<Option<Vec<_>>>()?
+            .pop()
+            .cloned()
     }
 
     /// `eventually` that hold as far as is known: those with `always`, or that hold of nothing, now; others at some time since faults have stopped.
@@ -213,7 +260,8 @@ impl<'p> Monitor<'p> {
         first: bool,
     ) -> Vec<Violation> {
         let properties = self.properties;
-        let mut holding = std::mem::take(&mut self.holding);
+        let (mut holding, mut by_shard) =
+            (std::mem::take(&mut self.holding), std::mem::take(&mut self.by_shard));
         let states = self.states();
         let mut violations = Vec::new();
         let mut held = Vec::new();
@@ -244,7 +292,9 @@ impl<'p> Monitor<'p> {
                 || atoms().any(|(_, a)| a.negated && removed.contains(&a.rel))
                 || !atoms().any(|(_, a)| !a.negated && properties.reads().contains(&a.rel))
                 || properties.adds_up(i);
-            let witness = if whole {
+            let witness = if eventually && properties.shards() > 1 {
+                self.in_all_shards(i, always, &states, &mut by_shard)
+            } else if whole {
                 properties.holds(i, &states)
             } else {
                 let drivers = atoms().filter(|(_, a)| !a.negated).flat_map(|(k, a)| {
@@ -270,7 +320,7 @@ impl<'p> Monitor<'p> {
             }
         }
         drop(states);
-        self.holding = holding;
+        (self.holding, self.by_shard) = (holding, by_shard);
         self.held.extend(held);
         violations
     }

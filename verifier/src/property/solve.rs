@@ -38,24 +38,52 @@ impl<'p> Found<'p> {
     }
 }
 
+fn of_shard<'a>(states: &[NodeState<'a>], shard: u32) -> Vec<NodeState<'a>> {
+    states.iter().filter(|state| state.seat.partition == shard).copied().collect()
+}
+
 impl Properties {
-    /// The first way to satisfy a body, or the first that uses the driver.
+    /// The first way to satisfy a body, or the first that uses the driver. All its rows are in one shard.
     pub(super) fn solve(
         &self,
         property: usize,
         states: &[NodeState<'_>],
         driver: Option<Driver<'_>>,
     ) -> Option<Witness> {
+        let driver = driver.map(|driver| (states[driver.node].seat, driver));
+        if !self.protocol.is_sharded() {
+            return self.solve_among(property, states, driver);
+        }
+        let shards = driver.map_or(0..self.shards(), |(seat, _)| seat.partition..seat.partition + 1);
+        shards.into_iter().find_map(|shard| self.solve_among(property, &of_shard(states, shard), driver))
+    }
+
+    /// The number of shards; 1 unless the protocol is sharded.
+    pub(super) fn shards(&self) -> u32 {
+        self.env.layout.roles.first().filter(|_| self.protocol.is_sharded()).map_or(1, |role| role.partitions)
+    }
+
+    /// How a property's body holds in one shard of a sharded protocol.
+    pub(super) fn holds_in(&self, shard: u32, property: usize, states: &[NodeState<'_>]) -> Option<Witness> {
+        self.solve_among(property, &of_shard(states, shard), None)
+    }
+
+    fn solve_among(
+        &self,
+        property: usize,
+        states: &[NodeState<'_>],
+        driver: Option<(anabranch_core::node::Seat, Driver<'_>)>,
+    ) -> Option<Witness> {
         let invariant = &self.protocol.invariants[property];
         let mut found = Found::default();
-        if let Some(Driver { atom, node, row }) = driver {
+        if let Some((seat, Driver { atom, row, .. })) = driver {
             let Literal::Atom(atom) = &invariant.body[atom] else { return None };
-            if !self.take(atom, states[node].seat, row, &mut found) {
+            if !self.take(atom, seat, row, &mut found) {
                 return None;
             }
         }
         let mut solved = None;
-        self.search(&invariant.body, 0, driver.map(|d| d.atom), states, found, &mut |found| {
+        self.search(&invariant.body, 0, driver.map(|(_, d)| d.atom), states, found, &mut |found| {
             solved = Some(found);
             true
         });

@@ -321,6 +321,11 @@ impl<'p> Checks<'p> {
         self.monitor.as_ref().map(|m| m.matched().to_vec()).unwrap_or_default()
     }
 
+    /// A node has received a request.
+    pub fn requested(&mut self, node: u32) {
+        self.monitor.iter_mut().for_each(|monitor| monitor.requested(node as usize));
+    }
+
     pub fn told(&mut self, node: u32, bytes: &[u8]) {
         if self.own.is_empty() {
             return;

@@ -8,11 +8,13 @@ use super::workload::encoded;
 use super::world::{Event, World};
 use crate::random::Dice;
 use anabranch_core::data::Bytes;
-use anabranch_core::host::client::{CallError, Client as Core, Completion};
+use anabranch_core::host::client::{CallError, Client as Core, Completion, shard_session};
 use anabranch_core::host::{HEARD, Limits};
-use anabranch_core::node::Protocol;
+use anabranch_core::id::Req;
+use anabranch_core::node::{NodeIndex, Protocol, shard_of};
 use anabranch_core::session::frame::{self, Kind as FrameKind};
 use anabranch_core::wire::Reader;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How a request ended for its client.
@@ -48,7 +50,7 @@ pub struct Call {
 }
 
 /// Far from the incarnations of nodes; small enough to be read.
-pub(super) fn session(client: u32) -> u64 {
+fn session(client: u32) -> u64 {
     0xc0 + u64::from(client)
 }
 
@@ -58,8 +60,8 @@ pub(super) struct Client {
     /// The next request of its script.
     next: usize,
     pub calls: Vec<Call>,
-    /// By number of a request, from 1, the call that it was sent for: one that is redirected gets another number.
-    asked: Vec<u64>,
+    /// By session and by number of a request, from 1, the call that it was sent for: one that is redirected gets another number.
+    asked: BTreeMap<u64, Vec<u64>>,
     /// Nodes that it has dialled.
     dialled: Vec<usize>,
     alarm_us: Option<u64>,
@@ -76,13 +78,24 @@ impl Client {
             Core::new(protocol, plan.layout.clone(), names, 0, frame_bytes, session, Duration::ZERO);
         core.begin_with(first);
         core.pace = PACE;
-        let (calls, asked, dialled) = (Vec::new(), Vec::new(), Vec::new());
+        let (calls, asked, dialled) = (Vec::new(), BTreeMap::new(), Vec::new());
         Client { session, core, next: 0, calls, asked, dialled, alarm_us: None }
     }
 
     /// The call that a request was sent for.
-    pub fn call(&self, number: u64) -> Option<u64> {
-        self.asked.get(usize::try_from(number).ok()?.checked_sub(1)?).copied()
+    pub fn call(&self, req: Req) -> Option<u64> {
+        self.asked.get(&req.session)?.get(usize::try_from(req.number).ok()?.checked_sub(1)?).copied()
+    }
+
+    /// Whether a request is from this client. Its sessions differ only in their upper half.
+    pub fn has_sent(&self, req: Req) -> bool {
+        u64::from(req.session as u32) == self.session
+    }
+
+    /// The request that a node knows by this number.
+    pub fn req(&self, node: u32, number: u64) -> Req {
+        let shard = shard_of(NodeIndex(node), self.core.windows() as u32);
+        Req { session: shard_session(self.session, shard), number }
     }
 }
 
@@ -237,9 +250,8 @@ impl World<'_> {
                 }
                 let state = &mut self.clients[client as usize];
                 let call = state.calls.len() as u64;
-                while (state.asked.len() as u64) < number {
-                    state.asked.push(call);
-                }
+                let asked = state.asked.entry(state.req(node, number).session).or_default();
+                asked.resize(asked.len().max(number as usize), call);
                 self.tell_asked(client, number, tag, node);
             }
         });

@@ -677,11 +677,12 @@ impl World<'_> {
             shadow.messages(node, messages);
         }
         let (shapes, mut input) = (self.shapes, Reader::new(messages));
+        let shard = anabranch_core::node::shard_of(anabranch_core::node::NodeIndex(node), self.shards);
         while !self.keyed.is_empty()
             && let Ok((info, row)) = shapes.message(&mut input)
         {
             let Some((key, known)) = self.keyed.get_mut(info.name) else { continue };
-            let first = known.entry(row[..*key].to_vec()).or_insert_with(|| row.clone());
+            let first = known.entry((shard, row[..*key].to_vec())).or_insert_with(|| row.clone());
             if *first != row {
                 let text =
                     format!("`{}` came with two values for a key: {first:?}, and now {row:?}", info.name);
@@ -790,8 +791,9 @@ impl World<'_> {
     }
 
     fn requested(&mut self, node: u32, tag: u16, req: Req, args: &[u8]) {
-        let Some(client) = self.clients.iter().position(|c| c.session == req.session) else { return };
-        let call = self.clients[client].call(req.number).unwrap_or(0);
+        let Some(client) = self.clients.iter().position(|c| c.has_sent(req)) else { return };
+        let call = self.clients[client].call(req).unwrap_or(0);
+        self.checks.requested(node);
         let taken = &mut self.taken[client];
         if taken.0 != call {
             *taken = (call, Vec::new());
@@ -807,7 +809,7 @@ impl World<'_> {
         }
         let nodes = self.nodes();
         self.passed(node, nodes + client as u32, 1);
-        self.tell_requested(node, client, req.number);
+        self.tell_requested(node, client, req);
         if let Some(shadow) = &mut self.shadow {
             shadow.request(node, tag, req, args);
         }

@@ -233,6 +233,8 @@ impl Plan {
         workload: &Workload,
         seed: u64,
     ) -> Plan {
+        // Deployments of a sharded protocol cannot speculate.
+        let shape = &Shape { speculates: shape.speculates && !protocol.is_sharded(), ..shape.clone() };
         let count = shape.clients.max(1);
         let each = u64::from(shape.requests / count).max(1);
         let mut dice = Dice::part(seed, 1);

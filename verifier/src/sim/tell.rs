@@ -4,7 +4,7 @@
 //! travel in frames; here each has a number of its own, found again by its bytes (of two equal ones the earlier, unless a crash may have taken it).
 
 use super::Violation;
-use super::client::{Call, End, session};
+use super::client::{Call, End};
 use super::host::answer;
 use super::plan::Plan;
 use super::shapes::{Shapes, single};
@@ -427,6 +427,8 @@ impl World<'_> {
     /// Bytes leave a node or a client.
     pub(super) fn tell_written(&mut self, from: u32, to: u32, bytes: &[u8]) {
         let nodes = self.nodes();
+        let client = to.checked_sub(nodes).filter(|_| self.teller.is_some());
+        let session = client.map_or(0, |client| self.clients[client as usize].req(from, 0).session);
         let Some((teller, shapes)) = self.teller() else { return };
         let mut rest = bytes;
         while let Ok(Some((header, payload, used))) = frame::parse(rest, 1 << 24) {
@@ -453,7 +455,12 @@ impl World<'_> {
                     }
                     teller.calls.insert((client, number, from, true), message);
                     let name = ["reply", "refusal", "redirect"][usize::from(kind.min(2))];
-                    teller.send(message, from, to, Fact::new(name, [req(client, number)]));
+                    teller.send(
+                        message,
+                        from,
+                        to,
+                        Fact::new(name, [format!("{:?}", Req { session, number })]),
+                    );
                 }
             }
         }
@@ -513,8 +520,8 @@ impl World<'_> {
 
     /// The operation that a request belongs to.
     fn op_of(&self, req: Req) -> Option<u64> {
-        let client = self.clients.iter().position(|c| c.session == req.session)?;
-        Some(op(client as u32, self.clients[client].call(req.number)?))
+        let client = self.clients.iter().position(|c| c.has_sent(req))?;
+        Some(op(client as u32, self.clients[client].call(req)?))
     }
 
     pub(super) fn tell_invoke(&mut self, client: u32, number: u64, tag: u16, args: &[u8]) {
@@ -527,26 +534,26 @@ impl World<'_> {
     }
 
     pub(super) fn tell_asked(&mut self, client: u32, number: u64, tag: u16, node: u32) {
-        let from = self.nodes() + client;
+        let (from, req) = (self.nodes() + client, self.clients[client as usize].req(node, number));
         let Some((teller, shapes)) = self.teller() else { return };
         if teller.calls.contains_key(&(client, number, node, false)) {
             return; // the same once more, by another connection
         }
         let message = teller.number();
         teller.calls.insert((client, number, node, false), message);
-        let fact = Fact::new(shapes.request(tag).name, [req(client, number)]);
+        let fact = Fact::new(shapes.request(tag).name, [format!("{req:?}")]);
         teller.send(message, from, node, fact);
     }
 
-    pub(super) fn tell_requested(&mut self, node: u32, client: usize, number: u64) {
+    pub(super) fn tell_requested(&mut self, node: u32, client: usize, req @ Req { number, .. }: Req) {
         if self.teller.is_none() {
             return;
         }
-        let call = self.clients[client].call(number).expect("it was asked");
+        let call = self.clients[client].call(req).expect("it was asked");
         let ask = self.clients[client].calls[call as usize - 1].clone();
         let Some((teller, shapes)) = self.teller() else { return };
         let info = shapes.request(ask.tag);
-        let mut texts = vec![req(client as u32, number)];
+        let mut texts = vec![format!("{req:?}")];
         texts.extend(shapes.texts(&info.args, &shapes.args(ask.tag, &ask.args)));
         teller.nodes[node as usize].inputs.push(Fact::new(info.name, texts));
         if let Some(message) = teller.calls.remove(&(client as u32, number, node, false)) {
@@ -630,11 +637,6 @@ impl World<'_> {
             facts: Vec::new(),
         });
     }
-}
-
-/// A request as rows show it.
-fn req(client: u32, number: u64) -> String {
-    format!("{:?}", Req { session: session(client), number })
 }
 
 /// An operation's number in the run.

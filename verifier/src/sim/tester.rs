@@ -60,6 +60,8 @@ pub struct Tester {
     /// Those for other layouts, which shrinking tries.
     others: RefCell<Vec<(Arc<Layout>, Rc<Properties>)>>,
     skips_barrier: bool,
+    /// See [`Tester::for_comparison`].
+    compares: bool,
     pub(super) checks: Vec<CheckMaker>,
     /// Rules that some run has used: the interpreter asks for the others only.
     fired: RefCell<BTreeSet<ir::RuleId>>,
@@ -137,6 +139,7 @@ impl Tester {
             properties,
             others: RefCell::default(),
             skips_barrier: false,
+            compares: false,
             checks: Vec::new(),
             fired: RefCell::default(),
             every: 4,
@@ -173,6 +176,12 @@ impl Tester {
     #[doc(hidden)]
     pub fn without_barrier(self) -> Tester {
         Tester { skips_barrier: true, ..self }
+    }
+
+    /// For runs whose responses are compared with those of another protocol. Nothing is checked, and a client has the same session
+    /// in all shards, so that its requests have equal `Req`s in both protocols.
+    pub(crate) fn for_comparison(self) -> Tester {
+        Tester { compares: true, answers: false, ..self }
     }
 
     /// Whether runs are looked at for a violation of this name.
@@ -265,12 +274,20 @@ impl Tester {
         let properties = self.properties_for(&plan.layout);
         let names = self.shapes.requests.iter().flatten().map(|request| request.name);
         let owed = names.filter(|name| self.must_answer(name)).collect();
-        let mut checks = Checks::new(&self.shapes, Some(&properties), &plan.layout, own, every, owed);
+        let mut checks = Checks::new(
+            &self.shapes,
+            (!self.compares).then_some(&properties),
+            &plan.layout,
+            own,
+            every,
+            owed,
+        );
         checks.begin(|seat| {
             self.protocol
                 .node(Setup { params: plan.params.clone(), ..Setup::first(plan.layout.clone(), seat) })
         });
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
+        world.clients.iter_mut().filter(|_| self.compares).for_each(|client| client.core.share_session());
         world.shadow = shadow;
         world.skips_barrier = self.skips_barrier;
         // Nodes tell all their rows at every tick for this, which in a run of minutes takes as long as hundreds of others.

@@ -15,7 +15,7 @@ use crate::engine::Row;
 use crate::workload::Pool;
 use anabranch_core::id::Req;
 use anabranch_core::log::{Catalog, Identity};
-use anabranch_core::node::{Batch, Ids, Node, NodeIndex, Protocol, Setup, fate_groups};
+use anabranch_core::node::{Batch, Ids, Node, NodeIndex, Protocol, Setup, fate_groups, shards};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
@@ -74,6 +74,9 @@ impl Ord for Entry {
     }
 }
 
+/// By shard and key.
+type RowsByKey = BTreeMap<(u32, Row), Row>;
+
 /// A cut that is in force.
 pub(super) struct Cut {
     index: u32,
@@ -113,8 +116,9 @@ pub(super) struct World<'a> {
     pub copies: Option<Copies>,
     /// The run is cut off after so many events.
     pub most_events: u64,
-    /// Messages that have a key: its length, and what each key came with. That holds for all nodes, for ever.
-    pub keyed: BTreeMap<String, (usize, BTreeMap<Row, Row>)>,
+    /// Messages that have a key: its length, and what each key came with. That holds for all nodes of a shard, for ever.
+    pub keyed: BTreeMap<String, (usize, RowsByKey)>,
+    pub shards: u32,
     /// Clients that are not done.
     pub busy: u32,
     /// Groups of nodes that share fate.
@@ -179,6 +183,7 @@ impl<'a> World<'a> {
             copies: None,
             most_events: u64::MAX,
             keyed: BTreeMap::new(),
+            shards: shards(protocol, &plan.layout),
             busy: 0,
             fates: fate_groups(&protocol.role_infos(), &plan.layout),
             skips_barrier: false,

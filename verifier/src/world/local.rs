@@ -459,10 +459,15 @@ impl World {
 
     fn out(&mut self, node: usize, outcome: &Outcome) -> TickOut {
         let mut out = TickOut { effects: self.system.effects(&outcome.facts), ..TickOut::default() };
+        // A message of a sharded protocol has no routing, and stays in its sender's shard.
+        let seat = self.system.layout.seat(anabranch_core::node::NodeIndex(node as u32));
+        let shard = seat.filter(|_| self.system.protocol.is_sharded()).map_or(0, |seat| seat.partition);
         for (sent, ways) in &outcome.sent {
             let fact = self.facts.number(sent.rel, &sent.row);
             let copies = (*ways).min(self.scope.copies.max(1));
-            for to in self.system.receivers(sent.rel, sent.to, &sent.row) {
+            for to in
+                self.system.receivers(sent.rel, sent.to, &sent.row).into_iter().map(|first| first + shard)
+            {
                 let message = self.messages.number(Message { from: node as u32, to, fact });
                 out.sent.extend((0..copies).map(|copy| Flight { message, risk: copy > 0 }));
             }

@@ -5,7 +5,7 @@ use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The size in which a protocol is tried: one instance of what takes requests, two of the rest; parts have as many as their
-/// whole. Partitioned roles have two partitions.
+/// whole. Partitioned roles have two partitions. A number for any role of a sharded protocol applies to all.
 pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTreeMap<String, u32>) -> Layout {
     let all = p.permitted_instances(instances, |role| if takes(p, role.index()) { 1 } else { 2 });
     let whole = |role: usize| &p.role(p.family(RoleId(role as u32))).name;
@@ -13,7 +13,8 @@ pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTre
     let mut layout = Layout::of(&(0..p.roles.len()).map(size).collect::<Vec<u32>>());
     for (role, size) in p.roles.iter().zip(&mut layout.roles) {
         if role.partitioned {
-            size.partitions = partitions.get(&role.name).copied().unwrap_or(2);
+            let given = if p.is_sharded() { partitions.values().max() } else { partitions.get(&role.name) };
+            size.partitions = given.copied().unwrap_or(2);
         }
     }
     layout

@@ -88,6 +88,9 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ),
     ("carried", "the same"),
     ("asked", "the same"),
+    ("whole", "shard: the result would not be a valid protocol"),
+    ("keyed", "shard: a request without the key has no routing"),
+    ("call-ids", "shard: no comparison observes a `CallId`; the rewriter's tests have its refusal"),
     ("checks", "a fault of the rewriter, reported instead of a panic"),
 ];
 

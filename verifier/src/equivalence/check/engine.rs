@@ -101,7 +101,11 @@ impl<'a> Comparison<'a> {
             let (mut dice, layout) = (Dice::new(options.seed), &worlds.base.system.layout);
             script(requests, Template::alone(kind), layout, &roles, &mut dice).remove(0).remove(0)
         }));
-        let (required, is_finite) = required_timers(&mut worlds, &alone, options, states / 4)?;
+        // A sharded protocol is never searched.
+        let (required, is_finite) = match derived.is_sharded() {
+            true => (Default::default(), true),
+            false => required_timers(&mut worlds, &alone, options, states / 4)?,
+        };
         checked.limited = !is_finite || !options.limits.is_empty();
         Ok(Comparison {
             read,
@@ -138,7 +142,11 @@ impl<'a> Comparison<'a> {
 
     /// Runs each stage that applies, until there is a difference.
     pub fn run(mut self) -> Result<Checked, String> {
-        let table = if self.checked.named { stages::NAMED } else { stages::GENERATED };
+        let table = match self.checked.named {
+            _ if self.derived.is_sharded() => stages::SHARDED,
+            true => stages::NAMED,
+            false => stages::GENERATED,
+        };
         self.checked.left_out = stages::left_out(&self);
         for (index, stage) in table.iter().enumerate() {
             if self.checked.different.is_some() || !(stage.applies)(&self) {
@@ -445,6 +453,25 @@ impl<'a> Comparison<'a> {
             self.sample(&clients, profile, &mut dice)?;
         }
         Ok(true)
+    }
+
+    /// Runs a sequence in a sharded protocol and its original. The client waits for all messages before each request.
+    pub fn across_shards(&mut self, calls: Vec<Call>) -> Result<(), String> {
+        let conditions = Conditions::default();
+        let diverging = lockstep::diverging(
+            &mut self.worlds,
+            calls.clone(),
+            &conditions,
+            &mut self.dice,
+            &mut self.checked.looked,
+        )?;
+        let clients = [diverging.unwrap_or(calls)];
+        conditions.prepare(&mut self.worlds.derived, &clients[0])?;
+        let profile = conditions.prepare(&mut self.worlds.base, &clients[0])?;
+        let outcome = statistical::single(&mut self.worlds, profile, &mut self.dice)?;
+        self.checked.add_sequence(&clients, outcome);
+        self.checked.add_worlds(&self.worlds);
+        Ok(())
     }
 
     /// Compares the effects of random runs with all effects of the original. Returns false if the original is too large.

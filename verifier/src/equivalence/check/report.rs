@@ -1,5 +1,6 @@
 //! The result of a comparison, as text and as JSON.
 
+use super::result::ShardCoverage;
 use super::{Checked, Evidence, Judgement};
 use crate::equivalence::timed::ROWS;
 use crate::world::local::endless;
@@ -41,6 +42,9 @@ impl Checked {
 
     /// What was covered, as one short phrase per aspect.
     fn coverage(&self) -> Vec<String> {
+        if let Some(sharded) = &self.sharded {
+            return self.shard_coverage(sharded);
+        }
         let (all, some) = self.scripts;
         let mut out = vec![format!(
             "{} histories from {} selected sequences of up to {} requests",
@@ -80,6 +84,25 @@ impl Checked {
             ));
         }
         out
+    }
+
+    fn shard_coverage(&self, sharded: &ShardCoverage) -> Vec<String> {
+        let ShardCoverage { shards, sequences, responses, commands, keyless, per_shard, .. } = sharded;
+        let shards = Vec::from_iter(shards.iter().map(u32::to_string)).join(" and ");
+        let lines = [
+            (true, format!("{sequences} sequences of up to {} requests, without faults", self.longest)),
+            (self.compiled, format!("{responses} equal responses in the simulator, with {shards} shards")),
+            (self.concurrent > 0, format!("{} histories of concurrent clients", self.concurrent)),
+            (self.concurrent == 0, "no history of concurrent clients".into()),
+            (*commands > 0, format!("{commands} commands to the state machine alone")),
+            (self.undecided > 0, format!("{} random runs were undecided", self.undecided)),
+            (!keyless.is_empty(), format!("these have no key, and fail: {}", abridged(keyless.iter()))),
+            (
+                !per_shard.is_empty(),
+                format!("not compared, because they name a shard: {}", joined(per_shard)),
+            ),
+        ];
+        lines.into_iter().filter_map(|(applies, line)| applies.then_some(line)).collect()
     }
 
     /// How many instances of each role there were: `1 or 2 front, 3 witness`.
@@ -160,6 +183,7 @@ impl Checked {
             Evidence::AtRest => {
                 "any run in which all messages arrive before the client's next request".into()
             }
+            Evidence::AllOrders if self.sharded.is_some() => "its state machine".into(),
             Evidence::AllOrders => "any run of this scope".into(),
         };
         let what =
@@ -172,6 +196,12 @@ impl Checked {
             );
             writeln!(f, "  large params were reduced in both protocols:{flags}")?;
         }
+        if self.sharded.is_some() {
+            return writeln!(
+                f,
+                "  help: a response depends on other keys. It must not expose a slot, a count or another key's state; a coarser key keeps related keys together"
+            );
+        }
         writeln!(f, "steps that lead to it:\n{}", found.story)
     }
 
@@ -181,6 +211,13 @@ impl Checked {
             Judgement::Matched | Judgement::Different => "matched: no difference found in a bounded scope",
             Judgement::Incomplete if self.lacks_only_concurrency() => {
                 "INCOMPLETE: no difference found, but no history of concurrent clients was compared"
+            }
+            Judgement::Incomplete if let Some(sharded) = self.sharded.as_ref().filter(|sharded| !sharded.varying.is_empty()) => {
+                return format!(
+                    "INCOMPLETE: the original's responses to {} vary from run to run, so they cannot be compared\n  \
+                     help: they may depend on the clock, on random values or on external calls",
+                    joined(&sharded.varying)
+                );
             }
             Judgement::Incomplete if self.is_too_large() => {
                 "INCOMPLETE: a request causes too much work to compare\n  help: bound the work with a param, and give that param a small value"
@@ -212,7 +249,7 @@ impl Checked {
         let clock = if self.pause > 0 { format!("by up to {} ms", self.pause) } else { String::new() };
         let lines = [
             ("instances:", self.instances()),
-            ("explored:", explored),
+            ("explored:", if self.sharded.is_none() { explored } else { String::new() }),
             ("partitions:", joined(self.partitions.iter().map(|(role, n)| format!("{n} of {role}")))),
             ("left out:", joined(self.left_out)),
             (&format!("runs were truncated at {ROWS} rows or messages, after:"), joined(&self.too_large)),
@@ -258,7 +295,7 @@ impl fmt::Display for Checked {
         if judgement == Judgement::Matched || self.lacks_only_concurrency() {
             self.coverage().iter().try_for_each(|line| writeln!(f, "  {line}"))?;
         }
-        if self.lacks_only_concurrency() {
+        if self.lacks_only_concurrency() && self.sharded.is_none() {
             writeln!(
                 f,
                 "  help: name concurrent requests with `verify --against --ask --clients 2`, or raise `--max-states` and omit `--seeds`"

@@ -110,6 +110,36 @@ pub struct Checked {
     pub breaks: BTreeSet<String>,
     /// The same for the new protocol.
     pub derived_breaks: BTreeSet<String>,
+    /// If the new protocol is sharded.
+    pub(super) sharded: Option<ShardCoverage>,
+}
+
+/// What the comparison of a sharded protocol covered.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ShardCoverage {
+    /// The numbers of shards that were simulated.
+    pub shards: Vec<u32>,
+    /// Sequences of one client in which all responses were equal.
+    pub sequences: usize,
+    /// Responses that were equal in the simulator, and the runs in which they came from several shards.
+    pub responses: usize,
+    pub across: usize,
+    /// Commands that state machines applied without the protocol.
+    pub commands: usize,
+    /// Requests to which the original itself gives different responses in different runs.
+    pub varying: BTreeSet<String>,
+    /// Kinds of generated requests that have no key.
+    pub keyless: BTreeSet<String>,
+    /// Requests that name their shard, which the original does not have in that form.
+    pub per_shard: Vec<String>,
+}
+
+impl ShardCoverage {
+    pub fn of(sharded: &anabranch_lang::ir::Protocol) -> ShardCoverage {
+        let per_shard =
+            sharded.relations.iter().filter(|r| sharded.is_per_shard(r)).map(|r| r.name.clone()).collect();
+        ShardCoverage { per_shard, ..ShardCoverage::default() }
+    }
 }
 
 /// The runs of the original among which a history of the new protocol was not found.
@@ -134,7 +164,8 @@ pub enum Judgement {
     /// Nothing was compared.
     Vacuous,
     /// Named requests were not compared exhaustively; or a request causes too much work to be compared; or no
-    /// history of concurrent clients was compared ([`Checked::lacks_only_concurrency`]).
+    /// history of concurrent clients was compared ([`Checked::lacks_only_concurrency`]); or the responses of a sharded protocol's
+    /// original vary from run to run.
     Incomplete,
 }
 
@@ -162,6 +193,9 @@ impl Checked {
             () if !self.new_panics.is_empty() || self.stops_alone().is_some() => Judgement::Different,
             () if self.endless() => Judgement::Vacuous,
             () if self.is_too_large() || self.named && self.open.is_some() => Judgement::Incomplete,
+            () if self.sharded.as_ref().is_some_and(|sharded| !sharded.varying.is_empty()) => {
+                Judgement::Incomplete
+            }
             () if self.histories.1 == 0 || !answered || self.unused => Judgement::Vacuous,
             () if !self.missed.is_empty() => Judgement::Vacuous,
             () => Judgement::Matched,
@@ -289,6 +323,16 @@ impl Checked {
             }
             Verdict::Counterexample(found) => self.different = Some(*found),
         }
+    }
+
+    /// Records a sequence that a sharded protocol has run from source.
+    pub(super) fn add_sequence(&mut self, script: &[Vec<Call>], outcome: Outcome) {
+        if let Some(sharded) = self.sharded.as_mut().filter(|_| outcome.compared > 0) {
+            sharded.sequences += 1;
+            self.histories = (self.histories.0 + 1, self.histories.1 + 1);
+            (self.longest, self.taken) = (self.longest.max(script[0].len()), self.taken.max(script[0].len()));
+        }
+        self.add_sample(script, outcome);
     }
 
     /// Records a statistical comparison of a script.

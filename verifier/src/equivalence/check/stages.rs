@@ -80,6 +80,11 @@ pub(super) const NAMED: &[Stage] = stages! { c:
     "other timer schedules"        if c.checked.open.is_none(), 10 => Each(named_schedules);
 };
 
+/// The stages for a sharded protocol that is not compiled.
+pub(super) const SHARDED: &[Stage] = stages! { c:
+    "sequences across shards"      if c.options.scripts != Some(0), 50, min 1 => Each(across_shards);
+};
+
 /// Scripts of concurrent clients that are tried beyond the budget, while no concurrent history has been compared.
 const RACE_ATTEMPTS: usize = 4;
 /// Requests are repeated to cross the constants in this range. Short sequences cross smaller ones.
@@ -118,6 +123,9 @@ fn is_full(c: &Comparison<'_>) -> bool {
 
 /// The stages that the options switch off.
 pub(super) fn left_out(c: &Comparison<'_>) -> Option<&'static str> {
+    if c.derived.is_sharded() {
+        return Some("concurrent clients and faults (`scale` and `verify` test them on compiled protocols)");
+    }
     (!c.checked.named && !is_full(c)).then_some(match is_free(c) {
         true => "longer request sequences (omit `--requests` to include them)",
         false => "longer request sequences and long runs (omit `--seeds` and `--clients` to include them)",
@@ -340,6 +348,17 @@ fn long_sequences(c: &mut Comparison<'_>, number: usize) -> Result<bool, String>
     c.lockstep(calls, &conditions)?;
     c.request_cost = (c.checked.looked - c.began) / ((number + 1) * LENGTH);
     Ok(true)
+}
+
+/// The named requests, or else random sequences in each size.
+fn across_shards(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+    c.select(&c.sizes[number % c.sizes.len()].clone(), number / c.sizes.len() % c.readings, false)?;
+    let calls = match c.checked.named {
+        true => c.options.asks.clone(),
+        false => long_script(c.requests, LENGTH / 2, &c.worlds.base.system.layout, &c.roles, &mut c.dice),
+    };
+    c.across_shards(calls)?;
+    Ok(!c.checked.named && c.options.scripts != Some(number + 1))
 }
 
 /// Lets a timer fire in the tick of a request, if a scope's ticks take only one input.
