@@ -1,7 +1,7 @@
 //! The edge: sockets of Redis clients on one side, the log on the other.
 //!
-//! What clients have sent goes to a free *lane*, as one command of the log. A client has one unit under way at a
-//! time, since two could change places on their way; so its pipeline keeps its order.
+//! What clients have sent goes to a free *lane*, as one command of the log. A client has at most one unit in flight
+//! in each shard, since two could change places on their way; so its pipeline keeps its [`Order`].
 //!
 //! A lane is a client of the deployment, with one request open at a time: replicas remember outcomes for as long as a session's
 //! requests follow each other without a break, and these may be long.
@@ -10,7 +10,7 @@
 
 use crate::kv::{Command, Outcome, Unit};
 use crate::resp::REQUEST_BYTES;
-use crate::session::{Next, Session};
+use crate::session::{Ended, Next, Order, Session};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::client::{CallError, Client, ConnectError};
@@ -22,6 +22,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::ReadHalf;
@@ -141,6 +142,17 @@ pub async fn serve(
     durable: bool,
     password: Option<Arc<[u8]>>,
 ) {
+    serve_in_order(listener, shards, durable, password, Order::default()).await;
+}
+
+/// [`serve`] with a choice of the order in which pipelined commands take effect.
+pub async fn serve_in_order(
+    listener: TcpListener,
+    shards: Vec<Lanes<impl Lane>>,
+    durable: bool,
+    password: Option<Arc<[u8]>>,
+    order: Order,
+) {
     let several = shards.len() > 1;
     let store = |(number, lanes)| {
         Store::new(lanes, if several { format!(" in group {number}") } else { String::new() })
@@ -158,7 +170,7 @@ pub async fn serve(
                 };
                 clients += 1;
                 let session = Session::new(clients, durable).with_password(password.clone());
-                let (session, stores) = (session.with_shards(stores.len()), stores.clone());
+                let (session, stores) = (session.with_shards(stores.len()).with_order(order), stores.clone());
                 tokio::spawn(async move {
                     if let Err(error) = converse(socket, session, &stores, share).await {
                         tracing::debug!("a client's connection broke: {error}");
@@ -468,19 +480,10 @@ async fn converse(
             }
             Next::Submit => {
                 share.hold(input.len() + session.bytes())?;
-                let unit = session.unit();
-                let store @ Store { place, .. } = &stores[unit.shard];
-                match store.submit(unit).await {
-                    Ok(replies) => session.done(&replies),
-                    Err(CallError::NotSent(why)) => session.not_done(place, &why),
-                    Err(CallError::Refused(_)) => session.not_done(place, "the log refuses it"),
-                    Err(CallError::Unknown(why)) => {
-                        // An error would say that it was not done. What came before has its replies.
-                        tracing::warn!(
-                            "a client's connection is closed, since an outcome is unknown{place}: {why}"
-                        );
-                        return send(&mut socket, &mut session, &mut input, &mut share).await;
-                    }
+                let ended = carry_out(session.units(), stores).await;
+                if !session.all_ended(&ended) {
+                    // An error would say that it was not done. What came before has its replies.
+                    return send(&mut socket, &mut session, &mut input, &mut share).await;
                 }
                 // The rest of the pipeline may take many rounds, and a client that hears nothing for long sends it again.
                 if !input.is_empty()
@@ -503,6 +506,33 @@ async fn converse(
             }
         }
     }
+}
+
+/// Submits units to their shards at the same time, and gives how each has ended, with its shard.
+async fn carry_out(mut units: Vec<Unit>, stores: &[Store]) -> Vec<(usize, Ended)> {
+    let one = async |unit: Unit| {
+        let (shard, store @ Store { place, .. }) = (unit.shard, &stores[unit.shard]);
+        let ended = match store.submit(unit).await {
+            Ok(replies) => Ended::Done(replies),
+            Err(CallError::NotSent(why)) => Ended::NotDone(place.clone(), why),
+            Err(CallError::Refused(_)) => Ended::NotDone(place.clone(), "the log refuses it".into()),
+            Err(CallError::Unknown(why)) => {
+                tracing::warn!("a client's connection is closed, since an outcome is unknown{place}: {why}");
+                Ended::Unknown
+            }
+        };
+        (shard, ended)
+    };
+    if units.len() == 1 {
+        return vec![one(units.remove(0)).await];
+    }
+    let (mut open, mut all) = (Vec::from_iter(units.into_iter().map(|unit| Box::pin(one(unit)))), Vec::new());
+    std::future::poll_fn(|cx| {
+        open.retain_mut(|unit| unit.as_mut().poll(cx).map(|ended| all.push(ended)).is_pending());
+        if open.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    all
 }
 
 /// Waits for input; false at its end. There is room for a whole unit, since a pipeline that is read in two parts goes through the

@@ -2,6 +2,8 @@
 //!
 //! Commands of the store gather in a unit as long as they follow each other. Everything else (PING, MULTI, HELLO …) is answered
 //! here, in its turn: after the replies to what came before it. Transactions and PING do not end a unit; their replies wait for its.
+//!
+//! With [`Order::Shard`], consecutive data commands gather in one unit for each shard. Any other command is a barrier.
 
 use crate::commands::{self, Op};
 use crate::glob::fits;
@@ -51,6 +53,28 @@ pub enum Next {
     Close,
 }
 
+/// In which order the pipelined commands of one connection take effect. Their replies always keep the order of the requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Order {
+    /// All keep their order, so a pipeline waits at each change of shard.
+    #[default]
+    Connection,
+    /// Those of one shard keep their order, and shards work at the same time.
+    Shard,
+}
+
+/// How a unit has ended.
+#[derive(Debug)]
+pub enum Ended {
+    /// With these replies.
+    Done(Bytes),
+    /// It was not carried out, and will not be: the shard's name for messages, and the reason.
+    NotDone(String, String),
+    /// It may have been carried out.
+    Unknown,
+}
+
 /// One client.
 #[derive(Debug, Default)]
 pub struct Session {
@@ -74,7 +98,12 @@ pub struct Session {
     name: Vec<u8>,
     /// Replies to be sent.
     pub out: Replies,
+    order: Order,
     unit: Unit,
+    /// The open units of other shards than that of `unit`.
+    others: Vec<Unit>,
+    /// With [`Order::Shard`]: the shard of each data command in the open units, unless it is in a transaction.
+    sequence: Vec<usize>,
     /// How many replies the unit that was taken owes.
     owed: u64,
     /// Replies that were made here while the unit was open, each with the number of the unit's replies before it.
@@ -111,6 +140,11 @@ impl Session {
     /// For a store whose keys are shared by so many groups of nodes.
     pub fn with_shards(self, shards: usize) -> Session {
         Session { shards, ..self }
+    }
+
+    /// Sets the order of pipelined commands. With [`Order::Shard`], use [`Session::units`] and [`Session::all_ended`].
+    pub fn with_order(self, order: Order) -> Session {
+        Session { order, ..self }
     }
 
     /// The group that a command is for, or why none takes it. Its keys must have one slot, also if one group has them all now: so another number of groups
@@ -188,7 +222,10 @@ impl Session {
                 Some(op) if self.transaction.is_none() => {
                     let shard = self.shard(op, args, false);
                     // What is for others has its turn after what came before.
-                    if self.unit.count > 0 && shard != Ok(self.unit.shard) {
+                    if self.unit.count > 0
+                        && shard != Ok(self.unit.shard)
+                        && !shard.is_ok_and(|shard| self.switch_to(shard))
+                    {
                         return (at, Next::Submit);
                     }
                     match shard {
@@ -196,7 +233,11 @@ impl Session {
                             self.unit.shard = shard;
                             if self.unit.count == 0 {
                                 // Commands are shorter than their requests.
-                                self.unit.commands.reserve((input.len() - at).min(UNIT_BYTES));
+                                let units = if self.order == Order::Shard { self.shards.max(1) } else { 1 };
+                                self.unit.commands.reserve((input.len() - at).min(UNIT_BYTES) / units);
+                            }
+                            if self.order == Order::Shard {
+                                self.sequence.push(shard);
                             }
                             self.unit.push(op, args);
                         }
@@ -205,7 +246,7 @@ impl Session {
                     None
                 }
                 _ if self.unit.count == 0 => self.answer(op, name, args),
-                _ if op.is_some() || self.joins_unit(name) => {
+                _ if self.others.is_empty() && (op.is_some() || self.joins_unit(name)) => {
                     let (before, count) = (self.out.bytes.len(), self.unit.count);
                     let next = self.answer(op, name, args);
                     self.between_bytes += self.out.bytes.len() - before + KEPT_BYTES;
@@ -219,6 +260,20 @@ impl Session {
                 return (at, next);
             }
         }
+    }
+
+    /// Continues with the unit of another shard, if the order permits that and no barrier is open.
+    fn switch_to(&mut self, shard: usize) -> bool {
+        let has_barrier = self.others.is_empty()
+            && (self.sequence.len() as u64 != self.unit.count || !self.between.is_empty());
+        if self.order != Order::Shard || has_barrier {
+            return false;
+        }
+        match self.others.iter_mut().find(|unit| unit.shard == shard) {
+            Some(unit) => std::mem::swap(unit, &mut self.unit),
+            None => self.others.push(std::mem::take(&mut self.unit)),
+        }
+        true
     }
 
     /// Whether a command of the connection needs no outcome of the open unit, and leaves its group and its version of RESP as they are.
@@ -236,7 +291,8 @@ impl Session {
     }
 
     fn unit_bytes(&self) -> usize {
-        self.unit.commands.len() + self.between_bytes
+        let others: usize = self.others.iter().map(|unit| unit.commands.len()).sum();
+        self.unit.commands.len() + others + self.between_bytes
     }
 
     /// What is kept for this client, without replies.
@@ -250,6 +306,42 @@ impl Session {
         let unit = std::mem::take(&mut self.unit);
         self.owed = unit.count;
         Unit { resp3: self.out.resp3, ..unit }
+    }
+
+    /// The units that are to be carried out, each in another shard.
+    pub fn units(&mut self) -> Vec<Unit> {
+        let (last, resp3) = (self.unit(), self.out.resp3);
+        self.others.drain(..).map(|unit| Unit { resp3, ..unit }).chain([last]).collect()
+    }
+
+    /// Takes how each of the [units](Session::units) has ended, with its shard. Returns false if an outcome is unknown: the
+    /// replies then end before that unit's first command, and the connection must be closed.
+    pub fn all_ended(&mut self, ended: &[(usize, Ended)]) -> bool {
+        match ended {
+            [(_, Ended::Done(replies))] => self.done(replies),
+            [(_, Ended::NotDone(place, why))] => self.not_done(place, why),
+            [(_, Ended::Unknown)] => return false,
+            _ => return self.interleave(ended),
+        }
+        true
+    }
+
+    /// Puts the replies of several shards in the order of their requests.
+    fn interleave(&mut self, ended: &[(usize, Ended)]) -> bool {
+        let mut read = vec![0; ended.len()];
+        for shard in self.sequence.drain(..) {
+            let Some(at) = ended.iter().position(|(of, _)| *of == shard) else { return false };
+            match &ended[at].1 {
+                Ended::Done(replies) => {
+                    let Some((reply, _)) = first_reply(&replies[read[at]..]) else { return false };
+                    self.out.bytes.extend_from_slice(reply);
+                    read[at] += reply.len();
+                }
+                Ended::NotDone(place, why) => self.out.error(&try_again(place, why)),
+                Ended::Unknown => return false,
+            }
+        }
+        true
     }
 
     /// Takes the replies to the unit.
@@ -270,7 +362,7 @@ impl Session {
             self.watch_failed();
         }
         let mut errors = Replies::default();
-        (0..self.owed).for_each(|_| errors.error(&format!("TRYAGAIN not done{place}: {why}")));
+        (0..self.owed).for_each(|_| errors.error(&try_again(place, why)));
         self.merge(&errors.bytes);
     }
 
@@ -286,6 +378,7 @@ impl Session {
             self.out.bytes.extend(own);
         }
         self.between_bytes = 0;
+        self.sequence.clear();
         self.out.bytes.extend_from_slice(replies);
     }
 
@@ -314,7 +407,8 @@ impl Session {
             }
             (b"RESET", []) => {
                 let turn = (std::mem::take(&mut self.out.bytes), self.aside_bytes);
-                let anew = Session::new(self.id, self.durable).with_shards(self.shards);
+                let anew =
+                    Session::new(self.id, self.durable).with_shards(self.shards).with_order(self.order);
                 *self = anew.with_password(self.password.take());
                 (self.out.bytes, self.aside_bytes) = turn;
                 self.out.simple("RESET");
@@ -609,6 +703,10 @@ fn warn_about_scripts(name: &[u8]) {
             command.to_ascii_uppercase()
         );
     });
+}
+
+fn try_again(place: &str, why: &str) -> String {
+    format!("TRYAGAIN not done{place}: {why}")
 }
 
 fn checked_name(name: &[u8]) -> Result<Vec<u8>, &'static str> {

@@ -2,4 +2,5 @@
 
 mod cluster;
 mod machine;
+mod order;
 mod replies;
