@@ -18,8 +18,9 @@ fn template(file: &str, protocol: &str) -> String {
 }
 
 fn main() {
-    let text =
-        template("src/lib.rs", "multi_paxos") + &template("src/multi_paxos_scaled.rs", "multi_paxos_scaled");
+    let text = template("src/lib.rs", "multi_paxos")
+        + &template("src/multi_paxos_scaled.rs", "multi_paxos_scaled")
+        + &template("src/multi_paxos_sharded.rs", "multi_paxos_sharded");
     let out = std::env::var("OUT_DIR").expect("Cargo sets OUT_DIR");
     std::fs::write(Path::new(&out).join("templates.rs"), text).expect("OUT_DIR is writable");
 }

@@ -50,6 +50,14 @@ impl Machine for Store {
         }
     }
 
+    fn key(command: &Command) -> Option<Bytes> {
+        let (Command::Get(key)
+        | Command::Put(key, _)
+        | Command::CompareAndSet(key, ..)
+        | Command::Delete(key)) = command;
+        Some(key.clone())
+    }
+
     fn save(&self) -> Bytes {
         let mut image = Vec::new();
         self.0.iter().map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>().encode(&mut image);

@@ -98,11 +98,14 @@ pub struct Page {
 }
 
 impl Logs {
-    /// Connects to a running deployment of the protocol `log`.
+    /// Connects to a running deployment of the protocol `log` or `log_sharded`.
     pub async fn connect(deployment: &Deployment) -> Result<Logs, ConnectError> {
         let stores =
             deployment.roles.iter().find(|role| role.name == "store").map_or(0, |role| role.instances);
-        Ok(Logs { client: Client::connect(deployment).await?, stores, of_disks: false })
+        // Both protocols have the same requests, so one typed client serves for either.
+        let protocol = crate::protocol_named(&deployment.protocol).unwrap_or(crate::log::protocol());
+        let client = Client(anabranch::client::Client::connect(protocol, deployment).await?);
+        Ok(Logs { client, stores, of_disks: false })
     }
 
     pub(crate) fn of_disks(self) -> Logs {

@@ -8,7 +8,6 @@
 //! there: snapshots replace files, and the log stays as short as the folder is small.
 
 use crate::client::{LogError, Logs, Writer, batch_bytes};
-use crate::log;
 use anabranch::core::data::StableHasher;
 use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch::core::log::is_new;
@@ -47,8 +46,7 @@ const FENCED: &str = "another incarnation of this node has taken over";
 /// Lets the nodes of this program keep their folders in logs. Call it before any of them starts.
 pub fn provide() {
     anabranch::storage::provide_logs(|file, node, cache| {
-        let deployment = Deployment::load_running(file, log::protocol());
-        let deployment = deployment.map_err(|error| fault("open", node, &error))?;
+        let deployment = crate::load_running(file).map_err(|error| fault("open", node, &error))?;
         Ok(Box::new(LogDisk::open(deployment, node, cache)?))
     });
 }

@@ -2,7 +2,7 @@
 //! noticed. `SEEDS=10000` tries more.
 
 use anabranch_core::data::{Bytes, Data};
-use anabranch_core::node::{Layout, Protocol};
+use anabranch_core::node::{Layout, Protocol, partition_of};
 use anabranch_core::value::Value;
 use anabranch_log::steps::Entry;
 use anabranch_verifier::random::Dice;
@@ -118,13 +118,17 @@ fn read_as_written() -> CheckMaker {
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Short answers, so that stores that were away need several.
     let page = [("page".to_string(), Value::Int(3))].into();
-    Ok(Tester::new(protocol, Layout::of(&[2, 3]), page)?.with_check(read_as_written()))
+    let mut layout = Layout::of(&[2, 3]);
+    layout.roles.iter_mut().for_each(|role| role.partitions = if protocol.is_sharded() { 2 } else { 1 });
+    Ok(Tester::new(protocol, layout, page)?.with_check(read_as_written()))
 }
+
+const LOGS: [&str; 2] = ["a", "b"];
 
 /// Two logs. Epochs rise in the course of a run, and some writers have not heard of it.
 fn workload(protocol: &'static dyn Protocol) -> Workload {
     let ask = |dice: &mut Dice, number: u32| {
-        let log = Value::str(["a", "b"][dice.below(2)]);
+        let log = Value::str(LOGS[dice.below(2)]);
         let int = |n: usize| Value::Int(n as i128);
         match dice.below(12) {
             0..8 => {
@@ -151,7 +155,36 @@ fn options(seeds: u64) -> Options {
 
 #[test]
 fn logs_are_right_under_all_faults() {
-    let shipped = anabranch_log::log::protocol();
+    is_right_under_all_faults(anabranch_log::log::protocol());
+}
+
+#[test]
+fn sharded_logs_are_right_under_all_faults() {
+    let sharded = anabranch_log::log_sharded::log_sharded::protocol();
+    let shard = |log: &str| {
+        let mut arguments = Vec::new();
+        (log.to_string(), 0u64).encode(&mut arguments);
+        let route = sharded.requests().iter().find(|request| request.name == "trim").unwrap().route.unwrap();
+        let req = anabranch_core::id::Req { session: 0, number: 0 };
+        partition_of(route(req, &mut anabranch_core::wire::Reader::new(&arguments)).unwrap(), 2)
+    };
+    assert_ne!(shard(LOGS[0]), shard(LOGS[1]), "the workload must use both shards");
+    is_right_under_all_faults(sharded);
+}
+
+/// `Logs` uses the typed client of `log` for both.
+#[test]
+fn both_protocols_have_the_same_requests() {
+    let requests = |protocol: &dyn Protocol| {
+        Vec::from_iter(protocol.requests().into_iter().map(|it| (it.name, it.tag, it.args, it.reply)))
+    };
+    assert_eq!(
+        requests(anabranch_log::log::protocol()),
+        requests(anabranch_log::log_sharded::log_sharded::protocol())
+    );
+}
+
+fn is_right_under_all_faults(shipped: &'static dyn Protocol) {
     let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
     let options = Options { least_faults: 5, least_answered: 20, ..options(seeds) };
     let report = must_pass(&|| tester(shipped), &workload(shipped), &options);

@@ -85,6 +85,14 @@ impl Machine for KvStore {
         }
     }
 
+    fn key(command: &Command) -> Option<Bytes> {
+        let (Command::Get(key)
+        | Command::Put(key, _)
+        | Command::CompareAndSet(key, ..)
+        | Command::Delete(key)) = command;
+        Some(key.clone())
+    }
+
     fn save(&self) -> Bytes {
         let mut image = Vec::new();
         let mut entries: Vec<(Bytes, Bytes)> =

@@ -88,6 +88,8 @@
 pub mod kv;
 #[cfg(feature = "store")]
 pub mod multi_paxos_scaled;
+#[cfg(feature = "store")]
+pub mod multi_paxos_sharded;
 mod replicate;
 
 /// How many of them are more than half.

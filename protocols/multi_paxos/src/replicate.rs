@@ -5,7 +5,11 @@ include!(concat!(env!("OUT_DIR"), "/templates.rs"));
 /// Defines a module with MultiPaxos over your own state machine.
 ///
 /// `replicate!(pub mod stack = Stack);` gives the protocol `stack`, with `stack::protocol()` and `stack::Client`.
-/// With `, scaled` after the type it gives the scaled protocol instead.
+/// With `, scaled` after the type it gives the decoupled protocol instead.
+///
+/// With `, sharded` it gives independent groups, each with a state machine of its own. Commands are routed by
+/// [`Machine::key`](anabranch::core::machine::Machine::key), which the state machine must then implement: a command
+/// without a key fails with `NotSent`. Commands with different keys must commute.
 ///
 /// The state machine implements [`Machine`](anabranch::core::machine::Machine). Its command type needs a method
 /// `pub fn weight(&self) -> u64` that gives its approximate size in bytes, which the limits on memory count. The
@@ -63,6 +67,9 @@ macro_rules! replicate {
     };
     ($(#[$meta:meta])* $vis:vis mod $name:ident = $machine:ty, scaled) => {
         $crate::replicate!(@with __multi_paxos_scaled, $(#[$meta])* $vis $name, $machine);
+    };
+    ($(#[$meta:meta])* $vis:vis mod $name:ident = $machine:ty, sharded) => {
+        $crate::replicate!(@with __multi_paxos_sharded, $(#[$meta])* $vis $name, $machine);
     };
     (@with $rules:ident, $(#[$meta:meta])* $vis:vis $name:ident, $machine:ty) => {
         $(#[$meta])*
