@@ -1082,7 +1082,7 @@ pub struct Scale {
     #[arg(long, value_name = "FILE")]
     pub workload: Option<PathBuf>,
     /// Kinds of assumptions that the plan may make; the report says what each would gain
-    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ["keys", "timers", "forget", "clocks", "crashes"])]
+    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ASSUMPTIONS)]
     pub assume: Vec<String>,
     /// Directory for the results; a plan in it is kept
     #[arg(long, value_name = "DIR", default_value = "scaled")]
@@ -1111,9 +1111,21 @@ pub(crate) struct MoreRewrite {
     /// With --auto: the number of machines; without it, each role that has a key gets three partitions
     #[arg(long, value_name = "N", requires = "auto", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub nodes: Option<u32>,
+    /// With --auto: kinds of assumptions that the plan may make
+    #[arg(long, value_name = "KIND,…", requires = "auto", value_delimiter = ',', value_parser = ASSUMPTIONS)]
+    pub assume: Vec<String>,
     /// Also print the preconditions that were checked for each step
     #[arg(long)]
     pub preconditions: bool,
+}
+
+// Further options of `kv`.
+#[cfg(feature = "protocols")]
+#[derive(Parser, Debug)]
+pub(crate) struct MoreKv {
+    /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
+    #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
+    pub order: String,
 }
 
 // Further options of `bench`.
@@ -1129,3 +1141,6 @@ pub(crate) struct MoreBench {
     #[arg(long, requires = "deployment", conflicts_with_all = ["slice", "partitions"])]
     pub running: bool,
 }
+
+/// The words of `--assume`.
+const ASSUMPTIONS: [&str; 6] = ["keys", "timers", "forget", "clocks", "crashes", "commute"];

@@ -296,7 +296,10 @@ fn default_deployment(
     let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
-        for (name, n) in partitions {
+        // All roles of a sharded protocol have the same number.
+        for (name, n) in
+            partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded()), n))
+        {
             if name.as_ref().is_none_or(|name| *name == role.name) {
                 role.partitions = *n;
             }

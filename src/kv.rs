@@ -1,7 +1,7 @@
 //! `anabranch kv`: a replicated key-value store on this machine, for Redis clients.
 
 use crate::Protocols;
-use crate::args::{Format, Kv, KvFile, KvVerb, Replace};
+use crate::args::{Format, Kv, KvFile, KvVerb, MoreKv, Replace};
 use crate::deploy::{Report, keep_all, this_program, until_stopped};
 use crate::deployment::{running, shared};
 use crate::exit::{CommandError, Exit, Result};
@@ -17,6 +17,7 @@ use anabranch::logs::{self, Stream};
 use anabranch::storage::sync_directories;
 use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
+use anabranch_kv::session::Order;
 use clap::{Args, FromArgMatches};
 use serde_json::json;
 use std::fs::{File, TryLockError};
@@ -28,7 +29,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Runs the command: until SIGINT or SIGTERM.
-pub fn run(args: &Kv) -> Result {
+pub fn run(args: &Kv, more: &MoreKv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
         // Whoever means `restore` would lose the backup when it is needed.
@@ -54,6 +55,7 @@ pub fn run(args: &Kv) -> Result {
         protocol,
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
+        order: if more.order == "shard" { Order::Shard } else { Order::Connection },
         format: args.format,
     };
     if !args.deployment.is_empty() {
@@ -597,6 +599,7 @@ struct Edge {
     protocol: &'static dyn Protocol,
     durable: bool,
     password: Option<Arc<[u8]>>,
+    order: Order,
     format: Format,
 }
 
@@ -633,7 +636,7 @@ impl Edge {
                 format!("ready: connect with `redis-cli -p {port}`; Ctrl-C stops the store\n"),
             ),
         }
-        edge::serve(listener, shards, self.durable, self.password).await;
+        edge::serve_in_order(listener, shards, self.durable, self.password, self.order).await;
         Ok(())
     }
 }

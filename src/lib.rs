@@ -131,7 +131,7 @@ fn verbs() -> clap::Command {
     let command = with(Arguments::command(), "rewrite", MoreRewrite::command());
     let command = with(command, "bench", MoreBench::command());
     #[cfg(feature = "protocols")]
-    let command = command
+    let command = with(command, "kv", args::MoreKv::command())
         .mut_subcommand("read-atomic", read_atomic::attach_flags)
         .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
     command.subcommands([Scale::command(), Migrate::command()]).mut_subcommands(|verb| {
@@ -179,18 +179,21 @@ fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Resu
         Command::Trace(args) => trace::run(&args, protocols),
         Command::Workflows(args) => workflows::run(&args, protocols, flags),
         #[cfg(feature = "protocols")]
-        Command::Kv(args) => kv::run(&args),
+        Command::Kv(args) => kv::run(&args, &more(flags)?),
         #[cfg(feature = "protocols")]
         Command::ReadAtomic(args) => read_atomic::run(&args, flags),
         Command::Tool(tool) => use_tool(tool, protocols, flags),
     }
 }
 
+/// The options that [`verbs`] has attached to a subcommand.
+#[cfg(feature = "tools")]
+fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
+    T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
+}
+
 #[cfg(feature = "tools")]
 fn use_tool(tool: Tool, protocols: &Protocols, flags: &ArgMatches) -> Result {
-    fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
-        T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
-    }
     use source::on_large_stack;
     match &tool {
         Tool::Check(args) => on_large_stack(|| check::run(args)),

@@ -16,6 +16,7 @@ pub fn protocols() -> Vec<&'static dyn Protocol> {
         two_pc::two_pc_ender::two_pc_ender::protocol(),
         multi_paxos::multi_paxos::protocol(),
         multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol(),
+        multi_paxos::multi_paxos_sharded::multi_paxos_sharded::protocol(),
         craq::craq::protocol(),
         primary_backup::primary_backup::protocol(),
         voting::voting::protocol(),
@@ -37,6 +38,7 @@ pub fn protocols() -> Vec<&'static dyn Protocol> {
         // To look at runs and to signal them; their functions are in the programs that have them.
         anabranch_workflows::protocol([]),
         anabranch_log::log::protocol(),
+        anabranch_log::log_sharded::log_sharded::protocol(),
         anabranch_kv::protocol(false),
         anabranch_kv::protocol(true),
         // Its nodes find storage by the environment.

@@ -7,7 +7,7 @@ use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
-use anabranch_log::{Batch, LogError, Logs, batch_bytes, log};
+use anabranch_log::{Batch, LogError, Logs, batch_bytes, protocol_named};
 use serde_json::json;
 use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -113,9 +113,9 @@ async fn connect_to(deployment: &Deployment) -> Result<Logs> {
 
 fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
     let (protocol, deployment) = running(&name.deployment, protocols)?;
-    if protocol.name() != log::protocol().name() {
+    if protocol_named(protocol.name()).is_none() {
         let message = format!(
-            "{} is a deployment of `{}`, which has no logs\n  help: use a deployment file with `protocol = \"log\"`",
+            "{} is a deployment of `{}`, which has no logs\n  help: use a deployment file with `protocol = \"log\"` or `\"log_sharded\"`",
             name.deployment.display(),
             protocol.name()
         );

@@ -7,7 +7,7 @@ use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::client::{CallError, Client};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, Survey, membership};
@@ -28,14 +28,19 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (MemberVerb::Add { who, .. } | MemberVerb::Remove { who } | MemberVerb::Move { who, .. }) =
         &args.verb;
     let (protocol, deployment) = running(&who.deployment, protocols)?;
-    let node = nodes(&deployment, Some(&who.node)).map_err(|error| match args.verb {
-        MemberVerb::Add { .. } => {
-            let help = "a node can join only in a member slot of the deployment file; reserve slots with \
+    // A change without an address applies to all nodes of an instance, which may be named as a whole.
+    let is_whole = matches!(args.verb, MemberVerb::Add { address: None, .. } | MemberVerb::Remove { .. });
+    let first =
+        Some(format!("{}.0", who.node)).filter(|first| is_whole && deployment.find_seat(first).is_some());
+    let node =
+        nodes(&deployment, Some(first.as_ref().unwrap_or(&who.node))).map_err(|error| match args.verb {
+            MemberVerb::Add { .. } => {
+                let help = "a node can join only in a member slot of the deployment file; reserve slots with \
                 `spare` there, or with `--spare` when creating a `kv` store";
-            CommandError::usage(format!("{}\n  help: {help}", error.message))
-        }
-        _ => error,
-    })?[0];
+                CommandError::usage(format!("{}\n  help: {help}", error.message))
+            }
+            _ => error,
+        })?[0];
     let mut survey = Survey::take(protocol, &deployment);
     let deployment = survey.deployment().clone();
     // To the protocol an instance is one, however many nodes a rewrite has made of it. Each of them may move by itself.
@@ -97,10 +102,11 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     if matches!(args.verb, MemberVerb::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
         survey.fences(node).map_err(|error| failed(node, error, ""))?;
     }
-    let (mut survey, mut late) = (Some(survey), Vec::new());
+    let (mut survey, mut late) = (Some(survey), Vec::<NodeIndex>::new());
     for &(one, change, _) in &steps {
         let survey = survey.take().unwrap_or_else(|| Survey::take(protocol, &deployment));
-        late = survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?;
+        late.retain(|other| !survey.share_shard(one, *other));
+        late.extend(survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?);
         if change == Change::Remove {
             note = HALF_GONE;
         }
@@ -216,6 +222,7 @@ fn count(
 }
 
 /// The instances of a node's role that count, if the protocol counts members; after the node has joined or left them, if that is said.
+/// Its instance joins or leaves in every shard, and the result is that of its own.
 pub fn members(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -227,18 +234,29 @@ pub fn members(
     let list = Schema::List(Box::new(Schema::Addr(role)));
     let Some(request) = membership(protocol, role) else { return Ok(None) };
     let own = joins.map(|_| Value::Addr(role, seat.instance));
-    let argument = |(_, schema): &(&str, Schema)| match schema {
-        Schema::Bool => Value::Bool(joins.unwrap_or(true)),
-        _ => Value::List(own.iter().filter(|_| *schema == list).cloned().collect()),
+    let arguments = |shard: u32| {
+        let argument = |(_, schema): &(&str, Schema)| match schema {
+            Schema::Bool => Value::Bool(joins.unwrap_or(true)),
+            Schema::Int { .. } => Value::Int(shard.into()),
+            _ => Value::List(own.iter().filter(|_| *schema == list).cloned().collect()),
+        };
+        Vec::from_iter(request.args.iter().map(argument))
     };
-    let arguments: Vec<Value> = request.args.iter().map(argument).collect();
+    let shards = shards(protocol, &deployment.layout());
+    let home = shard_of(node, shards);
+    let others = (0..shards).filter(|shard| joins.is_some() && *shard != home);
     let patience = if joins.is_some() { 2 * PATIENCE } else { PATIENCE };
     let answer = runtime().map_err(|error| error.message)?.block_on(async {
         let client = Client::connect(protocol, deployment).await.map_err(|error| error.to_string())?;
-        client.with_timeout(patience).call(request.name, &arguments).await.map_err(|error| match error {
-            CallError::Refused(Value::Str(why)) => why.to_string(),
-            error => error.to_string(),
-        })
+        let (client, mut answer) = (client.with_timeout(patience), Value::Unit);
+        for shard in others.chain([home]) {
+            let place = if shards > 1 { format!("in shard {shard}, ") } else { String::new() };
+            answer = client.call(request.name, &arguments(shard)).await.map_err(|error| match error {
+                CallError::Refused(Value::Str(why)) => format!("{place}{why}"),
+                error => format!("{place}{error}"),
+            })?;
+        }
+        Ok::<_, String>(answer)
     })?;
     Ok(Some(instances(&answer, role)))
 }

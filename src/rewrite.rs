@@ -15,7 +15,7 @@ pub(crate) use original::{Original, read_plan};
 use crate::args::{MoreRewrite, Rewrite};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch_rewriter::plan::profile::Profile;
-use anabranch_rewriter::plan::search::{Found, Limits, Search, Subject};
+use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Subject};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use std::path::{Path, PathBuf};
 
@@ -29,13 +29,13 @@ pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
     }
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let original = &Original::read(&args.file, wanted, None)?;
-    let comparison = Comparison { effort: args.check, seed: args.seed };
+    let comparison = Comparison { effort: args.check, seed: args.seed, is_compiled_later: false };
     let show = |derivation: &Derivation| match more.preconditions {
         true => print!("{derivation:#}"),
         false => print!("{derivation}"),
     };
     let Some(mut plan) = plan else {
-        return auto(args, original, more.nodes, comparison, show);
+        return auto(args, original, more, comparison, show);
     };
     if let Some(file) = &original.deployment {
         // Prints a note for each role that the file lacks.
@@ -57,14 +57,19 @@ pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
 fn auto(
     args: &Rewrite,
     original: &Original,
-    nodes: Option<u32>,
+    &MoreRewrite { nodes, ref assume, .. }: &MoreRewrite,
     comparison: Comparison,
     show: impl Fn(&Derivation),
 ) -> Result {
     let (base, sizes) = (original.as_deployed(), original.sizes(Default::default()));
     nodes.map_or(Ok(()), |nodes| choose::check_budget(original, &sizes, nodes))?;
-    let subject = Subject::new(&base, Profile::estimate(&base, &sizes.instances), sizes);
-    let (search, mut limits) = (Search::new(&subject), Limits { nodes, ..Limits::default() });
+    let mut profile = Profile::estimate(&base, &sizes.instances);
+    if original.machine_without_key().is_some() {
+        profile.set_hottest_command_key(1.0);
+    }
+    let subject = Subject::new(&base, profile, sizes);
+    let (search, mut limits) =
+        (Search::new(&subject), Limits { nodes, grants: Grant::named(assume), ..Limits::default() });
     let show = |found: &Found, derivation: &Derivation| {
         println!(
             "# The chosen plan. To reuse it, save it to a file and pass that to --plan.\n{}",
@@ -79,11 +84,14 @@ fn auto(
     write(args, original, &chosen.derivation, plan, &chosen.checked)?;
     let is_changed = |name: &String| plan.steps.iter().any(|step| step.rewrite.role() == name);
     let wholes = base.roles.iter().filter(|role| role.part_of.is_none() && !role.partitioned);
-    for role in wholes.filter(|role| !is_changed(&role.name)) {
+    for role in wholes.filter(|role| !is_changed(&role.name) && !chosen.derivation.protocol.is_sharded()) {
         println!(
             "`{0}` is unchanged: `anabranch explain {file} {0}` shows what would allow a rewrite",
             role.name
         );
+    }
+    for offer in choose::offers(&search, &limits, &chosen.found) {
+        println!("\nMore is possible: {}", offer.text());
     }
     println!(
         "\nThis plan for {} nodes depends on estimates from the rules. `anabranch scale {file} --nodes N` profiles and measures.",

@@ -17,9 +17,10 @@ use crate::source;
 use anabranch_dsl::ir::{Protocol, RelationKind};
 use anabranch_measure::{Gain, WorkloadFile, gain};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
-use anabranch_rewriter::plan::{Derivation, Plan};
+use anabranch_rewriter::plan::{Derivation, Plan, Step};
+use anabranch_rewriter::shard::Shard;
 use anabranch_scale_worker::Verdict;
-use measure::Bench;
+use measure::{Bench, Measured};
 use out::Out;
 use package::Package;
 use std::path::Path;
@@ -54,27 +55,25 @@ pub fn run(args: &Scale) -> Result {
     let kept = if args.replan { None } else { out.plan(&original.base.name)? };
     let sizes = sizes(original, &workload, kept.as_ref())?;
     choose::check_budget(original, &sizes, args.nodes)?;
-    let comparison = Comparison { effort: args.check, seed: 0 };
+    let comparison = Comparison { effort: args.check, seed: 0, is_compiled_later: true };
     // A kept plan that no longer applies fails before anything is built.
     let kept = kept.map(|plan| keep(original, plan, &sizes, args)).transpose()?;
 
     stage(&format!("Building and profiling `{}`", original.base.name));
     let bench = Bench { original, package: &package, workload: &workload, sizes: sizes.clone() };
-    let (profile, mix) = bench.profile()?;
+    let Measured { profile, mix, keyless } = bench.profile()?;
     let subject = Subject::new(&original.as_deployed(), profile, sizes);
     let search = Search::new(&subject);
     println!("{}\n{}", report::workload(&mix, &bench), choose::bottleneck(original, &search.original()));
 
-    let grants = Grant::ALL.into_iter().filter(|(_, word)| args.assume.iter().any(|given| given == word));
-    let mut limits = Limits {
-        nodes: Some(args.nodes),
-        grants: grants.map(|(grant, _)| grant).collect(),
-        ..Limits::default()
-    };
+    let mut limits =
+        Limits { nodes: Some(args.nodes), grants: Grant::named(&args.assume), ..Limits::default() };
     let show = |found: &Found, derivation: &Derivation| {
         print!("{derivation}");
         println!("predicted: {:.2}× on {} nodes", found.prediction.gain, found.prediction.nodes);
-        stage("Comparing the result with the original, from source");
+        if !derivation.protocol.is_sharded() {
+            stage("Comparing the result with the original, from source");
+        }
     };
     let mut scaled = loop {
         let mut chosen = match &kept {
@@ -85,7 +84,7 @@ pub fn run(args: &Scale) -> Result {
                 show(&found, derivation);
                 Chosen {
                     found,
-                    checked: comparison.run(original, derivation).map_err(|rejected| rejected.error)?,
+                    checked: comparison.of_source(original, derivation).map_err(|rejected| rejected.error)?,
                     derivation: derivation.clone(),
                 }
             }
@@ -96,6 +95,15 @@ pub fn run(args: &Scale) -> Result {
                 })?
             }
         };
+        let by_command =
+            |step: &Step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key"));
+        if keyless > 0.0 && chosen.found.plan.steps.iter().any(by_command) {
+            return Err(CommandError::usage(format!(
+                "{:.1}% of the workload's commands have no key, and a sharded protocol does not accept them\n  \
+                 help: give them a key in `Machine::key`, or leave them out with `--workload FILE`",
+                100.0 * keyless
+            )));
+        }
         stage("Building the result, and comparing the compiled protocols");
         let worker = bench.build(&chosen.derivation)?;
         let crashes = !compare::assumes_crashes(&chosen.derivation);
@@ -107,23 +115,31 @@ pub fn run(args: &Scale) -> Result {
             Some(compared) if compared.verdict == Verdict::Matched => {
                 format!("Compiled: {}.", compared.covered)
             }
-            Some(compared) if compared.verdict == Verdict::Incomplete => {
+            // Nothing else supports what sharding assumes.
+            Some(compared)
+                if compared.verdict == Verdict::Incomplete && !chosen.derivation.protocol.is_sharded() =>
+            {
                 format!("The comparison of the compiled protocols is incomplete: {}.", compared.covered)
             }
-            Some(_) if kept.is_none() && !chosen.found.plan.steps.is_empty() => {
+            Some(compared) if kept.is_none() && !chosen.found.plan.steps.is_empty() => {
                 // Only the user's functions differ from the first comparison, so the steps that assume something of them are suspect.
                 let steps = &chosen.derivation.steps;
                 let suspect = steps.iter().rposition(|step| !step.justification.assumptions.is_empty());
                 choose::refute(&search, &mut limits, &chosen.derivation, suspect.unwrap_or(steps.len() - 1));
-                println!("This plan is rejected: the compiled protocols differ.");
+                println!("This plan is rejected: {}.", rejection(compared.verdict));
                 if suspect.is_none() {
                     println!("{}", compare::bug_report(&chosen.derivation));
                 }
                 continue;
             }
-            Some(_) => {
-                let mut message = "the compiled protocols differ, so nothing is written\n  help: `--replan` searches for another plan".to_string();
-                if compare::assumptions(&chosen.derivation).next().is_none() {
+            Some(compared) => {
+                let mut message = format!(
+                    "{}, so nothing is written\n  help: `--replan` searches for another plan",
+                    rejection(compared.verdict)
+                );
+                if compared.verdict == Verdict::Different
+                    && compare::assumptions(&chosen.derivation).next().is_none()
+                {
                     message += &format!("\n{}", compare::bug_report(&chosen.derivation));
                 }
                 return Err(CommandError { exit: Exit::Violation, message });
@@ -157,12 +173,19 @@ pub fn run(args: &Scale) -> Result {
         );
         return Err(CommandError { exit: Exit::Violation, message });
     }
-    scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim_end().to_owned();
+    scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim().to_owned();
     let report =
         report::Report { bench: &bench, scaled: &scaled, mix: &mix, offers: &offers, budget: args.nodes };
     stage("Writing the results");
     out.write(&bench, &scaled.chosen, &report, kept.is_some())?;
     Ok(Exit::Ok)
+}
+
+fn rejection(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Different => "the compiled protocols differ",
+        _ => "its assumption could not be tested",
+    }
 }
 
 /// Reads a workload file, and checks its names against the protocol.

@@ -81,6 +81,11 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         let text = "`--ask` is for `--exhaustive` and `--against`\n  help: in simulation, give argument values with `--arg`";
         return Err(CommandError::usage(text));
     }
+    if args.speculative && protocol.is_sharded() {
+        return Err(CommandError::usage(
+            "a sharded protocol cannot use speculative durability\n  help: leave out `--speculative`",
+        ));
+    }
     let (layout, params, deployed) = scope(args, protocol, rules)?;
     let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
@@ -247,7 +252,9 @@ pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
         "two_pc" | "two_pc_scaled" | "two_pc_ender" => {
             vec![AtomicCommit::maker("commit", "applied", 1, "participant")]
         }
-        "multi_paxos" | "multi_paxos_scaled" => vec![Linearizable::of(kv::Store, &["submit", "read"])],
+        "multi_paxos" | "multi_paxos_scaled" | "multi_paxos_sharded" => {
+            vec![Linearizable::of(kv::Store, &["submit", "read"])]
+        }
         "primary_backup" => vec![Linearizable::of(kv::Store, &["submit"])],
         "craq" => vec![Linearizable::of(Builtin::Map, &["put", "get"])],
         _ => Vec::new(),
@@ -261,7 +268,7 @@ pub fn usual_workload(
     params: &BTreeMap<String, Value>,
 ) -> Workload {
     match in_library(protocol) {
-        "multi_paxos" | "multi_paxos_scaled" | "primary_backup" => {
+        "multi_paxos" | "multi_paxos_scaled" | "multi_paxos_sharded" | "primary_backup" => {
             let reads = protocol.requests().iter().any(|request| request.name == "read");
             Workload::of(protocol, layout, if reads { kv::commands_and_reads() } else { kv::commands() })
         }
@@ -292,7 +299,12 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Resul
             layout.roles[role].instances = layout.roles[usize::from(whole)].instances;
         }
         if info.partitioned {
-            layout.roles[role].partitions = partitions.get(protocol.roles()[role]).copied().unwrap_or(2);
+            let given = if protocol.is_sharded() {
+                partitions.values().max()
+            } else {
+                partitions.get(protocol.roles()[role])
+            };
+            layout.roles[role].partitions = given.copied().unwrap_or(2);
         }
     }
     // A protocol may insist on one partition of some role.

@@ -35,6 +35,13 @@ fn emitted_protocols_match_their_bases() {
     derived_matches("two_pc_ender", "two_pc", &SOME);
 }
 
+#[test]
+fn sharded_protocols_match_their_originals() {
+    for base in ["multi_paxos", "log"] {
+        derived_matches(&format!("{base}_sharded"), base, &["--seeds", "8"]);
+    }
+}
+
 /// Two clients at once, and one with a crash, in all orders of events.
 #[test]
 fn two_phase_commit_matches_in_all_orders() {

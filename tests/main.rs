@@ -15,6 +15,7 @@ mod pinned;
 mod releases;
 mod rewritten;
 mod scale;
+mod sharded;
 mod ssh;
 mod targets;
 mod verify;

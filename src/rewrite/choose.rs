@@ -77,7 +77,7 @@ pub fn best(
         let derivation = original.derive(&found.plan)?;
         show(&found, &derivation);
         attempts += 1;
-        let rejected = match comparison.run(original, &derivation) {
+        let rejected = match comparison.of_source(original, &derivation) {
             Ok(checked) => return Ok(Ok(Chosen { found, derivation, checked })),
             Err(rejected) => rejected,
         };
@@ -157,7 +157,12 @@ pub fn obstacles(original: &Original, prediction: &Prediction) -> String {
 /// The error for a search in which nothing gains. The obstacles and offers are printed.
 pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
     eprintln!("{}", obstacles(original, &found.prediction));
-    offers.iter().for_each(|offer| eprintln!("`anabranch scale` can make assumptions: {}\n", offer.text()));
+    offers.iter().for_each(|offer| eprintln!("More is possible: {}\n", offer.text()));
+    if let Some(machine) = original.machine_without_key() {
+        eprintln!(
+            "If each command concerns one key, the protocol can be sharded: implement `Machine::key` for `{machine}`, and pass `--assume commute`.\n"
+        );
+    }
     let message = format!(
         "no plan raises the throughput of `{}`, so nothing is written\n  {}\n  help: `anabranch explain --details {}` gives the reasons",
         original.base.name,

@@ -17,6 +17,8 @@ pub const UNCHECKED: &str =
 pub struct Comparison {
     pub effort: Effort,
     pub seed: u64,
+    /// Whether the compiled protocols are compared afterwards.
+    pub is_compiled_later: bool,
 }
 
 /// Why a result must not be written.
@@ -39,12 +41,29 @@ impl Rejected {
 }
 
 impl Comparison {
+    /// [`Comparison::run`], unless the result is sharded and will be compiled: the source would then add nothing.
+    pub fn of_source(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {
+        match self.is_compiled_later && derivation.protocol.is_sharded() && self.budget().is_some() {
+            true => Ok(String::new()),
+            false => self.run(original, derivation),
+        }
+    }
+
     /// Prints the comparison's report. Gives a summary for the emitted header, unless the result must not be written.
     pub fn run(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {
         let (base, derived) = (&original.base, &derivation.protocol);
         let Some(wanted) = self.wanted(original, derivation, true) else {
             return Ok("Not compared with the original protocol (`--check none`).".into());
         };
+        if let Some(machine) = base.machines.first().filter(|_| derived.is_sharded()) {
+            return Ok(untested(
+                derivation,
+                &format!(
+                    "whether the keys of the state machine `{}` are independent shows only in compiled code",
+                    machine.name
+                ),
+            ));
+        }
         let gaps = super::validate::local_steps(original, derivation, self.seed)?;
         let help = "this takes longer if one request causes much work, as with large params; `--check none` skips the comparison";
         let checked = crate::verify::with_progress(help, || {
@@ -61,7 +80,7 @@ impl Comparison {
         if !base.invariants.is_empty() {
             println!("  properties were not checked: run `verify` for that");
         }
-        if wanted.crashes == Some(0) {
+        if wanted.crashes == Some(0) && !derived.is_sharded() {
             println!(
                 "  crashes were left out, because the plan assumes `crashes`: `verify {}` tests them",
                 derived.name
@@ -80,6 +99,12 @@ impl Comparison {
                     message += &format!("\n{history}{}", bug_report(derivation));
                 }
                 (Exit::Violation, message)
+            }
+            (Judgement::Vacuous, _) if derived.is_sharded() && checked.undecided > 0 => {
+                return Ok(untested(
+                    derivation,
+                    "its runs are too long, or too unpredictable, to be compared from source",
+                ));
             }
             (Judgement::Vacuous, _) => (
                 Exit::Vacuous,
@@ -139,6 +164,16 @@ impl Comparison {
     }
 }
 
+/// Prints that a sharded protocol was not compared, and gives the same for its header.
+fn untested(derivation: &Derivation, why: &str) -> String {
+    let (base, name) = (&derivation.base, &derivation.protocol.name);
+    let text = format!(
+        "The assumption was NOT tested: {why}. `anabranch scale` tests it, and so does `verify {name} --against {base}` once both are compiled."
+    );
+    println!("\n{text}");
+    text
+}
+
 pub fn assumptions(derivation: &Derivation) -> impl Iterator<Item = &Assumption> {
     derivation.steps.iter().flat_map(|step| &step.justification.assumptions)
 }
@@ -171,7 +206,8 @@ pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
 
 /// The original has no run in which only some keys crash, so crashes cannot be compared then.
 pub fn assumes_crashes(derivation: &Derivation) -> bool {
-    assumptions(derivation).any(|assumed| matches!(assumed, Assumption::Crashes { .. }))
+    assumptions(derivation)
+        .any(|assumed| matches!(assumed, Assumption::Crashes { .. }) || assumed.is_commute())
 }
 
 fn summary(base: &Protocol, checked: &Checked) -> String {

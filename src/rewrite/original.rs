@@ -8,6 +8,7 @@ use anabranch_dsl::ir::{Protocol, Relation, Routing, Tokens};
 use anabranch_dsl::resolve::imported;
 use anabranch_rewriter::plan::search::Sizes;
 use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anabranch_rewriter::shard::Shard;
 use anabranch_verifier::eval::Items;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -62,6 +63,17 @@ impl Original {
         p
     }
 
+    /// The type of a state machine that takes the requests' commands, if the source shows that it has no `Machine::key`.
+    pub fn machine_without_key(&self) -> Option<String> {
+        let keys = anabranch_rewriter::shard::candidates(&self.base);
+        let takers =
+            self.base.machines.iter().filter(|machine| keys.contains(&format!("{}.key", machine.name)));
+        let written = takers.map(|machine| machine.implementation.0.to_string());
+        let mut types =
+            written.filter_map(|text| Some(text.trim_end_matches(['>', ' ']).rsplit(' ').next()?.to_owned()));
+        types.find(|ty| self.items.has_method(ty, "key") == Some(false))
+    }
+
     /// Carries out a plan. A refusal is printed with its places.
     pub fn derive(&self, plan: &Plan) -> Result<Derivation> {
         let mut derivation = plan::apply(&self.as_deployed(), plan).map_err(|stuck| {
@@ -89,6 +101,14 @@ impl Original {
         routings_have_types(&self.base, &derivation.protocol, &self.items)?;
         import_from_base(&self.file, &self.text, &self.base, &self.items, &mut derivation.protocol);
         check_sizes(plan, &derivation)?;
+        let by_command =
+            |step: &plan::Step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key"));
+        if let Some(machine) = self.machine_without_key().filter(|_| plan.steps.iter().any(by_command)) {
+            let message = format!(
+                "`{machine}` gives its commands no key, so no shard would take them\n  help: implement `Machine::key` for it"
+            );
+            return Err(CommandError { exit: Exit::Violation, message });
+        }
         Ok(derivation)
     }
 }
@@ -110,6 +130,11 @@ fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
             p.roles.iter().find(|role| role.name == *name).ok_or_else(|| wrong("there is no such role"))?;
         if size.partitions.is_some() && !role.partitioned {
             return Err(wrong("no step partitions it"));
+        }
+        if size.partitions.is_some_and(|n| n != plan::emit::partitions(p, plan, role)) {
+            return Err(wrong(
+                "its `partitions` differ from another role's, but they are the number of shards",
+            ));
         }
         let whole = &role.part_of.map_or(role, |whole| p.role(whole)).name;
         let Some((wanted, n)) = size.instances.zip(permitted.get(whole)).filter(|(wanted, n)| wanted != *n)

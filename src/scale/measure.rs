@@ -10,7 +10,7 @@ use anabranch_dsl::ir::RoleId;
 use anabranch_measure::{Gain, WorkloadFile};
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
-use anabranch_rewriter::plan::{Derivation, Plan, auto, emit};
+use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use anabranch_rewriter::routing::is_input;
 use anabranch_scale_worker::{Compared, Job, Measuring, Profiled, Said};
 use std::collections::BTreeMap;
@@ -29,14 +29,25 @@ pub struct Bench<'a> {
     pub sizes: Sizes,
 }
 
+/// What profiling the original gives.
+pub struct Measured {
+    pub profile: Profile,
+    /// The requests that were sent, with their weights.
+    pub mix: Vec<(String, u32)>,
+    /// The share of their commands to which a state machine gives no key.
+    pub keyless: f64,
+}
+
 impl Bench<'_> {
-    /// Profiles the original. Also gives the requests that were sent, with their weights.
-    pub fn profile(&self) -> Result<(Profile, Vec<(String, u32)>)> {
+    /// Profiles the original.
+    pub fn profile(&self) -> Result<Measured> {
         let worker = Worker::build(&self.program("profiled", None))?;
         let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
         let profiled = worker
             .run(job, |said| if let Said::Profiled(profiled) = said { Some(profiled) } else { None })?;
-        Ok((self.summed(&profiled), profiled.mix))
+        let (mut profile, [hottest, keyless]) = (self.summed(&profiled), profiled.command_keys());
+        profile.set_hottest_command_key(hottest.max(keyless));
+        Ok(Measured { profile, mix: profiled.mix, keyless })
     }
 
     /// Builds the original and the scaled protocol into one program.
@@ -186,9 +197,7 @@ pub fn durability(deployment: &Table) -> &str {
 
 /// The partitions per instance of a role in a plan's deployment.
 pub fn partitions(derivation: &Derivation, plan: &Plan, role: RoleId) -> u32 {
-    let role = derivation.protocol.role(role);
-    let planned = plan.roles.get(&role.name).and_then(|size| size.partitions);
-    if role.partitioned { planned.unwrap_or(auto::PARTITIONS) } else { 1 }
+    emit::partitions(&derivation.protocol, plan, derivation.protocol.role(role))
 }
 
 /// The number of nodes of a plan's deployment.

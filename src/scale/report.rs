@@ -189,6 +189,10 @@ impl Report<'_> {
                 page.list(false, groups.iter().map(group));
             }
         }
+        if p.is_sharded() {
+            page.heading("What sharding changes");
+            page.list(false, anabranch_rewriter::shard::consequences(p));
+        }
         page.heading("Before you deploy");
         page.list(
             false,

@@ -109,7 +109,7 @@ impl Job {
 }
 
 impl Measuring {
-    fn parse(
+    pub(crate) fn parse(
         &self,
         number: usize,
         protocols: &[&'static dyn Protocol],

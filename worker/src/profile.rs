@@ -2,13 +2,20 @@
 
 use crate::Measuring;
 use crate::probe::{self, Counts, Sample};
+use anabranch::Req;
 use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::value::Value;
+use anabranch::core::wire::Reader;
 use anabranch_measure::Target;
 use anabranch_measure::gain::Loaded;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The entry of [`Profiled::columns`] for [`Profiled::command_keys`]. No event can have this name.
+const COMMAND_KEYS: &str = "Machine::key";
+/// The requests whose keys are counted.
+const KEYS_SAMPLED: u64 = 20_000;
 const TIMED_RUN: Duration = Duration::from_millis(1500);
 
 /// What a protocol does for one operation.
@@ -20,6 +27,18 @@ pub struct Profiled {
     pub nodes: Vec<NodeProfile>,
     /// By event, over all nodes.
     pub columns: BTreeMap<String, Vec<Column>>,
+}
+
+impl Profiled {
+    /// Of the workload's commands for state machines: the share with the most frequent `Machine::key`, and the share without a key.
+    pub fn command_keys(&self) -> [f64; 2] {
+        [0, 1].map(|i| {
+            self.columns
+                .get(COMMAND_KEYS)
+                .and_then(|shares| shares.get(i))
+                .map_or(0.0, |share| share.commonest)
+        })
+    }
 }
 
 /// What one node does for one operation of the whole deployment.
@@ -79,8 +98,38 @@ pub(crate) fn profile(
         });
         rows.samples.iter().for_each(|(name, sample)| add(samples.entry(name.clone()).or_default(), sample));
     }
-    let columns = samples.into_iter().map(|(name, sample)| (name, columns(&sample))).collect();
+    let mut columns = BTreeMap::from_iter(samples.into_iter().map(|(name, sample)| (name, columns(&sample))));
+    let keys = command_keys(measuring, protocols)?;
+    columns.insert(COMMAND_KEYS.into(), keys.map(|commonest| Column { commonest, bytes: 0.0 }).into());
     Ok(Profiled { mix: timed.mix, nodes, columns })
+}
+
+/// See [`Profiled::command_keys`]. An argument is a command if the state machine can apply it.
+fn command_keys(measuring: &Measuring, protocols: &[&'static dyn Protocol]) -> Result<[f64; 2], String> {
+    let (protocol, deployment) = measuring.parse(0, protocols)?;
+    let workload =
+        measuring.workload()?.workload(protocol, &deployment.layout()).map_err(|e| e.to_string())?;
+    let machines = Vec::from_iter((0..).map_while(|number| protocol.leaves().machine(number)));
+    let (requests, mut keys) = (protocol.requests(), BTreeMap::<_, f64>::new());
+    for prepared in (0..KEYS_SAMPLED).map(|n| workload.nth(n)).filter(|_| !machines.is_empty()) {
+        let columns =
+            requests.iter().filter(|request| request.tag == prepared.tag).flat_map(|request| &request.args);
+        let mut input = Reader::new(&prepared.args);
+        // `Sessions` takes a command together with its `Req`.
+        let req = Value::Req(Req { session: 1, number: 1 });
+        let forms =
+            |arg: Value| [Value::Option(Some(Box::new(Value::tuple([req.clone(), arg.clone()])))), arg];
+        let commands =
+            Vec::from_iter(columns.filter_map(|(_, schema)| schema.decode(&mut input).ok()).flat_map(forms));
+        let mut pairs =
+            machines.iter().flat_map(|machine| commands.iter().map(move |command| (machine, command)));
+        let key = pairs.clone().find_map(|(machine, command)| machine.key(command));
+        if key.is_some() || pairs.any(|(machine, command)| machine.fork().apply(0, command).is_some()) {
+            *keys.entry(key).or_default() += 1.0 / KEYS_SAMPLED as f64;
+        }
+    }
+    let keyless = keys.remove(&None).unwrap_or(0.0);
+    Ok([keys.into_values().fold(0.0, f64::max), keyless])
 }
 
 fn run(

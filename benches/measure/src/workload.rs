@@ -5,8 +5,10 @@
 
 use crate::random::Random;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{Layout, Protocol, RequestInfo};
+use anabranch_core::id::Req;
+use anabranch_core::node::{Layout, Protocol, RequestInfo, RequestRoute, shards};
 use anabranch_core::value::Value;
+use anabranch_core::wire::Reader;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +128,7 @@ impl Workload {
                 return Err(WorkloadError::NoSuchRequest(kind.request.clone(), all));
             };
             weights += u64::from(kind.weight);
-            parts.push((weights, info, sources(info, kind, shape, protocol.roles())?));
+            parts.push((weights, info, sources(info, kind, shape, protocol, layout)?));
         }
         if weights == 0 {
             return Err(WorkloadError::NoWeight);
@@ -136,6 +138,16 @@ impl Workload {
             let at = random.next() % weights;
             let (_, info, sources) = &parts[parts.partition_point(|(upto, ..)| *upto <= at)];
             let prepared = prepare(info, sources, layout, &mut random);
+            let has_key = |route: RequestRoute| {
+                route(Req { session: 0, number: 0 }, &mut Reader::new(&prepared.args)).is_some()
+            };
+            if protocol.is_sharded() && !info.route.is_none_or(has_key) {
+                return Err(WorkloadError::Malformed(format!(
+                    "a `{}` has a command without a key, which a sharded protocol does not accept\n  \
+                     help: choose commands with `variant` in a workload file",
+                    info.name
+                )));
+            }
             bytes += prepared.args.len() + size_of::<Prepared>();
             pool.push(prepared);
         }
@@ -163,6 +175,8 @@ pub(crate) enum Argument {
     /// One value, in the notation of `anabranch call`.
     Constant(String),
     Random(Distribution),
+    /// A variant of an enum, or else a struct, tuple or list, with its fields in order. Fields that are left out follow the [`Shape`].
+    Fields(Option<String>, Vec<Argument>),
 }
 
 /// The numbers, texts and byte strings within a value.
@@ -231,40 +245,102 @@ impl Distribution {
 
 enum Source {
     Constant(Value),
-    Random(Distribution),
+    Random(Schema, Distribution),
+    /// A value of this form, with other fields.
+    Fields(Value, Vec<Source>),
+}
+
+impl Source {
+    /// Fails if the argument does not fit the schema.
+    fn of(
+        argument: Option<&Argument>,
+        schema: &Schema,
+        shape: &Shape,
+        roles: &[&str],
+    ) -> Result<Source, String> {
+        let (variant, given) = match argument {
+            None => return Ok(Source::Random(schema.clone(), Distribution::of(shape))),
+            Some(Argument::Random(distribution)) => {
+                return Ok(Source::Random(schema.clone(), distribution.clone()));
+            }
+            Some(Argument::Constant(text)) => {
+                return schema.parse(text, roles).map(Source::Constant).map_err(|e| format!("{text}: {e}"));
+            }
+            Some(Argument::Fields(variant, given)) => (variant.as_deref(), given),
+        };
+        let (form, schemas): (Value, Vec<&Schema>) = match (schema, variant) {
+            (Schema::Enum(_, variants), _) => {
+                let names = Vec::from_iter(variants.iter().map(|(name, _)| name.as_str()));
+                let index = names.iter().position(|name| Some(*name) == variant);
+                let index = index.ok_or_else(|| format!("write a `variant`, one of {}", names.join(", ")))?;
+                (
+                    Value::Variant(index as u32, names[index].into(), [].into()),
+                    variants[index].1.iter().map(|f| &f.1).collect(),
+                )
+            }
+            (Schema::Option(item), Some("Some")) => (Value::Option(None), vec![item]),
+            (Schema::Struct(_, fields), None) => {
+                (Value::Tuple([].into()), fields.iter().map(|f| &f.1).collect())
+            }
+            (Schema::Tuple(items), None) => (Value::Tuple([].into()), items.iter().collect()),
+            (Schema::List(item), None) => (Value::List([].into()), vec![item; given.len()]),
+            _ => return Err(format!("`variant` and `fields` do not fit the type {}", schema.named(roles))),
+        };
+        if given.len() > schemas.len() {
+            return Err(format!("{} fields are given, but there are only {}", given.len(), schemas.len()));
+        }
+        let fields =
+            schemas.iter().enumerate().map(|(i, schema)| Source::of(given.get(i), schema, shape, roles));
+        Ok(Source::Fields(form, fields.collect::<Result<_, _>>()?))
+    }
+
+    fn next(&self, layout: &Layout, random: &mut Random) -> Value {
+        let (form, fields) = match self {
+            Source::Constant(value) => return value.clone(),
+            Source::Random(schema, distribution) => return generate(schema, layout, distribution, random),
+            Source::Fields(form, fields) => (form, fields),
+        };
+        let mut fields = fields.iter().map(|field| field.next(layout, random));
+        match form {
+            Value::Variant(index, name, _) => Value::Variant(*index, name.clone(), fields.collect()),
+            Value::Option(_) => Value::Option(fields.next().map(Box::new)),
+            Value::List(_) => Value::List(fields.collect()),
+            _ => Value::Tuple(fields.collect()),
+        }
+    }
 }
 
 fn sources(
     info: &RequestInfo,
     kind: &Kind,
     shape: &Shape,
-    roles: &[&str],
+    protocol: &dyn Protocol,
+    layout: &Layout,
 ) -> Result<Vec<Source>, WorkloadError> {
-    let mut all: Vec<Source> = info.args.iter().map(|_| Source::Random(Distribution::of(shape))).collect();
-    for (name, argument) in &kind.arguments {
-        let at = info.args.iter().position(|(n, _)| n == name);
-        let at = at.ok_or_else(|| WorkloadError::NoSuchArgument(info.name.to_owned(), name.clone()))?;
-        all[at] = match argument {
-            Argument::Random(distribution) => Source::Random(distribution.clone()),
-            Argument::Constant(text) => {
-                let value = info.args[at].1.parse(text, roles);
-                Source::Constant(
-                    value.map_err(|e| WorkloadError::Malformed(format!("{name} = {text}: {e}")))?,
-                )
-            }
-        };
+    if let Some((name, _)) =
+        kind.arguments.iter().find(|(name, _)| info.args.iter().all(|(known, _)| known != name))
+    {
+        return Err(WorkloadError::NoSuchArgument(info.name.to_owned(), name.clone()));
     }
-    Ok(all)
+    let any_shard = Argument::Random(Distribution {
+        numbers: Numbers::Uniform(shards(protocol, layout).into()),
+        ..Distribution::of(shape)
+    });
+    let source = |(i, (name, schema)): (usize, &(&str, Schema))| {
+        let is_shard = i + 1 == info.args.len() && protocol.per_shard_requests().contains(&info.tag);
+        let given = kind.arguments.iter().rfind(|(given, _)| given == name).map(|(_, argument)| argument);
+        let source = Source::of(given.or(is_shard.then_some(&any_shard)), schema, shape, protocol.roles());
+        let sign = if matches!(given, Some(Argument::Constant(_))) { " =" } else { ":" };
+        source.map_err(|why| WorkloadError::Malformed(format!("{name}{sign} {why}")))
+    };
+    info.args.iter().enumerate().map(source).collect()
 }
 
 fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut Random) -> Prepared {
     let mut args = Vec::new();
     let mut route = None;
     for (i, ((_, schema), source)) in info.args.iter().zip(sources).enumerate() {
-        let value = match source {
-            Source::Constant(value) => value.clone(),
-            Source::Random(distribution) => generate(schema, layout, distribution, random),
-        };
+        let value = source.next(layout, random);
         schema.encode(&value, &mut args).expect("a value generated or parsed by a schema fits it");
         if info.by == Some(i) {
             route = Some(u64::from(value.route()));
@@ -298,7 +374,7 @@ fn generate(schema: &Schema, layout: &Layout, values: &Distribution, random: &mu
             Value::Addr(*role, (random.next() % u64::from(instances)) as u32)
         }
         Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: u32::MAX, serial: random.next() }),
-        Schema::Req => Value::Req(anabranch_core::id::Req { session: random.next(), number: 1 }),
+        Schema::Req => Value::Req(Req { session: random.next(), number: 1 }),
         Schema::Tuple(items) => Value::Tuple(all(&mut items.iter())),
         Schema::Struct(_, fields) => Value::Tuple(all(&mut fields.iter().map(|f| &f.1))),
         Schema::Option(item) => {

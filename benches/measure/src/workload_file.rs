@@ -9,6 +9,10 @@
 //! weight = 9
 //! args.key = { zipf = 100000 }
 //! args.value = { payload = 100 }
+//!
+//! [[request]]
+//! name = "submit"
+//! args.command = { variant = "Put", fields = [{ zipf = 100000 }, { payload = 100 }] }
 //! ```
 
 use crate::workload::{Argument, Distribution, Kind, Numbers};
@@ -64,6 +68,8 @@ struct RawArgument {
     exponent: Option<f64>,
     constant: Option<toml::Value>,
     payload: Option<usize>,
+    variant: Option<String>,
+    fields: Option<Vec<RawArgument>>,
 }
 
 impl WorkloadFile {
@@ -171,8 +177,7 @@ impl WorkloadFile {
         }
         // Enough requests to show most of the keys.
         let arguments = self.raw.request.iter().flat_map(|request| request.args.values());
-        let keys =
-            arguments.filter_map(|argument| argument.uniform.or(argument.zipf)).fold(shape.keys, u64::max);
+        let keys = arguments.map(RawArgument::keys).fold(shape.keys, u64::max);
         Workload::mixed(protocol, layout, &kinds, &shape, keys.saturating_mul(4).min(1 << 20) as usize)
     }
 
@@ -184,13 +189,26 @@ impl WorkloadFile {
 }
 
 impl RawArgument {
+    /// The largest number of different values that it, or a field, asks for.
+    fn keys(&self) -> u64 {
+        self.fields
+            .iter()
+            .flatten()
+            .map(RawArgument::keys)
+            .fold(self.uniform.or(self.zipf).unwrap_or(0), u64::max)
+    }
+
     fn check(&self) -> Result<(), String> {
-        let RawArgument { uniform, zipf, exponent, constant, payload } = self;
+        let RawArgument { uniform, zipf, exponent, constant, payload, variant, fields } = self;
+        fields.iter().flatten().try_for_each(RawArgument::check)?;
         let kinds = [uniform.is_some(), zipf.is_some(), constant.is_some()]
             .into_iter()
             .filter(|given| *given)
             .count();
         Err(match () {
+            _ if (variant.is_some() || fields.is_some()) && (kinds > 0 || payload.is_some()) => {
+                "with `variant` or `fields`, write the distributions inside `fields`".into()
+            }
             _ if kinds > 1 => "write only one of `uniform`, `zipf` and `constant`".into(),
             _ if constant.is_some() && payload.is_some() => "a `constant` takes no `payload`".into(),
             _ if exponent.is_some_and(|e| zipf.is_none() || !(0.0..=10.0).contains(&e)) => {
@@ -208,6 +226,10 @@ impl RawArgument {
     }
 
     fn generator(&self, shape: &Shape) -> Argument {
+        if self.variant.is_some() || self.fields.is_some() {
+            let fields = self.fields.iter().flatten().map(|field| field.generator(shape));
+            return Argument::Fields(self.variant.clone(), fields.collect());
+        }
         let numbers = match (&self.constant, self.zipf) {
             (Some(toml::Value::String(text)), _) => return Argument::Constant(text.clone()),
             (Some(value), _) => return Argument::Constant(value.to_string()),
@@ -238,5 +260,7 @@ mod tests {
         assert!(error(&format!("{put}args.key = {{ zipf = 0 }}")).starts_with("3:6: `zipf` is the number"));
         assert!(error(&format!("{put}args.key = {{ zipf = 2, uniform = 2 }}")).contains("only one of"));
         assert!(error(&format!("{put}args.key = 7")).contains("{ constant = 7 }"));
+        assert!(error(&format!("{put}args.key = {{ variant = 'A', zipf = 2 }}")).contains("inside `fields`"));
+        assert!(error(&format!("{put}args.key.fields = [{{ zipf = 0 }}]")).contains("`zipf` is the number"));
     }
 }
