@@ -110,6 +110,24 @@ pub fn complete() -> [Pair; 2] {
     ]
 }
 
+/// The library's sharded protocols. Their workloads have uniform keys.
+pub fn sharded() -> [Pair; 2] {
+    [
+        Pair {
+            name: "multi_paxos",
+            original: anabranch_multi_paxos::multi_paxos::protocol(),
+            scaled: scaled!(anabranch_multi_paxos, "protocols/multi_paxos", multi_paxos_sharded),
+            workload: include_str!("../../../protocols/multi_paxos/workload.toml"),
+        },
+        Pair {
+            name: "log",
+            original: anabranch_log::log::protocol(),
+            scaled: scaled!(anabranch_log, "protocols/log", log_sharded),
+            workload: include_str!("../../../protocols/log/workload.toml"),
+        },
+    ]
+}
+
 fn pairs() -> impl Iterator<Item = Pair> {
     let of_paper = paper()
         .into_iter()
@@ -117,7 +135,7 @@ fn pairs() -> impl Iterator<Item = Pair> {
             [Some(program.pair), program.searched.map(|scaled| Pair { scaled, ..program.pair })]
         })
         .flatten();
-    of_paper.chain(micro()).chain(complete())
+    of_paper.chain(micro()).chain(complete()).chain(sharded())
 }
 
 /// The protocol that a node process runs.

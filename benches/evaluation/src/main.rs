@@ -69,7 +69,11 @@ fn parts() -> Vec<Part> {
     for pair in catalog::complete() {
         parts.push(Part::new("complete", pair.name, move |context| rewrites::complete(context, &pair)));
     }
+    for pair in catalog::sharded() {
+        parts.push(Part::new("sharded", pair.name, move |context| rewrites::sharded(context, &pair)));
+    }
     parts.extend([
+        Part::new("sharded", "kv", peers::kv_shards::run),
         Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
         Part::new("peers", "hydro", peers::two_pc::against_hydro),
         Part::new("peers", "redis", peers::redis::run),

@@ -2,6 +2,7 @@
 
 pub mod etcd;
 mod hydro;
+pub mod kv_shards;
 mod programs;
 pub mod redis;
 mod server;

@@ -54,6 +54,17 @@ pub fn complete(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
     Ok(())
 }
 
+pub fn sharded(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
+    const SHARDS: u32 = 5;
+    for keys in ["uniform", "zipf"] {
+        let sharded =
+            pair.planned(&format!("{SHARDS} shards, {keys} keys"), pair.scaled)?.with_shards(SHARDS);
+        let gains = measure(context, &[pair.original()?, sharded].map(|setup| setup.with_keys(keys)))?;
+        tabulate(&mut context.findings, "Sharded protocols", pair, &gains);
+    }
+    Ok(())
+}
+
 fn measure(context: &mut Context<'_>, setups: &[Setup]) -> Result<Vec<Gain>> {
     let effort = context.options.effort;
     context.progress.step(&format!("starting {} nodes", setups.iter().map(Setup::nodes).sum::<u32>()));

@@ -54,7 +54,7 @@ impl Pair {
         let instances: Vec<u32> = roles.iter().map(|role| role.instances).collect();
         let mut deployment = Deployment::local(protocol, &instances);
         deployment.roles = roles;
-        Ok(Setup { label: label.to_owned(), protocol, deployment, workload: self.workload })
+        Ok(Setup { label: label.to_owned(), protocol, deployment, workload: self.workload.to_owned() })
     }
 
     /// The original, then the scaled protocol with each of [`PARTITIONS`].
@@ -77,7 +77,7 @@ pub struct Setup {
     pub label: String,
     protocol: &'static dyn Protocol,
     deployment: Deployment,
-    workload: &'static str,
+    workload: String,
 }
 
 impl Setup {
@@ -85,8 +85,19 @@ impl Setup {
         self.deployment.layout().nodes()
     }
 
+    /// Gives every role this number of partitions, as a sharded protocol needs.
+    pub fn with_shards(mut self, shards: u32) -> Setup {
+        self.deployment.roles.iter_mut().for_each(|role| role.partitions = shards);
+        self
+    }
+
+    /// Replaces the workload's uniform distributions by another one of workload files.
+    pub fn with_keys(self, distribution: &str) -> Setup {
+        Setup { workload: self.workload.replace("uniform =", &format!("{distribution} =")), ..self }
+    }
+
     pub fn workload(&self) -> Result<Workload> {
-        let file = WorkloadFile::parse(self.workload).map_err(Error::other)?;
+        let file = WorkloadFile::parse(&self.workload).map_err(Error::other)?;
         file.workload(self.protocol, &self.deployment.layout()).map_err(Error::other)
     }
 

@@ -8,6 +8,7 @@ use anabranch::embed::LocalCluster;
 use anabranch::launch::{self, Cluster, LaunchOptions};
 use anabranch_allocator as _;
 use anabranch_kv::edge;
+use anabranch_kv::session::Order;
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,24 +21,32 @@ fn main() -> Result<(), Box<dyn Error>> {
     let port: u16 = match args.first().map(String::as_str) {
         Some(NODE) => std::process::exit(launch::child(|_| Some(protocol.clone()))),
         Some(port) => port.parse()?,
-        None => return Err("usage: kv-server PORT [DATA_DIRECTORY]".into()),
+        None => return Err("usage: kv-server PORT [DATA_DIRECTORY | --shards N connection|shard]".into()),
     };
-    let directory = args.get(1).map(Path::new);
-    let deployment = anabranch_kv::deployment(protocol.as_ref(), "kv", 3, 0, directory);
-    if directory.is_some() {
-        let cluster =
-            Cluster::launch(protocol, deployment, LaunchOptions::this_program(&[NODE])?, &mut |_| {})?;
-        serve(port, cluster.deployment(), true)
-    } else {
-        let cluster = LocalCluster::start(protocol, deployment)?;
-        serve(port, cluster.deployment(), false)
-    }
+    let deployment =
+        |name: &str, directory| anabranch_kv::deployment(protocol.as_ref(), name, 3, 0, directory);
+    let (shards, order) = match &args[1..] {
+        [directory] => {
+            let (deployment, options) =
+                (deployment("kv", Some(Path::new(directory))), LaunchOptions::this_program(&[NODE])?);
+            let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {})?;
+            return serve(port, &[cluster.deployment()], true, Order::Connection);
+        }
+        [_, shards, order] => {
+            (shards.parse()?, if order == "shard" { Order::Shard } else { Order::Connection })
+        }
+        _ => (1, Order::Connection),
+    };
+    let start = |shard: u32| LocalCluster::start(protocol.clone(), deployment(&format!("kv-{shard}"), None));
+    let clusters = (0..shards).map(start).collect::<Result<Vec<_>, _>>()?;
+    serve(port, &Vec::from_iter(clusters.iter().map(LocalCluster::deployment)), false, order)
 }
 
-fn serve(port: u16, deployment: &Deployment, is_durable: bool) -> Result<(), Box<dyn Error>> {
+fn serve(port: u16, shards: &[&Deployment], is_durable: bool, order: Order) -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let lanes = runtime.block_on(edge::connect(anabranch_kv::protocol(false), deployment))?;
+    let connect = |shard: &&Deployment| runtime.block_on(edge::connect(anabranch_kv::protocol(false), shard));
+    let lanes = shards.iter().map(connect).collect::<Result<_, _>>()?;
     let listener = runtime.block_on(tokio::net::TcpListener::bind(("127.0.0.1", port)))?;
-    runtime.block_on(edge::serve(listener, vec![lanes], is_durable, None));
+    runtime.block_on(edge::serve_in_order(listener, lanes, is_durable, None, order));
     Ok(())
 }

@@ -73,6 +73,11 @@ fn throughput(server: &Server, (pipeline, command, requests): Load, length: f64)
         server.port,
         requests * length
     );
+    rate(&args, command)
+}
+
+/// Runs `redis-benchmark --csv`, and gives the rate of a command.
+pub(super) fn rate(args: &str, command: &str) -> Result<f64> {
     let csv = output(Command::new("redis-benchmark").args(args.split(' ')))?;
     let prefix = format!("\"{command}\",\"");
     let rate = csv

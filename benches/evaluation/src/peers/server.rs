@@ -49,6 +49,19 @@ impl Server {
         Server::start(out, port, program, &format!("{port} {}", if is_durable { "./data" } else { "" }))
     }
 
+    /// The CPU time of each thread of the server so far, by the thread's name.
+    pub fn thread_times(&self) -> Result<Vec<(String, Duration)>> {
+        let pid = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.guard.id()))?;
+        let mut times = Vec::new();
+        for thread in fs::read_dir(format!("/proc/{}/task", pid.trim()))? {
+            let thread = thread?.path();
+            let stat = fs::read_to_string(thread.join("schedstat"))?;
+            let nanoseconds = stat.split(' ').next().unwrap_or_default().parse().map_err(Error::other)?;
+            times.push((fs::read_to_string(thread.join("comm"))?, Duration::from_nanos(nanoseconds)));
+        }
+        Ok(times)
+    }
+
     pub fn wait_until_listening(&self) -> Result<()> {
         self.wait_until(|| TcpStream::connect(("127.0.0.1", self.port)).map(drop))
     }
