@@ -91,7 +91,7 @@ fn a_state_machine_gives_the_key_and_membership_names_its_shard() {
     let said = consequences(&sharded).join("\n");
     assert!(said.contains("`NotSent`. That applies to `submit`, `read`") && said.contains("`membership`"));
     // Responses still leave before the replica's sync.
-    assert_eq!(print(&sharded).matches("resend, early").count(), print(&paxos).matches("resend, early").count());
+    assert_eq!(print(&sharded).matches(" early;").count(), 2);
 }
 
 #[test]
