@@ -225,7 +225,19 @@ impl Cx<'_> {
                         quote!(__group.#slot)
                     }
                 }));
-                quote!(__rows.insert(#row);)
+                // Rows are equal exactly if their bindings have the same number, so they need not be hashed.
+                match slots
+                    .iter()
+                    .filter_map(|slot| slot.checked_sub(len))
+                    .find(|j| spec.functions[*j].function == F::Index)
+                {
+                    Some(j) => {
+                        let number = format_ident!("__number{j}");
+                        orders.push(quote!(let mut __seen = ::std::vec![false; __list.len()];));
+                        quote!(if !::core::mem::replace(&mut __seen[#number as usize], true) { __rows.insert_distinct(0, #row); })
+                    }
+                    None => quote!(__rows.insert(#row);),
+                }
             }
             _ => self.attempt(|| {
                 let (results, row) = (results(), self.row(&[], rel, &spec.head));

@@ -440,16 +440,13 @@ pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
 
 /// For each key, how many different ones are less. Fastest where they ascend.
 pub fn ranks<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<u64> {
-    let mut order: Vec<K> = keys.clone().collect();
-    order.sort_unstable();
-    order.dedup();
-    let mut next = 0;
-    let rank = |key: K| {
-        let at = if order.get(next) == Some(&key) { next } else { order.partition_point(|less| *less < key) };
-        next = at + 1;
-        at as u64
-    };
-    keys.map(rank).collect()
+    let mut order: Vec<(K, usize)> = keys.zip(0..).collect();
+    order.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    let mut ranks = vec![0; order.len()];
+    for (rank, equal) in (0..).zip(order.chunk_by(|a, b| a.0 == b.0)) {
+        equal.iter().for_each(|(_, at)| ranks[*at] = rank);
+    }
+    ranks
 }
 
 /// Two rows for one key.

@@ -239,8 +239,11 @@ impl<T: Hash + Eq + Clone> SmallSet<T> {
                 }
             },
             SmallOrLarge::Large(rows) => {
-                *rows.get_or_insert_with(x.clone(), || 0) += n;
-                rows.update_or_remove(&x, |n| *n != 0);
+                let times = rows.get_or_insert_with(x.clone(), || 0);
+                *times += n;
+                if *times == 0 {
+                    rows.remove(&x);
+                }
             }
         }
     }

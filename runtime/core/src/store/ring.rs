@@ -108,10 +108,20 @@ impl<V: Clone> Ring<V> {
         self.places[at].take().map(|row| row.1)
     }
     /// All rows, in an order that means nothing.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
-        let used = self.places.chunks(64).zip(&self.taken).filter(|(_, taken)| **taken != 0);
-        let placed = used.flat_map(|(places, _)| places.iter().flatten().map(|(key, value)| (key, value)));
-        placed.take(self.placed).chain(self.beside.iter())
+        let (mut left, mut word, mut bits) = (self.placed, 0, self.taken.first().copied().unwrap_or(0));
+        let placed = std::iter::from_fn(move || {
+            left = left.checked_sub(1)?;
+            while bits == 0 {
+                word += 1;
+                bits = self.taken[word];
+            }
+            let at = 64 * word + bits.trailing_zeros() as usize;
+            bits &= bits - 1;
+            self.places[at].as_ref().map(|(key, value)| (key, value))
+        });
+        placed.chain((!self.beside.is_empty()).then(|| self.beside.iter()).into_iter().flatten())
     }
     /// The number of rows.
     #[inline]
