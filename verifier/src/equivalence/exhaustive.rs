@@ -12,6 +12,7 @@ use crate::explore::{Options, Report};
 use crate::random::Dice;
 use crate::world::local::SEEDS;
 use crate::world::{History, Move, STEP, Scope, System, World};
+use anabranch_lang::ir::{Head, Rule};
 use std::collections::BTreeSet;
 
 /// The factor by which the original's seeds and budget grow before a difference is reported.
@@ -59,8 +60,16 @@ fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> 
 /// Gives the original more of the choices of ticks and clients that a scope leaves out. Returns whether its scope has changed.
 pub(super) fn widen(base: &mut World, derived: &World) -> bool {
     let mut wide = base.scope.clone();
-    // A partition takes all inputs that it kept while it was frozen in one tick.
-    if derived.system.protocol.roles.iter().any(|role| role.sequencer) {
+    // Inputs may wait at a partition for a message from its sequencer or another partition. One tick then takes them all.
+    let p = &derived.system.protocol;
+    let releases = |rule: &Rule| match rule.head {
+        Head::Send { rel, .. } => p
+            .relation(rel)
+            .role
+            .is_some_and(|to| p.role(to).partitioned && p.family(to) == p.family(rule.role)),
+        _ => false,
+    };
+    if p.rules.iter().any(releases) {
         wide.together = wide.together.max(wide.clients.iter().map(Vec::len).sum());
     }
     if base.seeded() {

@@ -488,7 +488,10 @@ fn method(
         (IsZero, Value::Duration(time)) => bool(time.is_zero()),
         (Millis, Value::Duration(time)) => Ok(Value::Int(time.as_millis() as i128)),
         (Secs, Value::Duration(time)) => Ok(Value::Int(i128::from(time.as_secs()))),
-        (method, Value::List(items)) => of_list(method, &items, arguments, width, frame, scene),
+        // With an argument, `min` and `max` compare whole lists.
+        (method, Value::List(items)) if arguments.is_empty() || !matches!(method, Min | Max | Clamp) => {
+            of_list(method, &items, arguments, width, frame, scene)
+        }
         (Min | Max | Clamp, receiver) => {
             let first = first(frame)?;
             Ok(match method {
