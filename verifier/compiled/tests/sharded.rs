@@ -10,7 +10,7 @@ use anabranch_verifier::sim::kv::{Linearizable, Store, commands_and_reads};
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};
 
 anabranch::protocol! {
-    /// A write responds with the key's value, the number of keys, or a neighbour's value.
+    /// A write responds with the key's value, the number of keys, a neighbour's value, or the number of keys once it is large.
     protocol store;
     role server;
     param exposes: u64;
@@ -20,7 +20,7 @@ anabranch::protocol! {
         table values(key: u64 => value: u64);
         view size(=> count(key)) <= values(key, _);
         values(key, max(value)) <+ put(_, key, value);
-        reply put(req, [values[key], size[], values[key ^ 1]][exposes as usize]) <~ put(req, key, _);
+        reply put(req, [values[key], size[], values[key ^ 1], size[].filter(|n| *n > 500)][exposes as usize]) <~ put(req, key, _);
         reply get(req, values[key]) <~ get(req, key);
     }
 }
@@ -37,7 +37,7 @@ anabranch::protocol! {
         table values(key: u64 => value: u64);
         view size(=> count(key)) <= values(key, _);
         values(key, max(value)) <+ put(_, key, value);
-        reply put(req, [values[key], size[], values[key ^ 1]][exposes as usize]) <~ put(req, key, _);
+        reply put(req, [values[key], size[], values[key ^ 1], size[].filter(|n| *n > 500)][exposes as usize]) <~ put(req, key, _);
         reply get(req, values[key]) <~ get(req, key);
     }
 }
@@ -54,7 +54,7 @@ anabranch::protocol! {
         table values(key: u64 => value: u64);
         view size(=> count(key)) <= values(key, _);
         values(key, max(value)) <+ put(_, key, value);
-        reply put(req, [values[key], size[], values[key ^ 1]][exposes as usize]) <~ put(req, key, _);
+        reply put(req, [values[key], size[], values[key ^ 1], size[].filter(|n| *n > 500)][exposes as usize]) <~ put(req, key, _);
         reply get(req, values[key]) <~ get(req, key);
     }
 }
@@ -109,8 +109,13 @@ anabranch::protocol! {
     }
 }
 
-fn compare(original: &'static dyn Protocol, sharded: &'static dyn Protocol, exposes: Option<i128>) -> Checked {
-    let options = Options { scripts: Some(24), instances: [("server".into(), 1)].into(), ..Options::default() };
+fn compare(
+    original: &'static dyn Protocol,
+    sharded: &'static dyn Protocol,
+    exposes: Option<i128>,
+) -> Checked {
+    let options =
+        Options { scripts: Some(24), instances: [("server".into(), 1)].into(), ..Options::default() };
     let params = exposes.into_iter().map(|what| ("exposes".to_string(), Value::Int(what))).collect();
     of_compiled(original, sharded, &params, &options).unwrap()
 }
@@ -138,6 +143,11 @@ fn a_response_with_a_slot_differs() {
 #[test]
 fn a_response_with_a_count_differs() {
     differs(compare(store::protocol(), store_sharded::protocol(), Some(1)), &["put("]);
+}
+
+#[test]
+fn a_response_that_changes_with_many_keys_differs() {
+    differs(compare(store::protocol(), store_sharded::protocol(), Some(3)), &["501"]);
 }
 
 #[test]

@@ -28,8 +28,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const SHARDS: [u32; 2] = [2, 3];
 /// The lengths of sequences. The long ones let counters grow.
 const LENGTHS: [usize; 4] = [16, 40, 24, 100];
+/// The bounds on the length of a last sequence, whose keys are mostly distinct. It fills tables and reaches quotas.
+const GROWING: [usize; 2] = [200, 5000];
 /// Sequences and scripts of concurrent clients that run whatever the budget is.
 const LEAST: usize = 4;
+/// The moves that shrinking a sequence may cost.
+const SHRINKING: usize = 3_000_000;
 /// Runs of the original before a difference is reported: of a sequence, and of concurrent clients.
 const SAMPLES: [u64; 2] = [16, 100];
 /// A concurrent difference must recur this often in this number of runs, or it may be a rare race of the original.
@@ -60,7 +64,9 @@ pub(super) fn compare(
             && options.requests != Some(1),
         sizes: instances.into_iter().map(|(role, n)| (role, [n].into())).collect(),
         left_out: Some(match rules[0].relations.iter().any(has_effect) {
-            true => "calls and durable events; and faults, since shards crash separately (`verify` simulates them)",
+            true => {
+                "calls and durable events; and faults, since shards crash separately (`verify` simulates them)"
+            }
             false => "faults, since shards crash separately (`verify` simulates them)",
         }),
         ..Checked::default()
@@ -127,6 +133,16 @@ impl Test {
                 if concurrent { self.race(pair, &asks) } else { self.sequence(pair, asks) }
             }
         }
+        if self.checked.different.is_none() && options.requests.is_none() {
+            progress::note(|| "a long sequence".into());
+            let sent: usize = self.checked.requests.values().map(|(sent, _)| sent).sum();
+            let length = (options.budget / 2 * sent / cost().max(1)).clamp(GROWING[0], GROWING[1]);
+            let asks = self.asks(&pairs[0], &workloads[0], length);
+            let with_key =
+                |(number, ask): (usize, &Ask)| pairs[0].with_key(ask, self.dice.below(number / 2 + 1));
+            let asks = asks.iter().enumerate().map(with_key).collect();
+            self.sequence(&pairs[0], asks);
+        }
         self.checked.looked = cost();
     }
 
@@ -158,8 +174,9 @@ impl Test {
             self.coverage.sequences += 1;
             return self.count(pair, &ours);
         };
+        let until = pair.cost() + SHRINKING;
         let asks = shrunk(asks[..=first].to_vec(), |asks| {
-            let [theirs, ours] = both(asks);
+            let [theirs, ours] = (pair.cost() < until).then(|| both(asks))?;
             pair.first_difference(&theirs, &ours)
         });
         let ([theirs, ours], script) = (both(&asks), Script::sequential(&asks));

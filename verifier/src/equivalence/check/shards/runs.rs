@@ -20,6 +20,8 @@ const TURN_US: u64 = 2 * SETTLE_US;
 const TIMEOUT_US: [u64; 2] = [5_000_000, 30_000_000];
 /// The requests of a race: three before, three at once, and two afterwards that show their effects.
 pub(super) const RACE: usize = 8;
+/// How many integers and texts of a request are tried as its key.
+const LEAVES: usize = 16;
 /// Events of the simulator that cost as much as a move of a search.
 const EVENTS_PER_MOVE: u64 = 4;
 
@@ -159,10 +161,37 @@ impl Pair {
         self.requests.iter().filter(|both| !self.is_per_shard(both[0].tag)).map(|both| both[0].name)
     }
 
+    fn route(&self, tag: u16, args: &[u8]) -> Option<u64> {
+        self.request(tag)[1].route?(Req { session: 0, number: 0 }, &mut Reader::new(args))
+    }
+
     /// The shard that takes a request; `None` if the request has no key.
     pub fn shard(&self, tag: u16, args: &[u8]) -> Option<u32> {
-        let route = self.request(tag)[1].route?(Req { session: 0, number: 0 }, &mut Reader::new(args))?;
-        Some(partition_of(route, shards(self.testers[1].protocol, &self.testers[1].layout)))
+        Some(partition_of(self.route(tag, args)?, shards(self.testers[1].protocol, &self.testers[1].layout)))
+    }
+
+    /// The request with a number in the first integer or text that its routing depends on. It stays as it is if there is none.
+    pub fn with_key(&self, ask: &Ask, number: usize) -> Ask {
+        let values = self.args(ask);
+        let changed = |leaf: usize, number: usize| {
+            let (mut leaves, mut args) = (0.., Vec::new());
+            let mut other = |value: &Value| {
+                let new = match value {
+                    Value::Int(_) => Value::Int(number as i128),
+                    Value::Str(_) => Value::str(&format!("k{number}")),
+                    Value::Bytes(_) => Value::Bytes(format!("k{number}").into_bytes().into()),
+                    _ => return None,
+                };
+                (leaves.next() == Some(leaf)).then_some(new)
+            };
+            for ((_, schema), value) in self.request(ask.tag)[0].args.iter().zip(&values) {
+                schema.encode(&replaced(value, &mut other), &mut args).ok()?;
+            }
+            Some((self.route(ask.tag, &args)?, args))
+        };
+        let is_key = |leaf: &usize| changed(*leaf, 0).zip(changed(*leaf, 1)).is_some_and(|(a, b)| a.0 != b.0);
+        let args = (0..LEAVES).find(is_key).and_then(|leaf| changed(leaf, number));
+        args.map_or_else(|| ask.clone(), |(_, args)| Ask { args, after: None, ..ask.clone() })
     }
 
     /// A request with the variants of its arguments, such as `submit(Clear)`.
